@@ -104,6 +104,8 @@ def server_environment(extra: Mapping[str, str] | None = None) -> dict[str, str]
         source = str(Path(spec.submodule_search_locations[0]).parent)
         known = env.get("PYTHONPATH", "")
         env["PYTHONPATH"] = f"{source}{os.pathsep}{known}" if known else source
+    if fronts := os.environ.get("KVORUM_TEST_FRONTS"):
+        env["ETCD_FRONT_PROCESSES"] = fronts  # all tests are to pass with them, too
     env.update(extra or {})
     return env
 

@@ -84,7 +84,7 @@ class Fronts:
     async def stop(self) -> None:
         """Stop accepting; let requests under way end for a while."""
         self._is_stopping = True
-        for front in self._fronts:
+        for front in tuple(self._fronts):  # one that has just died leaves them
             front.ask_to_stop()
         await self._listener.stop()
         if self._fronts:
@@ -106,8 +106,17 @@ class Fronts:
         self._fronts.discard(front)
         if not self._is_stopping:
             self._log.warn("a front process has ended; another takes its place", pid=front.pid)
-            wait_s = max(0.0, front.began_s + AGAIN_S - monotonic_s())
-            asyncio.get_running_loop().call_later(wait_s, self._begin)
+            self._begin_later(max(0.0, front.began_s + AGAIN_S - monotonic_s()))
+
+    def _begin_later(self, wait_s: float) -> None:
+        asyncio.get_running_loop().call_later(wait_s, self._begin_again)
+
+    def _begin_again(self) -> None:
+        try:
+            self._begin()
+        except OSError as error:  # no file, memory or process is left for it
+            self._log.warn("cannot start a front process for now", error=error)
+            self._begin_later(AGAIN_S)
 
 
 class Front:
@@ -141,7 +150,7 @@ class Front:
         with its_link, its_control:
             inherited = (its_link.fileno(), its_control.fileno())
             self._process = subprocess.Popen(
-                [sys.executable, "-m", FRONT, *map(str, inherited)],
+                [sys.executable, "-P", "-m", FRONT, *map(str, inherited)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=(*inherited, *(port.fileno() for port in ports)),

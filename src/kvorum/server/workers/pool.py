@@ -72,7 +72,8 @@ async def start_worker(
     ours, written = socket.socketpair()
     with written:
         process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
-            [sys.executable, "-m", module, *arguments],
+            # -P: what lies in the working directory is none of its modules.
+            [sys.executable, "-P", "-m", module, *arguments],
             stdin=subprocess.PIPE,
             stdout=written.fileno(),
             stderr=subprocess.PIPE,
