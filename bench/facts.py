@@ -6,11 +6,15 @@ import datetime
 import json
 import os
 import platform
+import ssl
 import subprocess
+import sysconfig
 import urllib.request
 from pathlib import Path
 
 from tests.servers import Server
+
+from kvorum.embed.start_line import IS_COMPILED
 
 
 def cpu_model() -> str:
@@ -34,6 +38,11 @@ def server_version(server: Server) -> str:
         return str(json.load(answer)["etcdserver"])
 
 
+def is_optimised() -> bool:
+    """Whether this Python says that its build was guided by a profile. pyenv's is not."""
+    return "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+
+
 def machine_facts() -> dict[str, str]:
     return {
         "date": datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%d %H:%M UTC"),
@@ -41,6 +50,9 @@ def machine_facts() -> dict[str, str]:
         "memory": f"{memory_gib()} GiB",
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}",
+        "python built with PGO": "yes" if is_optimised() else "no",
+        "openssl": ssl.OPENSSL_VERSION,
+        "build of Kvorum": "compiled" if IS_COMPILED else "pure Python",
         "go": go_version(),
         "load before the run (1 min)": f"{os.getloadavg()[0]:.2f}",
     }

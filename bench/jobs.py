@@ -7,6 +7,7 @@ filling it takes longer than they do.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -17,12 +18,16 @@ from tests.servers import Server
 
 from bench import h2load
 from bench.loadgen import LoadError, load, start_ready_probe
+from kvorum.client import Client
+from kvorum.proto.auth_pb2 import Permission
+from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
 
 STORE_PREFIX = "store/"
 LIST_PREFIX = "list/"
 STARTUP_DEADLINE_S = 120.0
 MIB = 1 << 20
+LOGIN = {"user": "writer", "password": "of the bench"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,8 +55,10 @@ class Sizes:
     leases: int = 100_000
     keep_alives: int = 50_000
     handshakes: int = 10_000
-    posted_puts: int = 150_000
-    posted_gets: int = 300_000
+    login_s: int = 5
+    posted_puts: int = 300_000
+    posted_gets: int = 500_000
+    large_keys: int = 1_000_000
 
 
 FULL = Sizes()
@@ -72,8 +79,10 @@ QUICK = Sizes(
     leases=10_000,
     keep_alives=5_000,
     handshakes=2_000,
+    login_s=2,
     posted_puts=40_000,
     posted_gets=80_000,
+    large_keys=20_000,
 )
 
 
@@ -122,7 +131,7 @@ class Job:
     is_tls: bool = False
     """Only of use with `--tls`."""
     is_posted: bool = False
-    """Its load comes from h2load: for `--server`."""
+    """Its load comes from h2load."""
 
 
 def _rate(target: float | None = None, unit: str = "requests/s") -> Figure:
@@ -173,6 +182,27 @@ def _txn(run: Run) -> Figures:
 
 def _handshake(run: Run) -> Figures:
     return _standard(run.load("handshake", clients=20, total=run.sizes.handshakes))
+
+
+async def _enable_auth(server: Server) -> None:
+    """From now on `LOGIN` may write the keys of the load, and no others."""
+    user = LOGIN["user"]
+    async with Client([server.target]) as client:
+        for name in ("root", user):
+            await client.auth.user_add(name, LOGIN["password"])
+            await client.auth.role_add(name)
+            await client.auth.user_grant_role(name, name)
+        keys = b"bench/", prefix_end(b"bench/")
+        await client.auth.role_grant_permission(user, Permission.READWRITE, *keys)
+        await client.auth.enable()
+
+
+def _auth(run: Run) -> Figures:
+    asyncio.run(_enable_auth(run.server))
+    run = replace(run, flags=run.flags | LOGIN)
+    figures = _put(100, 10)(run)
+    logins = run.load("login", clients=10, seconds=run.sizes.login_s)
+    return figures | {"logins": logins["per_second"]}
 
 
 def _full_list(clients: int) -> Callable[[Run], Figures]:
@@ -280,6 +310,23 @@ def _restart(run: Run) -> Figures:
     return {"start-up": took, "memory": run.server.memory_bytes() / MIB}
 
 
+def _large(run: Run) -> Figures:
+    """A store that grows in two steps, with a restart behind each. A key has 2.3 revisions."""
+    figures, tenth = {}, run.sizes.large_keys // 10
+    for folder, keys, name in (
+        ("a/", 3 * tenth, "start-up at 30 %"),
+        ("b/", 7 * tenth, "start-up"),
+    ):
+        flags = {"prefix": STORE_PREFIX + folder, "value_size": 128, "clients": 1000, "conns": 10}
+        run.load("fill", keys=keys, revisions=2, **flags)
+        run.load("fill", keys=keys * 3 // 10, revisions=1, **flags)
+        figures["memory before"] = run.server.memory_bytes() / MIB
+        restarted = _restart(run)
+        figures |= {name: restarted["start-up"], "memory": restarted["memory"]}
+    pages = _page_list(1)(replace(run, sizes=replace(run.sizes, store_keys=10 * tenth)))
+    return figures | {"page p50": pages["p50"]}
+
+
 _POSTED_KEY = b"bench/key-000001"
 
 
@@ -327,7 +374,7 @@ JOBS: tuple[Job, ...] = (
         name="put1",
         about="puts, 1 client",
         measure=_put(1, 1),
-        figures=(_latency("p50", 1.3), _latency("p99"), _rate()),
+        figures=(_latency("p50", 0.9), _latency("p99"), _rate()),
     ),
     Job(
         name="put100",
@@ -357,7 +404,7 @@ JOBS: tuple[Job, ...] = (
         name="txn",
         about="compare and put, else get; 100 clients on 10 connections",
         measure=_txn,
-        figures=(_rate(0.9), _latency("p50"), _latency("p99")),
+        figures=(_rate(1.3), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="handshake",
@@ -365,6 +412,28 @@ JOBS: tuple[Job, ...] = (
         measure=_handshake,
         figures=(_rate(1.0, "connections/s"), _latency("p50"), _latency("p99")),
         is_tls=True,
+    ),
+    Job(
+        name="auth",
+        about="puts of a user with one role, 100 clients; then that user's logins, 10 clients",
+        measure=_auth,
+        figures=(
+            _rate(1.0),
+            _latency("p99"),
+            Figure(name="logins", unit="logins/s", more_is_better=True),
+        ),
+    ),
+    Job(
+        name="large",
+        about="1,000,000 keys with 2,300,000 revisions of 128 B: restarts, memory, a page of 500",
+        measure=_large,
+        figures=(
+            Figure(name="start-up at 30 %", unit="s", more_is_better=False),
+            Figure(name="start-up", unit="s", more_is_better=False),
+            Figure(name="memory before", unit="MiB", more_is_better=False),
+            _memory(),
+            _latency("page p50"),
+        ),
     ),
     Job(
         name="listfull",
@@ -448,6 +517,9 @@ JOBS: tuple[Job, ...] = (
 )
 
 JOBS_BY_NAME = {job.name: job for job in JOBS}
+SERVER_ALONE = ("posted-put", "posted-get", "large")
+"""Jobs that run with `--server`, or when they are named."""
+SERVER_JOBS = (*SERVER_ALONE, "put1", "txn")
 
 
 def batches(names: list[str]) -> list[list[Job]]:

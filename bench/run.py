@@ -13,11 +13,23 @@ from tests.servers import ServerError, server_command, start_server
 from bench import h2load
 from bench.facts import machine_facts, server_version
 from bench.hotspots import profile_job
-from bench.jobs import FULL, JOBS, JOBS_BY_NAME, QUICK, Job, Run, Sizes, batches
+from bench.jobs import (
+    FULL,
+    JOBS,
+    JOBS_BY_NAME,
+    QUICK,
+    SERVER_ALONE,
+    SERVER_JOBS,
+    Job,
+    Run,
+    Sizes,
+    batches,
+)
 from bench.loadgen import LoadError, build
 from bench.report import plain_table, write
 from bench.results import KVORUM, STOCK, Results, number
 from bench.secured import Sides, secured
+from kvorum.embed.start_line import IS_COMPILED
 
 RESULTS = Path(__file__).parent / "results"
 READY_DEADLINE_S = 60.0
@@ -99,16 +111,16 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--server",
         action="store_true",
-        help="the servers' own time per request, under the load of h2load (nghttp2-client)",
+        help="the servers' own time per request under h2load (nghttp2-client), and a large store",
     )
     chosen = parser.parse_args(arguments)
     if chosen.server and chosen.tls:
         parser.error("--server and --tls exclude each other: that load has no certificate")
-    chosen.names = [n for n in chosen.jobs.split(",") if n] or [
-        job.name
-        for job in JOBS
-        if job.is_posted == chosen.server and (chosen.tls or not job.is_tls)
+    usual = [
+        job.name for job in JOBS if job.name not in SERVER_ALONE and (chosen.tls or not job.is_tls)
     ]
+    named = [name for name in chosen.jobs.split(",") if name]
+    chosen.names = named or (list(SERVER_JOBS) if chosen.server else usual)
     if unknown := [n for n in chosen.names if n not in JOBS_BY_NAME]:
         parser.error(f"unknown job {', '.join(unknown)}; see --help")
     if chosen.rounds is None:
@@ -147,6 +159,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             facts["date"][:10]
             + "-tls" * chosen.tls
             + "-server" * chosen.server
+            + "-compiled" * IS_COMPILED
             + "-quick" * chosen.quick
         )
         for path in write(chosen.out, stem, results, facts, sizes):

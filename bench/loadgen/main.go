@@ -29,6 +29,7 @@ var jobs = map[string]job{
 	"handshake": {"make connections with TLS", runHandshake},
 	"lease":     {"grant leases, then keep some of them alive", runLease},
 	"list":      {"range over a prefix: first pages, whole walks, or all at once", runList},
+	"login":     {"log in as --user, again and again", runLogin},
 	"put":       {"put single keys", runPut},
 	"range":     {"get single keys", runRange},
 	"ready":     {"wait for the first Range that succeeds", runReady},

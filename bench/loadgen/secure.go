@@ -78,3 +78,18 @@ func runHandshake(ctx context.Context, args []string) (*report, error) {
 		return err
 	}), nil
 }
+
+// runLogin asks for a token with the same name and password, again and again.
+func runLogin(ctx context.Context, args []string) (*report, error) {
+	flags, c := newFlags("login", 50_000, 5)
+	flags.Parse(args)
+	clients, closeAll, err := connect(c.endpoint, c.conns)
+	if err != nil {
+		return nil, err
+	}
+	defer closeAll()
+	return c.drive(ctx, clients, func(ctx context.Context, cli *clientv3.Client, _, _ int) error {
+		_, err := cli.Authenticate(ctx, login.user, login.password)
+		return err
+	}), nil
+}

@@ -20,8 +20,8 @@ from kvorum.server.options import QUOTA_BYTES_DEFAULT
 from kvorum.wal import exists
 
 GIT_SHA: Final = f"kvorum-{kvorum.__version__}"
-_COMPILED: Final = "" if str(kvorum.raft.core.__file__).endswith(".py") else ", compiled"
-GO_VERSION: Final = f"none (CPython {sys.version.split()[0]}{_COMPILED})"
+IS_COMPILED: Final = not str(kvorum.raft.core.__file__).endswith(".py")
+GO_VERSION: Final = f"none (CPython {sys.version.split()[0]}{', compiled' * IS_COMPILED})"
 _BLANK: Final = "<redacted>"
 _GO_MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
