@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Final
 
-import moto.server
-
 MOOD_VARIABLE: Final = "KVORUM_S3_MOOD"
 MOODS: Final = {
     "busy": ("503 Slow Down", "SlowDown", "Please reduce your request rate."),
@@ -49,6 +47,8 @@ class Unwell:
 
 
 def main() -> None:
+    import moto.server  # noqa: PLC0415 - tests name the moods also where it is not installed
+
     run, mood = moto.server.run_simple, Path(os.environ[MOOD_VARIABLE])
 
     def run_unwell(host: str, port: int, app: Application, **options: Any) -> None:

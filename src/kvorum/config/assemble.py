@@ -48,7 +48,8 @@ def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
         FLAGS[name].check_supported(one.value, one.text)
     renamed = _with_new_names(given)
     _check_one_bootstrap(renamed)
-    config = Config(**(_fields(renamed) | _gates(renamed)))
+    values: dict[str, Any] = {**_fields(renamed), **_gates(renamed)}
+    config = Config(**values)
     listens = "listen-client-urls" in given and "advertise-client-urls" not in given
     if listens and not from_file:
         raise ConfigError(
