@@ -228,6 +228,11 @@ def test_no_folders_need_each_other_in_a_circle() -> None:
     TopologicalSorter(needs).prepare()  # raises a CycleError that names the folders
 
 
+def test_the_server_can_be_seen_at_one_look() -> None:
+    server = SOURCE / "server"
+    assert len({path.relative_to(server).parts[0] for path in server.rglob("*.py")}) <= 15
+
+
 def test_the_rules_catch_what_they_are_for() -> None:
     tree = ast.parse("class A:\n    def f(self, a, *b: int, **c):\n        pass\n")
     ((name, node),) = functions(tree)

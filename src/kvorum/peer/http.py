@@ -19,7 +19,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import h11
 
 from kvorum.peer.chunks import ChunkDecoder
-from kvorum.server.peer_ports import PeerError
+from kvorum.server.ports.peers import PeerError
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 
 if TYPE_CHECKING:

@@ -31,7 +31,7 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.server.metrics.families import TRANSFER_SECONDS
-from kvorum.server.peer_ports import RaftPort, RemovedSenderError, WrongTargetError
+from kvorum.server.ports.peers import RaftPort, RemovedSenderError, WrongTargetError
 
 
 class Remote:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Protocol
 from weakref import WeakSet
 
@@ -27,7 +28,7 @@ from kvorum.rpc.services import (
     watch,
 )
 from kvorum.server.concurrency.session import Sessions
-from kvorum.server.ports import (
+from kvorum.server.ports.clients import (
     AuthPort,
     CallersPort,
     ClusterPort,
@@ -97,15 +98,7 @@ def client_services(
             **election.methods(server, sessions),
         }
 
-    def streams(server: ServerPort) -> StreamMethods:
-        return {
-            **kv.streams(server, log, config.version),
-            **watch.streams(server),
-            **lease.streams(server),
-            **maintenance.streams(server, log),
-            **election.streams(server, log),
-            **health.streams(server),
-        }
+    streams = partial(_streams, config, log)
 
     def stop(error: WireError) -> None:
         for sessions in all_sessions:
@@ -129,3 +122,14 @@ def client_services(
         known = Callers(callers, unary, streams, by_certificate=by_certificate)
         app.authenticate(callers.users, known)
     return app
+
+
+def _streams(config: RpcConfig, log: Logger, server: ServerPort) -> StreamMethods:
+    return {
+        **kv.streams(server, log, config.version),
+        **watch.streams(server),
+        **lease.streams(server),
+        **maintenance.streams(server, log),
+        **election.streams(server, log),
+        **health.streams(server),
+    }

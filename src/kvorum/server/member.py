@@ -33,13 +33,13 @@ from kvorum.server.api.peers import PeerApi
 from kvorum.server.api.raft import RaftApi
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
-from kvorum.server.long_reads import LongReads
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import Network, NoPeers, PeerTransportPort
+from kvorum.server.ports.long_reads import LongReads
+from kvorum.server.ports.peers import Network, NoPeers, PeerTransportPort
 from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.disk import DiskWriter
 from kvorum.server.replication.node import Node, consensus_core

@@ -24,7 +24,7 @@ from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
 from kvorum.rpc.metrics.requests import READS, Touch, changes_keys, text_of, told_fields, touched
-from kvorum.server.long_reads import LongAnswer
+from kvorum.server.ports.long_reads import LongAnswer
 
 KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"

@@ -19,7 +19,7 @@ from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.answers import NOSNIFF, error, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.server.metrics.family import Labelled, Value, Values
-from kvorum.server.ports import ProbePort
+from kvorum.server.ports.clients import ProbePort
 
 Check = Callable[[ProbePort], Awaitable[None]]
 

@@ -12,7 +12,7 @@ from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.answers import as_json, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.server.metrics.family import Values
-from kvorum.server.ports import ProbePort
+from kvorum.server.ports.clients import ProbePort
 
 KNOWN_ALARMS = frozenset({"NOSPACE", "CORRUPT"})
 

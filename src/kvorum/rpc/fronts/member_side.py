@@ -35,9 +35,9 @@ from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.grpc.unary import too_much_unsent
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
-from kvorum.server.long_reads import LongRead
-from kvorum.server.ports import KeyValuePort
-from kvorum.server.proposal import Proposal
+from kvorum.server.ports.clients import KeyValuePort
+from kvorum.server.ports.long_reads import LongRead
+from kvorum.server.ports.proposal import Proposal
 
 STUCK_S: Final = 10.0
 """A front that takes none of many answers for so long is given up."""

@@ -32,7 +32,7 @@ from kvorum.rpc.fronts.setup import Setup
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
 from kvorum.rpc.unix_sockets import remove_file
-from kvorum.server.ports import KeyValuePort
+from kvorum.server.ports.clients import KeyValuePort
 
 FRONT: Final = "kvorum.rpc.fronts.front"
 AGAIN_S: Final = 1.0

@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
 from kvorum.rpc.http2.headers import Headers
-from kvorum.server.ports import Caller, CallersPort, UsersPort
+from kvorum.server.ports.clients import Caller, CallersPort, UsersPort
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"

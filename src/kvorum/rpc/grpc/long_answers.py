@@ -1,7 +1,7 @@
 """Answers that are too long to be handed over in one go: part by part, as the client takes them.
 
 What a stream keeps for a client that reads slowly is bounded by `UNSENT_BYTES_MAX` and one part;
-the rest stays in the answer, which counts for the budget of `server.long_reads`. So a client may
+the rest stays in the answer, which counts for the budget of `LongReads`. So a client may
 not keep it for ever. It loses an answer of which it takes nothing for two looks, `LOOK_S` apart,
 and while others wait for the memory also one of which it takes less than `PACE_BYTES` between two.
 """
@@ -15,7 +15,7 @@ from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.streams import Stream
-from kvorum.server.long_reads import LongAnswer
+from kvorum.server.ports.long_reads import LongAnswer
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 LOOK_S: Final = 30.0

@@ -19,8 +19,8 @@ from kvorum.rpc.grpc.responses import ok_block, refusal_block, send_ok, start_bl
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import EndedCall, MethodFigures
-from kvorum.server.long_reads import LongAnswer, LongRead
-from kvorum.server.proposal import Proposal
+from kvorum.server.ports.long_reads import LongAnswer, LongRead
+from kvorum.server.ports.proposal import Proposal
 
 _number: Final = int.from_bytes
 

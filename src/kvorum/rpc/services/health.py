@@ -14,7 +14,7 @@ from kvorum.errors import Code, StatusError
 from kvorum.proto.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
-from kvorum.server.ports import ServingPort
+from kvorum.server.ports.clients import ServingPort
 
 SERVICE = ""
 

@@ -11,7 +11,7 @@ from kvorum.proto.insight_pb2 import BusiestRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.metrics.busiest import Busiest
 from kvorum.rpc.metrics.calls import CallFigures
-from kvorum.server.ports import MaintenancePort
+from kvorum.server.ports.clients import MaintenancePort
 
 MILLISECONDS_MAX: Final = 60_000
 LIMIT_MAX: Final = 1_000

@@ -21,7 +21,13 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services.snapshot import stream_snapshot
-from kvorum.server.ports import InfoPort, LeaderPort, MaintenancePort, Response, SnapshotPort
+from kvorum.server.ports.clients import (
+    InfoPort,
+    LeaderPort,
+    MaintenancePort,
+    Response,
+    SnapshotPort,
+)
 
 
 class MaintenanceServer(InfoPort, LeaderPort, MaintenancePort, Protocol):

@@ -51,9 +51,16 @@ from kvorum.proto.versions import Version
 from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.applier import Judged
 from kvorum.server.apply.state import State
-from kvorum.server.long_reads import LongRead
 from kvorum.server.membership.changes import checked_urls
-from kvorum.server.ports import Caller, LeaseLife, ReadResponse, Response, WatchHandle, WatchSink
+from kvorum.server.ports.clients import (
+    Caller,
+    LeaseLife,
+    ReadResponse,
+    Response,
+    WatchHandle,
+    WatchSink,
+)
+from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.snapshots.sending import SnapshotSource
 
 V3_5: Final = Version(3, 5)

@@ -66,17 +66,20 @@ class Figures:
 
     def _identity(self) -> Values:
         options, version = self._options, self._state.cluster.version
-        return {
+        labelled: dict[str, Labelled] = {
             "etcd_cluster_version": {} if version is None else {(version.short,): 1},
             "etcd_server_version": {(str(options.version),): 1},
             "etcd_server_go_version": {(language(),): 1},
             "etcd_server_id": {(hex_id(self._state.member_id),): 1},
-            "etcd_server_quota_backend_bytes": options.quota_bytes,
-            "etcd_debugging_auth_revision": self._state.auth.revision,
             "etcd_debugging_server_alarms": {
                 (AlarmType.Name(kind), hex_id(member_id)): 1
                 for member_id, kind in self._state.alarms.active()
             },
+        }
+        return {
+            **labelled,
+            "etcd_server_quota_backend_bytes": options.quota_bytes,
+            "etcd_debugging_auth_revision": self._state.auth.revision,
         }
 
     def _consensus(self) -> Values:

@@ -30,12 +30,12 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.apply.state import State
-from kvorum.server.long_reads import LongRead
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.proposal import Proposal
+from kvorum.server.ports.clients import ReadResponse, Response, WatchHandle, WatchSink
+from kvorum.server.ports.long_reads import LongRead
+from kvorum.server.ports.proposal import Proposal
 from kvorum.server.replication.proposals import Ask, Proposals, Propose
 from kvorum.server.replication.reads import Reads
 from kvorum.server.workers.pool import wait_committed

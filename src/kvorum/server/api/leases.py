@@ -11,7 +11,7 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.apply.state import State
 from kvorum.server.membership.leader_calls import LeaderCalls
-from kvorum.server.ports import LeaseLife, Response
+from kvorum.server.ports.clients import LeaseLife, Response
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals, Propose
 from kvorum.server.upkeep.leases import LeaseKeeper

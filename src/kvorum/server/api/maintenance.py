@@ -15,7 +15,7 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE, State
 from kvorum.server.metrics.raft_status import describe_raft
 from kvorum.server.options import QUOTA_BYTES_DEFAULT, ServerOptions
-from kvorum.server.ports import Response
+from kvorum.server.ports.clients import Response
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals, Propose
 from kvorum.server.replication.reads import Reads

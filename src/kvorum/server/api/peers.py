@@ -8,8 +8,8 @@ from __future__ import annotations
 from kvorum.errors import NotLeaderError
 from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.state import State
-from kvorum.server.peer_ports import DatabaseState, DefragReason
-from kvorum.server.ports import LeaseLife
+from kvorum.server.ports.clients import LeaseLife
+from kvorum.server.ports.peers import DatabaseState, DefragReason
 from kvorum.server.replication.node import Node
 from kvorum.server.upkeep.upkeep import Upkeep
 

@@ -19,7 +19,7 @@ from kvorum.raft import ConfChangeError
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.proposal import Proposal, end_all
+from kvorum.server.ports.proposal import Proposal, end_all
 from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.proposals import Proposals
 from kvorum.storage import Backend, CommitFailedError

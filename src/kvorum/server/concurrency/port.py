@@ -7,8 +7,8 @@ from typing import Any, Protocol, cast
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader, TxnRequest
 from kvorum.proto.wire import delimited
-from kvorum.server.long_reads import answered
-from kvorum.server.ports import KeyValuePort, LeasePort, ReadResponse, Response, WatchPort
+from kvorum.server.ports.clients import KeyValuePort, LeasePort, ReadResponse, Response, WatchPort
+from kvorum.server.ports.long_reads import answered
 
 
 class ConcurrencyPort(KeyValuePort, LeasePort, WatchPort, Protocol):

@@ -24,7 +24,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest, WatchRequest,
 from kvorum.server.concurrency.port import ConcurrencyPort, local_range, prefix_end
 
 if TYPE_CHECKING:
-    from kvorum.server.ports import WatchHandle
+    from kvorum.server.ports.clients import WatchHandle
 
 Turn = asyncio.Future[bool]
 """True: no older key is left. False: the key itself is gone. Cancel it to give up."""

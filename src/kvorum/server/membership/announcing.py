@@ -29,7 +29,7 @@ from kvorum.proto.membership_pb2 import (
 from kvorum.proto.versions import Version, parse_version
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import PeerError, PeerQueriesPort
+from kvorum.server.ports.peers import PeerError, PeerQueriesPort
 from kvorum.server.replication.proposals import Proposals
 
 LOG_ATTRIBUTES_SINCE: Final = Version(3, 5)

@@ -20,7 +20,7 @@ from kvorum.server.membership.downgrading import Downgrading
 from kvorum.server.membership.leader_calls import LeaderCalls
 from kvorum.server.membership.leadership import Leadership
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import PeerQueriesPort, PeerTransportPort
+from kvorum.server.ports.peers import PeerQueriesPort, PeerTransportPort
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.reads import Reads

@@ -257,7 +257,7 @@ LONG_READS: tuple[Family, ...] = (
     gauge("kvorum_long_reads_held_bytes", "Bytes of their answers that are not sent yet."),
     counter("kvorum_long_reads_refused_total", "Reads of many keys that were refused."),
 )
-"""What stock does not have: see `server.long_reads`."""
+"""What stock does not have: see `server.ports.long_reads`."""
 
 SPACE: tuple[Family, ...] = (
     gauge(

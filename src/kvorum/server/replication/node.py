@@ -45,7 +45,7 @@ from kvorum.raft import (
 )
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import NoPeers
+from kvorum.server.ports.peers import NoPeers
 from kvorum.server.replication.disk import AppendJob, DiskJob, DiskWriter, nothing
 from kvorum.server.replication.proposals import Proposals
 

@@ -24,7 +24,7 @@ from kvorum.errors import (
 from kvorum.proto import entries
 from kvorum.proto.raftpb import Entry
 from kvorum.server.options import ServerOptions
-from kvorum.server.proposal import ApplyMethod, Proposal
+from kvorum.server.ports.proposal import ApplyMethod, Proposal
 
 if TYPE_CHECKING:
     import asyncio

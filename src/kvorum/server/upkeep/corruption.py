@@ -24,7 +24,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.errors import KvorumError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
-from kvorum.server.peer_ports import PeerError, PeerQueriesPort
+from kvorum.server.ports.peers import PeerError, PeerQueriesPort
 from kvorum.server.upkeep.key_hashes import Hashed
 
 

@@ -15,7 +15,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.errors import WireError
 from kvorum.mvcc.store import Store
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import (
+from kvorum.server.ports.peers import (
     DatabaseState,
     DefragReason,
     PeerError,

@@ -37,7 +37,7 @@ from kvorum.lease.lessor import CHECKPOINTS_PER_BATCH_MAX, REVOKES_PER_S_MAX
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports import LeaseLife
+from kvorum.server.ports.clients import LeaseLife
 
 ROUND_S: Final = 0.5
 REVOKES_PER_ROUND_MAX: Final = int(REVOKES_PER_S_MAX * ROUND_S)

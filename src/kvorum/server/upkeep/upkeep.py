@@ -17,7 +17,7 @@ from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionReque
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
-from kvorum.server.peer_ports import PeerQueriesPort
+from kvorum.server.ports.peers import PeerQueriesPort
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.reads import Reads
 from kvorum.server.upkeep.compacting import Compactor, Rule, rule_of

@@ -32,10 +32,10 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.proto.versions import Version
-from kvorum.server.long_reads import LongRead, answered
 from kvorum.server.member import EtcdServer
 from kvorum.server.opening import open_member
-from kvorum.server.proposal import Proposal
+from kvorum.server.ports.long_reads import LongRead, answered
+from kvorum.server.ports.proposal import Proposal
 from kvorum.storage import CommitFailedError
 from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.unit.server.members import (
@@ -85,7 +85,11 @@ async def test_a_write_is_forgotten_when_it_is_answered(tmp_path: Path) -> None:
         def answered(self, _: Proposal) -> None:
             done.set()
 
+    def in_memory() -> set[Proposal]:
+        return {one for one in gc.get_objects() if isinstance(one, Proposal)}
+
     async with running(tmp_path) as server:
+        of_other_tests = in_memory()
         gc.disable()
         try:
             done = asyncio.Event()
@@ -97,7 +101,7 @@ async def test_a_write_is_forgotten_when_it_is_answered(tmp_path: Path) -> None:
             assert isinstance(refused.exception(), LeaseNotFoundError)
             del refused
             await asyncio.sleep(0)  # the loop lets go of what it has called
-            assert [one for one in gc.get_objects() if isinstance(one, Proposal)] == []
+            assert in_memory() == of_other_tests
         finally:
             gc.enable()
 

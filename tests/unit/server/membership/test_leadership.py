@@ -27,8 +27,8 @@ from kvorum.errors import (
 from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.membership.leader_calls import LeaderCalls
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
-from kvorum.server.peer_ports import PeerError, PeerRefusedError
-from kvorum.server.ports import LeaseLife
+from kvorum.server.ports.clients import LeaseLife
+from kvorum.server.ports.peers import PeerError, PeerRefusedError
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import options_of
 from tests.unit.server.others import Others, recording_log

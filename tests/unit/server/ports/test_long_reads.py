@@ -11,9 +11,9 @@ import pytest
 
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
-from kvorum.server import long_reads
-from kvorum.server.long_reads import LongAnswer, LongRead, LongReads
 from kvorum.server.member import EtcdServer
+from kvorum.server.ports import long_reads
+from kvorum.server.ports.long_reads import LongAnswer, LongRead, LongReads
 from tests.unit.server.members import DEADLINE_S, eventually, running
 
 KEYS = 3000
