@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -60,12 +59,12 @@ def load_pair(context: ssl.SSLContext, cert_file: str, key_file: str, ca_file: s
     known = read_certs(Path(ca_file)) if ca_file and len(chain) == 1 else []
     while found := [ca for ca in known if ca not in chain and is_signed_by(chain[-1], ca)]:
         chain.append(found[0])
-    if len(chain) > 1 and sys.platform == "linux":
-        # OpenSSL takes them from a file alone.
-        with open(os.memfd_create("chain"), "wb") as file, suppress(OSError):
+    if len(chain) > 1:
+        # OpenSSL takes them from a file alone. (Not every Python has `os.memfd_create`.)
+        with suppress(OSError), NamedTemporaryFile() as file:
             file.write(b"".join(one.public_bytes(Encoding.PEM) for one in chain))
             file.flush()
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", key_file, password="")
+            context.load_cert_chain(file.name, key_file, password="")
             return
     context.load_cert_chain(cert_file, key_file, password="")
 
