@@ -32,7 +32,7 @@ from kvorum.rpc.http2.connection import Connection
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import PREFACE, Limits
 from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.pings import KeepAlive, PingPolicy
+from kvorum.rpc.http2.pings import PROBE_ANSWER_S, KeepAlive, PingPolicy
 from kvorum.rpc.http2.streams import Receiver, Stream
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
@@ -45,9 +45,9 @@ PREFACE_S_MAX: Final = 120.0
 """A connection that says nothing at first is closed. Source: grpc-go's connection timeout."""
 DRAIN_S_MAX: Final = 3.0
 """How long requests under way may go on when the member stops."""
-JOINED_PIECES_MAX: Final = 64
-"""Pieces that are put together before they are written; more are small change in a long answer,
-and copying that costs more than handing the system a list."""
+JOINED_BYTES_MAX: Final = 256 * 1024
+"""Pieces of so many bytes in all are put together before they are written. To copy more costs more
+than to hand the system a list."""
 OF_CONNECTIONS: Final = (
     ((socket.IPPROTO_TCP, socket.TCP_NODELAY), 1),
     ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1),
@@ -224,6 +224,7 @@ class ClientConnection(asyncio.Protocol):
         "_listener",
         "_loop",
         "_over",
+        "_ping_timer",
         "_pings",
         "_received_s",
         "_start",
@@ -249,6 +250,7 @@ class ClientConnection(asyncio.Protocol):
         self._received_s = 0.0
         self._keep_alive: asyncio.TimerHandle | None = None
         self._start_timer: asyncio.TimerHandle | None = None
+        self._ping_timer: asyncio.TimerHandle | None = None
 
     # What the event loop calls.
 
@@ -267,11 +269,13 @@ class ClientConnection(asyncio.Protocol):
             return
         self._received_s = self._loop.time()
         http2.receive(data)
+        if http2.ping_answer and self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(PROBE_ANSWER_S, self._answer_ping, http2)
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._over = True
-        for timer in (self._start_timer, self._keep_alive):
+        for timer in (self._start_timer, self._ping_timer, self._keep_alive):
             if timer is not None:
                 timer.cancel()
         if self._http1 is not None:
@@ -352,6 +356,10 @@ class ClientConnection(asyncio.Protocol):
             self._flushing = True
             self._loop.call_soon(self._flush)
 
+    def _answer_ping(self, http2: Connection) -> None:
+        self._ping_timer = None
+        http2.answer_ping()
+
     def _flush(self) -> None:
         self._flushing = False
         if self._over:
@@ -360,8 +368,8 @@ class ClientConnection(asyncio.Protocol):
         assert http2 is not None
         if http2.output:
             output = http2.take_output()
-            if len(output) <= JOINED_PIECES_MAX:
-                self._transport.write(output[0] if len(output) == 1 else b"".join(output))
+            if len(output) == 1 or sum(map(len, output)) <= JOINED_BYTES_MAX:
+                self._transport.write(b"".join(output))
             else:
                 self._transport.writelines(output)
         if not self._stuck:

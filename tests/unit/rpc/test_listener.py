@@ -117,6 +117,15 @@ async def wait_until(done: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
+async def test_every_probe_of_the_bandwidth_is_answered() -> None:
+    async with serving() as (_, _, connect):
+        client = await greet(connect)
+        for stream in (1, 3, 5, 7):
+            said = stream.to_bytes(8, "big")
+            client.send(client.raw.request(stream, ECHO) + http2_frame(PING, 0, 0, said))
+            assert await client.until(PING) == (PING, 1, 0, said)
+
+
 async def test_both_kinds_of_http_share_the_port() -> None:
     async with serving() as (_, _, connect):
         client = await greet(connect)

@@ -132,7 +132,9 @@ class Connection(Sender):
                 return
             self._preface_seen = True
             offset = len(PREFACE)
-        unpack, head_bytes = FRAME_HEAD.unpack_from, FRAME_HEAD_BYTES
+        # With these types compiled code reckons in machine words.
+        unpack: Callable[[bytes, int], tuple[int, int, int, int, int]] = FRAME_HEAD.unpack_from
+        head_bytes = FRAME_HEAD_BYTES
         while end - offset >= head_bytes and not self.closing:
             high, low, kind, flags, stream_id = unpack(data, offset)
             size = high << 8 | low
@@ -144,14 +146,14 @@ class Connection(Sender):
                 offset = start - head_bytes
                 break
             if kind == DATA and self._block is None:
-                self._on_data(flags, stream_id & 0x7FFFFFFF, data[start : start + size])
+                self._on_data(flags, stream_id & 0x7FFFFFFF, data[start:offset])
             elif kind == HEADERS and self._block is None:
                 if flags == END_HEADERS:  # as clients of gRPC send it
-                    self._open(flags, stream_id & 0x7FFFFFFF, data[start : start + size])
+                    self._open(flags, stream_id & 0x7FFFFFFF, data[start:offset])
                 else:
-                    self._on_headers(flags, stream_id & 0x7FFFFFFF, data[start : start + size])
+                    self._on_headers(flags, stream_id & 0x7FFFFFFF, data[start:offset])
             else:
-                self._on_other(kind, flags, stream_id & 0x7FFFFFFF, data[start : start + size])
+                self._on_other(kind, flags, stream_id & 0x7FFFFFFF, data[start:offset])
         self._buffer = data[offset:]
 
     def _is_preface(self, data: bytes) -> bool:
@@ -346,7 +348,10 @@ class Connection(Sender):
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "ping of wrong size")
         if flags & ACK:
             return
-        self.emit(frame(PING, ACK, 0, payload))
+        self.answer_ping()  # answers keep their order
+        self.ping_answer = frame(PING, ACK, 0, payload)
+        if not (self.sent_since_ping and self._pings.probes_often()) or self._blocked:
+            self.answer_ping()
         if self.sent_since_ping:
             self.sent_since_ping = False
             self._pings.note_sent()

@@ -20,6 +20,10 @@ SETTINGS_FRAMES_MAX: Final = 1_000
 """Settings frames of one client in `SETTINGS_PERIOD_S`: each is answered, and may change the window
 of every stream. Clients that measure the bandwidth send one now and then."""
 SETTINGS_PERIOD_S: Final = 60.0
+PROBE_ANSWER_S: Final = 0.05
+"""How long the answer to a frequent probe of the bandwidth waits. Go's clients send such a ping
+behind each response, unless the last one is unanswered. To answer at once doubles the writes to the
+socket. Nothing waits while the client's window is too small: the probes are to find that out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +43,7 @@ class PingPolicy:
         "_clock",
         "_last_s",
         "_min_time_s",
+        "_probed_s",
         "_settings_frames",
         "_settings_since_s",
         "_strikes",
@@ -49,6 +54,7 @@ class PingPolicy:
         self._clock = clock
         self._last_s = float("-inf")
         self._strikes = 0
+        self._probed_s = float("-inf")
         self._settings_frames = 0
         self._settings_since_s = float("-inf")
 
@@ -65,6 +71,11 @@ class PingPolicy:
         """Headers or data went out: grpc-go forgives earlier pings then, as probes of bandwidth."""
         self._strikes = 0
         self._last_s = float("-inf")
+
+    def probes_often(self) -> bool:
+        """A ping has come behind data of ours. True: so has another, a moment ago."""
+        before_s, self._probed_s = self._probed_s, self._clock()
+        return self._probed_s - before_s < 2 * PROBE_ANSWER_S
 
     def note_settings(self) -> None:
         """A settings frame has come.

@@ -58,6 +58,8 @@ class Sender:
         self.held_bytes = 0
         self.sent_since_ping = False
         """Headers or data went out; see `PingPolicy.note_sent`."""
+        self.ping_answer = b""
+        """It waits: the owner calls `answer_ping` within `pings.PROBE_ANSWER_S`."""
         self.response_state = 0
         """What the client's header table knows of our responses; see `rpc.grpc.responses`."""
         self.table_allowed = True
@@ -106,6 +108,7 @@ class Sender:
         self.unsent_bytes += size
         self._blocked[stream.id] = stream
         self._send_pending(stream)
+        self.answer_ping()
 
     def ended(self, stream: Stream) -> None:
         """Our side of the stream is over."""
@@ -126,6 +129,12 @@ class Sender:
     def ping(self) -> None:
         """Ask whether the client is there."""
         self.emit(frame(PING, 0, 0, b"kvorum\0\0"))
+
+    def answer_ping(self) -> None:
+        """Send the answer that waits, if there is one."""
+        if self.ping_answer:
+            self.emit(self.ping_answer)
+            self.ping_answer = b""
 
     def renew_window(self, stream: Stream) -> None:
         """Give the client back what it has used of a stream's window, once it is worth a frame."""

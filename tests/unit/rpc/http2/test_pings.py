@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.http2.errors import ErrorCode, Http2Error
 from kvorum.rpc.http2.pings import (
     IDLE_PING_INTERVAL_S,
@@ -12,7 +13,17 @@ from kvorum.rpc.http2.pings import (
     KeepAlive,
     PingPolicy,
 )
-from tests.unit.rpc.peer import ECHO, PING, STREAM, Clock, RawClient, http2_frame
+from tests.unit.rpc.peer import (
+    DATA,
+    ECHO,
+    PING,
+    SIZED,
+    STREAM,
+    Clock,
+    RawClient,
+    grpc_frame,
+    http2_frame,
+)
 
 A_PING = http2_frame(PING, 0, 0, b"12345678")
 
@@ -83,3 +94,16 @@ def test_pings_beside_calls_are_welcome() -> None:
     client = RawClient()
     for stream in range(1, 201, 2):
         assert client.goaway(client.request(stream, ECHO) + A_PING + A_PING) is None
+
+
+def test_frequent_probes_wait_for_their_answer_unless_a_response_is_long() -> None:
+    client = RawClient()
+
+    def answers(data: bytes) -> int:
+        return sum(kind == PING for kind, *_ in client.receive(data))
+
+    assert answers(client.request(1, ECHO) + A_PING) == 1
+    assert answers(client.request(3, ECHO) + A_PING) == 0
+    long = grpc_frame(RangeRequest(limit=100_000).SerializeToString())
+    assert answers(client.open(5, SIZED) + http2_frame(DATA, 1, 5, long)) == 1
+    assert answers(A_PING) == 1  # the response waits for a larger window
