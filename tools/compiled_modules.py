@@ -15,8 +15,8 @@ from setuptools import Distribution
 # isort: split
 from mypyc.build import mypycify  # looks whether setuptools is there
 
-OPTIMIZE = os.environ.get("OPTIMIZE", "1")
-"""As in gcc's `-O1`. 0 takes a fifth of the time, and is for tests."""
+OPTIMIZE = os.environ.get("OPTIMIZE", "2")
+"""As in gcc's `-O2`. 0 takes a fifth of the time, and is for tests."""
 
 
 class CompiledModules(BuildHookInterface[Any]):

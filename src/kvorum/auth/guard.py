@@ -34,6 +34,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
+from kvorum.proto.stand_ins import PlainTxn
 
 
 class AuthInfo(NamedTuple):
@@ -146,6 +147,8 @@ class Guard:
         self._txn(who, request, whole=True)
 
     def _txn(self, who: AuthInfo, request: TxnRequest, *, whole: bool = False) -> None:
+        if isinstance(request, PlainTxn):
+            request = request.message()
         # Both branches, whichever will be taken: else its outcome would tell what was compared.
         for compare in request.compare:
             self._read(who, compare.key, compare.range_end)

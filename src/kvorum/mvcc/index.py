@@ -112,7 +112,7 @@ class KeyIndex:
     def put(self, key: bytes, row: bytes, main: int) -> tuple[int, int]:
         """Add a put. Returns the create revision and the version that it gives the key."""
         records = self.records
-        record = self.record(key)
+        record = records.get(key) or self.record(key)
         if record is None:
             records[key] = row
             self.live.add(key)
@@ -132,7 +132,8 @@ class KeyIndex:
             create = int.from_bytes(record[:8], "big")
             self.records[key] = put_head(row, create, 2) + record + PUT_PADDING
             return create, 2
-        create, version = numbers_of(record)
+        numbers: tuple[int, int] = numbers_of(record)
+        create, version = numbers
         if not create:  # a tombstone's
             create = main
         version += 1

@@ -10,13 +10,15 @@ Source: etcd api/mvccpb/kv.proto; docs/facts/disk.md, "Buckets".
 
 from __future__ import annotations
 
+from typing import Final
+
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.errors import CorruptionError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import CONTINUED, LAST, varint
 
-_SHORT_HEADS = [b"\x0a" + varint(size) for size in range(256)]
+_SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
 """What stands before a key of so many bytes."""
 
 

@@ -74,7 +74,7 @@ class _FieldPrefixes(dict[int, bytes]):
         return prefix
 
 
-_KVS = _FieldPrefixes(b"\x12")  # RangeResponse.kvs and PutResponse.prev_kv are both field 2
+_KVS: Final = _FieldPrefixes(b"\x12")  # RangeResponse.kvs and PutResponse.prev_kv are both field 2
 _PREV_KVS = _FieldPrefixes(b"\x1a")  # DeleteRangeResponse.prev_kvs
 
 
@@ -280,7 +280,7 @@ def get_alone(store: Store, key: bytes, head: bytes) -> bytes:
         return head
     row = record[:PUT_ROW_BYTES]
     stored = store.backend.get(KEY, row) or store.value(row)
-    return b"%b%b%b\x20\x01" % (head, _KVS[len(stored)], stored)
+    return b"".join((head, _KVS[len(stored)], stored, b"\x20\x01"))
 
 
 # Put.

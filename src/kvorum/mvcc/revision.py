@@ -10,18 +10,19 @@ Source: docs/facts/disk.md, "Revisions".
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from kvorum.errors import CorruptionError
 
-TOMBSTONE_MARK = b"t"
-PUT_ROW_BYTES = 17
-TOMBSTONE_ROW_BYTES = 18
+TOMBSTONE_MARK: Final = b"t"
+PUT_ROW_BYTES: Final = 17
+TOMBSTONE_ROW_BYTES: Final = 18
 
 NEVER_COMPACTED = -1
 """The compaction revision of a store that has not been compacted; HashKV reports it."""
 
 # Most transactions change a handful of keys.
-_SUFFIXES = [b"_" + sub.to_bytes(8, "big") for sub in range(256)]
+_SUFFIXES: Final = [b"_" + sub.to_bytes(8, "big") for sub in range(256)]
 _TOMBSTONE_ENDS = [bytes((low,)) + TOMBSTONE_MARK for low in range(256)]
 
 

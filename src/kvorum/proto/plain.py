@@ -1,7 +1,7 @@
-"""The usual put and the usual get, read without the protobuf library.
+"""The usual put, get and transaction, read without the protobuf library.
 
-A message object costs a request 1 to 2 µs, from its parsing to its end in memory. What is read here
-takes a third of it, and is to everybody who asks a `PutRequest` or a `RangeRequest`.
+A message object costs a request 1 to 2 µs, from its parsing to its end in memory, and a transaction
+is nine such objects. What is read here takes a third of that.
 """
 
 from __future__ import annotations
@@ -9,36 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
+from kvorum.errors import DecodeError
+from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
+from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
+from kvorum.proto.wire import read_varint, varint
 
-
-class PlainPut:
-    """A put of a key and a value, and nothing else."""
-
-    __slots__ = ("key", "value")
-    __class__ = PutRequest  # type: ignore[assignment]
-    lease = 0
-    prev_kv = ignore_value = ignore_lease = False
-
-    def __init__(self, key: bytes, value: bytes) -> None:
-        self.key = key
-        self.value = value
-
-
-class PlainGet:
-    """A linearizable get of one key as it is."""
-
-    __slots__ = ("key",)
-    __class__ = RangeRequest  # type: ignore[assignment]
-    range_end = b""
-    serializable = False
-
-    def __init__(self, key: bytes) -> None:
-        self.key = key
-
-    def ListFields(self) -> Any:
-        """As a message has it, for lines of the log."""
-        return RangeRequest(key=self.key).ListFields()
+_BY_MOD: Final = b"\x10\x02\x1a"
+"""How a compare begins that wants an equal mod revision: its target, and the tag of its key."""
 
 
 def plain_put(raw: bytes) -> PlainPut | None:
@@ -70,11 +47,53 @@ def plain_get(raw: bytes) -> PlainGet | None:
     return None
 
 
-Plain = Mapping[Any, Callable[[bytes], PlainPut | PlainGet | None]]
+def plain_txn(raw: bytes) -> PlainTxn | None:
+    """What `raw` says, if that is kube-apiserver's write of a key of up to some 115 bytes.
+
+    The parts are taken from where they would be. Then what stands around the value is written anew
+    from them: only if that gives the same bytes does every member read the same in `raw`.
+    """
+    if raw[2:5] != _BY_MOD:
+        return None
+    try:
+        key_end = 6 + raw[5]
+        revision, compare_end = read_varint(raw, key_end + 1)
+        named = b"\x0a" + raw[5:key_end]
+        put_start = raw.index(named, compare_end)
+        size, start = read_varint(raw, put_start + len(named) + 1)
+        end = start + size
+        lease = read_varint(raw, end + 1)[0] if raw[end : end + 1] == b"\x18" else 0
+    except (IndexError, ValueError, DecodeError):
+        return None
+    if (
+        key_end == 6
+        or compare_end > 0x81
+        or not start < end <= len(raw)
+        or (revision | lease) >> 63
+    ):
+        return None
+    compare = raw[2:key_end] + b"\x30" + varint(revision)
+    before = named + b"\x12" + varint(size)
+    behind = b"\x18" + varint(lease) if lease else b""
+    put_bytes = len(before) + size + len(behind)
+    put = b"\x12" + varint(put_bytes)
+    success = b"\x12" + varint(len(put) + put_bytes)
+    if raw[:start] != b"".join((b"\x0a", varint(len(compare)), compare, success, put, before)):
+        return None
+    gets = len(raw) > end + len(behind)
+    if gets:
+        behind += b"\x1a" + varint(len(named) + 2) + b"\x0a" + varint(len(named)) + named
+    if raw[end:] != behind:
+        return None
+    return PlainTxn(raw, raw[6:key_end], revision, raw[start:end], lease, gets)
+
+
+Plain = Mapping[Any, Callable[[bytes], object]]
 """Functions that read messages, by the class of the message."""
 
 PLAIN: Final[Plain] = {
     PutRequest: plain_put,
     RangeRequest: plain_get,
+    TxnRequest: plain_txn,
 }
 """None is the answer to all that is not as usual: let the library read it."""

@@ -8,17 +8,19 @@ Source: the protobuf encoding specification (base-128 varints, length-delimited 
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvorum.errors import DecodeError
 
-UINT64_MASK = (1 << 64) - 1
+UINT64_MASK: Final = (1 << 64) - 1
 _ONE_BYTE = [bytes((n,)) for n in range(0x80)]
 _MORE_FOLLOW = [bytes((n | 0x80,)) for n in range(0x80)]
 # Put together and not made one by one, which takes 10 ms of each start.
 _TWO_BYTES = [low + high for high in _ONE_BYTE for low in _MORE_FOLLOW]
-CONTINUED = [low + high for high in _MORE_FOLLOW for low in _MORE_FOLLOW]
+CONTINUED: Final = [low + high for high in _MORE_FOLLOW for low in _MORE_FOLLOW]
 """Two bytes that go on, for each number below 0x4000: revisions up to 2^28 take two look-ups
 (150 ns) where the loop takes 600."""
-LAST = _ONE_BYTE + _TWO_BYTES[0x80:]
+LAST: Final = _ONE_BYTE + _TWO_BYTES[0x80:]
 """Each number below 0x4000 as a varint."""
 
 

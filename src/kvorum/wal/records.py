@@ -14,7 +14,7 @@ Source: etcd server/storage/wal, walpb/record.proto; docs/facts/disk.md, "Log re
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final
@@ -39,7 +39,7 @@ _PADDING: Final = [bytes(n) for n in range(8)]
 # What is added to the length field for so many bytes of padding.
 _PADDING_FLAG: Final = [0] + [(0x80 | n) << 56 for n in range(1, 8)]
 
-extend_crc = google_crc32c.extend
+extend_crc: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
 # Base-128 digits, two at a time: with both continuation bits set, and as the end of a number.
 _INNER: Final = wire.CONTINUED
@@ -124,7 +124,7 @@ class Encoder:
             if data is None:
                 body = head + varint(entry.index)
             else:
-                body = b'%b%b"%b%b' % (head, varint(entry.index), varint(len(data)), data)
+                body = b"".join((head, varint(entry.index), b'"', varint(len(data)), data))
             crc = extend_crc(crc, body)
             if crc < 0x1000_0000:
                 digits = varint(crc)

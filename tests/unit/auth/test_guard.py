@@ -21,6 +21,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission
+from kvorum.proto.plain import plain_txn
 from kvorum.proto.rpc_pb2 import (
     AuthDisableRequest,
     Compare,
@@ -34,6 +35,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.storage import Backend
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
+from tests.unit.proto.test_plain import kube_txn
 
 LEASED = {1: [b"a1"], 2: [b"a1", b"z"]}
 KEYS = [b"a", b"a\0", b"b", b"c", b"d"]
@@ -93,6 +95,7 @@ PERMITTED: tuple[Any, ...] = (
     LeaseRevokeRequest(ID=9),
     LeaseGrantRequest(TTL=1),
     TxnRequest(),
+    plain_txn(kube_txn(b"a", lease=1).SerializeToString()),
     TxnRequest(compare=[Compare(key=b"l")], success=[put_op(b"a"), range_op(b"l")]),
 )
 DENIED: tuple[Any, ...] = (
@@ -108,11 +111,13 @@ DENIED: tuple[Any, ...] = (
     TxnRequest(success=[range_op(b"z")]),
     TxnRequest(failure=[put_op(b"z")]),
     TxnRequest(success=[delete(b"z")]),
+    plain_txn(kube_txn(b"c").SerializeToString()),
     AuthDisableRequest(),
     requests.AuthUserAddRequest(name=b"new"),
 )
 HOLES: tuple[Any, ...] = (
     TxnRequest(success=[put(b"a", lease=2)]),
+    plain_txn(kube_txn(b"a", lease=2).SerializeToString()),
     TxnRequest(success=[txn_op(put_op(b"z"))]),
     TxnRequest(failure=[txn_op(compare=[Compare(key=b"z")])]),
 )

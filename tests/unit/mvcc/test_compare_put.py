@@ -7,46 +7,36 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import LeaseNotFoundError
-from kvorum.mvcc.compare_put import recognised
+from kvorum.mvcc.compare_put import compare_and_put
 from kvorum.mvcc.txn import apply_txn
-from kvorum.proto.rpc_pb2 import (
-    Compare,
-    RequestOp,
-    TxnRequest,
-)
-from tests.unit.mvcc.stores import delete_op, open_client, put_op, range_op
+from kvorum.proto.plain import plain_txn
+from kvorum.proto.rpc_pb2 import TxnRequest
+from tests.unit.mvcc.stores import delete_op, open_client
+from tests.unit.proto.test_plain import kube_txn
 
-KEYS = st.sampled_from([b"a", b"b", b"c" * 130])
+KEYS = st.sampled_from([b"a", b"b", b"c" * 110])
 LEASE = 7
-
-
-@st.composite
-def compares(draw: st.DrawFn) -> Compare:
-    target = draw(st.sampled_from(["version", "create_revision", "mod_revision", "lease"]))
-    return Compare(
-        key=draw(KEYS),
-        target=["version", "create_revision", "mod_revision", "value", "lease"].index(target),
-        result=draw(st.integers(0, 3)),
-        **{target: draw(st.integers(0, 8))},
-    )
-
-
-@st.composite
-def transactions(draw: st.DrawFn) -> TxnRequest:
-    lease = draw(st.sampled_from([0, 0, LEASE]))
-    success = put_op(draw(KEYS), draw(st.binary(max_size=200)), lease=lease)
-    failure = draw(st.sampled_from([[], [range_op(b"a")], [range_op(b"b")]]))
-    return TxnRequest(compare=[draw(compares())], success=[success], failure=failure)
+WRITES = st.builds(
+    kube_txn,
+    key=KEYS,
+    revision=st.integers(0, 8),
+    value=st.binary(min_size=1, max_size=200),
+    lease=st.sampled_from([0, 0, LEASE]),
+    gets=st.booleans(),
+)
 
 
 @settings(max_examples=30)
-@given(requests=st.lists(transactions(), min_size=10, max_size=30))
-def test_it_does_what_any_transaction_does(requests: list[TxnRequest]) -> None:
+@given(steps=st.lists(st.tuples(WRITES, st.none() | KEYS), min_size=10, max_size=30))
+def test_it_does_what_any_transaction_does(steps: list[tuple[TxnRequest, bytes | None]]) -> None:
     with open_client(LEASE) as quick, open_client(LEASE) as usual:
-        for request in requests:
-            parts = recognised(request)
+        for request, deleted in steps:
+            parts = plain_txn(request.SerializeToString())
             assert parts is not None
-            assert parts.apply(quick.store) == apply_txn(usual.store, request)
+            assert compare_and_put(quick.store, parts) == apply_txn(usual.store, request)
+            if deleted:
+                for client in (quick, usual):
+                    apply_txn(client.store, TxnRequest(success=[delete_op(deleted)]))
         assert quick.store.hash_kv() == usual.store.hash_kv()
         assert quick.store.leases == usual.store.leases
         assert repr(quick.events) == repr(usual.events)
@@ -55,37 +45,8 @@ def test_it_does_what_any_transaction_does(requests: list[TxnRequest]) -> None:
 
 def test_a_lease_that_is_not_there_is_refused_before_anything_changes() -> None:
     with open_client() as client:
-        request = TxnRequest(compare=[Compare(key=b"a")], success=[put_op(b"a", lease=LEASE)])
-        parts = recognised(request)
+        parts = plain_txn(kube_txn(lease=LEASE).SerializeToString())
         assert parts is not None
         with pytest.raises(LeaseNotFoundError):
-            parts.apply(client.store)
+            compare_and_put(client.store, parts)
         assert client.store.revision == 1
-
-
-@pytest.mark.parametrize(
-    "changed",
-    [
-        {"compare": []},
-        {"compare": [Compare(key=b"a"), Compare(key=b"b")]},
-        {"compare": [Compare(key=b"a", range_end=b"b")]},
-        {"compare": [Compare()]},
-        {"success": []},
-        {"success": [put_op(b"a"), put_op(b"b")]},
-        {"success": [put_op(b"")]},
-        {"success": [put_op(b"a", prev_kv=True)]},
-        {"success": [put_op(b"a", ignore_value=True)]},
-        {"success": [put_op(b"a", ignore_lease=True)]},
-        {"success": [delete_op(b"a")]},
-        {"failure": [range_op(b"a"), range_op(b"b")]},
-        {"failure": [range_op(b"")]},
-        {"failure": [range_op(b"a", revision=3)]},
-        {"failure": [range_op(b"a", keys_only=True)]},
-        {"failure": [put_op(b"a")]},
-        {"failure": [RequestOp()]},
-    ],
-)
-def test_everything_else_is_left_to_the_usual_way(changed: dict[str, list[object]]) -> None:
-    parts = {"compare": [Compare(key=b"a")], "success": [put_op(b"a")], "failure": [range_op(b"a")]}
-    assert recognised(TxnRequest(**parts)) is not None
-    assert recognised(TxnRequest(**parts | changed)) is None

@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvorum.proto.plain import PlainGet, PlainPut, plain_get, plain_put
-from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
+from kvorum.proto.plain import plain_get, plain_put, plain_txn
+from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.server.metrics.request_text import compact
+from tests.unit.mvcc.stores import delete_op, put_op, range_op
 
 
 @pytest.mark.parametrize("key_bytes", [1, 16, 127])
@@ -70,3 +72,83 @@ def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
 )
 def test_any_other_get_is_left_to_the_library(fields: dict[str, Any]) -> None:
     assert plain_get(RangeRequest(**fields).SerializeToString()) is None
+
+
+def by_mod(key: bytes = b"a", revision: int = 0, **more: Any) -> Compare:
+    return Compare(key=key, target=Compare.MOD, mod_revision=revision, **more)
+
+
+def kube_txn(
+    key: bytes = b"a", revision: int = 0, value: bytes = b"v", lease: int = 0, gets: bool = True
+) -> TxnRequest:
+    """What kube-apiserver writes with."""
+    return TxnRequest(
+        compare=[by_mod(key, revision)],
+        success=[put_op(key, value, lease=lease)],
+        failure=[range_op(key)] * gets,
+    )
+
+
+def written_again(txn: PlainTxn) -> bytes:
+    return kube_txn(txn.key, txn.revision, txn.value, txn.lease, txn.gets).SerializeToString()
+
+
+@pytest.mark.parametrize("key_bytes", [1, 113])
+@pytest.mark.parametrize("value_bytes", [1, 120, 128, 16_384, 1_500_000])
+def test_a_usual_transaction_is_read_as_the_library_reads_it(
+    key_bytes: int, value_bytes: int
+) -> None:
+    for number, gets in ((0, False), (128, True), (2**63 - 1, False)):
+        request = kube_txn(b"k" * key_bytes, number, b"v" * value_bytes, number, gets)
+        txn = plain_txn(request.SerializeToString())
+        assert type(txn) is PlainTxn
+        assert isinstance(txn, TxnRequest)
+        assert written_again(txn) == request.SerializeToString()
+        assert txn.message() == request
+
+
+def test_no_damaged_transaction_is_taken_for_another() -> None:
+    """What is read by hand goes into the log as it is, where stock members read it too."""
+    raw = kube_txn(b"key", 300, b"value", 5).SerializeToString()
+    taken = 0
+    for at in range(len(raw) + 1):
+        assert plain_txn(raw[:at]) is None or written_again(plain_txn(raw[:at])) == raw[:at]
+        for byte in range(256):
+            for rest in (raw[at:], raw[at + 1 :]):
+                damaged = raw[:at] + bytes([byte]) + rest
+                if (txn := plain_txn(damaged)) is not None:
+                    assert written_again(txn) == damaged
+                    taken += 1
+    assert taken > 1000
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        {"compare": []},
+        {"compare": [by_mod(), by_mod(b"b")]},
+        {"compare": [by_mod(range_end=b"b")]},
+        {"compare": [by_mod(result=Compare.GREATER)]},
+        {"compare": [by_mod(b"b")]},
+        {"compare": [Compare(key=b"a", version=0)]},
+        {"compare": [Compare()]},
+        {"success": []},
+        {"success": [put_op(b"a", b"v"), put_op(b"b")]},
+        {"success": [put_op(b"")]},
+        {"success": [put_op(b"a", b"v", prev_kv=True)]},
+        {"success": [put_op(b"a", b"v", ignore_value=True)]},
+        {"success": [put_op(b"a", b"v", ignore_lease=True)]},
+        {"success": [delete_op(b"a")]},
+        {"failure": [range_op(b"a"), range_op(b"b")]},
+        {"failure": [range_op(b"")]},
+        {"failure": [range_op(b"b")]},
+        {"failure": [range_op(b"a", revision=3)]},
+        {"failure": [range_op(b"a", keys_only=True)]},
+        {"failure": [put_op(b"a", b"v")]},
+        {"failure": [RequestOp()]},
+    ],
+)
+def test_any_other_transaction_is_left_to_the_library(changed: dict[str, list[object]]) -> None:
+    parts = {"compare": [by_mod()], "success": [put_op(b"a", b"v")], "failure": [range_op(b"a")]}
+    assert plain_txn(TxnRequest(**parts).SerializeToString()) is not None
+    assert plain_txn(TxnRequest(**parts | changed).SerializeToString()) is None

@@ -67,10 +67,8 @@ class GrpcApp(CallServer):
         self._tracer = tracer
         self._callers: CallersMethods
         self._guard = guard
-        self._unary_call: Callable[..., UnaryCall] = UnaryCall
         self._stream_call: Callable[..., StreamCall] = StreamCall
         if tracer is not None:
-            self._unary_call = partial(TracedUnaryCall, tracer)
             self._stream_call = partial(TracedStreamCall, tracer)
         self._set_methods(unary, streams)
         if guard is not None:
@@ -102,9 +100,12 @@ class GrpcApp(CallServer):
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
         """Begin a call; what it returns gets the request's data."""
         path = (headers.reading or head_of(headers)).path
-        unary = self.unary_methods.get(path)
+        unary, tracer = self.unary_methods.get(path), self._tracer
         if unary is not None:
-            return self._unary_call(self, *unary, stream, headers)
+            kind, answer, figures = unary
+            if tracer is None:
+                return UnaryCall(self, kind, answer, figures, stream, headers)
+            return TracedUnaryCall(tracer, self, kind, answer, figures, stream, headers)
         streaming = self._streams.get(path)
         if streaming is not None:
             kind, method, figures = streaming

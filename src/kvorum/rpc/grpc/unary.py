@@ -6,7 +6,7 @@ Source: as `rpc.grpc.calls`.
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError, malformed, status_of
@@ -21,8 +21,6 @@ from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import EndedCall, MethodFigures
 from kvorum.server.ports.long_reads import LongAnswer, LongRead
 from kvorum.server.ports.proposal import Proposal
-
-_number: Final = int.from_bytes
 
 
 class UnaryCall:
@@ -68,7 +66,8 @@ class UnaryCall:
             return  # answered already; more of the client's data changes nothing
         size = len(chunk) - HEAD_BYTES
         # One chunk that is exactly one plain message is by far the usual case.
-        if self._reader is None and size >= 0 and _number(chunk[:HEAD_BYTES], "big") == size:
+        is_whole = size >= 0 and chunk.startswith(size.to_bytes(HEAD_BYTES, "big"))
+        if is_whole and self._reader is None:
             if size > self._server.size_max:
                 self._refuse(too_large(size, self._server.size_max))
             else:

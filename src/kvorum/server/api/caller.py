@@ -47,6 +47,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     WatchCreateRequest,
 )
+from kvorum.proto.stand_ins import PlainTxn
 from kvorum.proto.versions import Version
 from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.applier import Judged
@@ -61,6 +62,8 @@ from kvorum.server.ports.clients import (
     WatchSink,
 )
 from kvorum.server.ports.long_reads import LongRead
+from kvorum.server.ports.proposal import Proposal
+from kvorum.server.replication.proposals import canonical
 from kvorum.server.snapshots.sending import SnapshotSource
 
 V3_5: Final = Version(3, 5)
@@ -113,7 +116,8 @@ class CallerApi(MemberApi):
         self._caller = caller
         self._guard = self._state.guard
         self._read_freely = self._read
-        self._propose = self._ask = self._ask_canonical = self._propose_as_caller
+        self._propose = self._propose_as_caller
+        self._ask_canonical = self._ask_as_caller
         self._read = self._read_as_caller
 
     # Who asks.
@@ -156,9 +160,16 @@ class CallerApi(MemberApi):
     def _propose_as_caller(
         self, tag: bytes, raw: bytes, method: Callable[[Any], bytes], request: Any
     ) -> asyncio.Future[bytes]:
+        self._who()  # a stranger is told that first, whatever is wrong with the request
+        return self._ask_as_caller(tag, canonical(request, raw), method, request).future()
+
+    def _ask_as_caller(
+        self, tag: bytes, raw: bytes, method: Callable[[Any], bytes], request: Any
+    ) -> Proposal:
         who = self._who()
         signed = entries.signature(*who) if who.user else b""
-        return self._proposals.propose(tag, raw, Judged(self._guard, who, method), request, signed)
+        judged = Judged(self._guard, who, method)
+        return self._proposals.ask_canonical(tag, raw, judged, request, signed)
 
     def _read_as_caller(
         self, serializable: bool, answer: Callable[[Any], bytes | LongRead], request: Any
@@ -361,6 +372,8 @@ def _status_text(error: WireError) -> str:
 
 def _has_holes(request: TxnRequest) -> bool:
     """Whether it has what stock 3.5.1 does not look at."""
+    if isinstance(request, PlainTxn):
+        request = request.message()
     return any(
         operation.HasField("request_txn")
         or operation.request_put.prev_kv

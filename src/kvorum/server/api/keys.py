@@ -7,20 +7,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from functools import partial
 from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import AnswerTooLargeError, WireError
 from kvorum.mvcc import checks, requests
 from kvorum.mvcc import txn as transactions
-from kvorum.mvcc.compare_put import recognised
 from kvorum.mvcc.long_reads import Steps, is_long_txn, long_range, long_txn, range_keys
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.reach import check_reach
 from kvorum.mvcc.store import Store
 from kvorum.proto import entries
-from kvorum.proto.plain import PlainGet, PlainPut, plain_put
+from kvorum.proto.plain import plain_put
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -28,6 +26,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
+from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
@@ -68,7 +67,6 @@ class KeysApi:
         self._has_room = state.quota.has_room
         self._txn_overhead_bytes = PUT_OVERHEAD_BYTES * options.max_txn_ops
         self._propose: Propose = proposals.propose
-        self._ask: Ask = proposals.ask
         self._ask_canonical: Ask = proposals.ask_canonical
         self._ask_all = proposals.ask_all
         self._reads = reads
@@ -147,14 +145,10 @@ class KeysApi:
         return self._propose(entries.DELETE_RANGE, raw, self._applier.delete_range, request)
 
     def txn(self, request: TxnRequest, raw: bytes) -> Response | ReadResponse:
-        parts = recognised(request)
-        if (
-            parts is not None
-            and self._options.max_txn_ops
-            and self._has_room(self._txn_overhead_bytes + len(raw))
-        ):
-            method = partial(self._applier.compare_and_put, parts)
-            return self._ask(entries.TXN, raw, method, request)
+        if isinstance(request, PlainTxn):
+            if self._options.max_txn_ops and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
+                return self._ask_canonical(entries.TXN, raw, self._applier.compare_and_put, request)
+            request = request.message()
         looks: list[checks.Look] = []
         does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
         if not does:

@@ -28,7 +28,7 @@ from kvorum.errors import (
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import requests
 from kvorum.mvcc import txn as transactions
-from kvorum.mvcc.compare_put import CompareAndPut
+from kvorum.mvcc.compare_put import compare_and_put
 from kvorum.mvcc.write import put_alone
 from kvorum.proto import entries
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
@@ -55,6 +55,7 @@ from kvorum.proto.rpc_pb2 import (
     PutRequest,
     TxnRequest,
 )
+from kvorum.proto.stand_ins import PlainTxn
 from kvorum.proto.versions import Version, parse_version
 from kvorum.proto.wire import delimited
 from kvorum.server.apply.alarms import Alarm, alarm_member
@@ -181,11 +182,11 @@ class Applier:
         self._note_growth(request)
         return self._headers.at(self._store.revision) + body if awaited else b""
 
-    def compare_and_put(self, parts: CompareAndPut, request: TxnRequest) -> bytes:
+    def compare_and_put(self, request: PlainTxn) -> bytes:
         """As `txn`, of a request whose parts are known."""
         self._check_alarms(grows=True)
-        body = parts.apply(self._store)
-        self._note_growth(request)
+        body = compare_and_put(self._store, request)
+        self._note_growth()
         return self._headers.at(self._store.revision) + body
 
     def read_txn(self, request: TxnRequest) -> bytes:

@@ -34,8 +34,16 @@ if TYPE_CHECKING:
 
 Propose = Callable[[bytes, bytes, ApplyMethod, Any], "asyncio.Future[bytes]"]
 """See `Proposals.propose`."""
-Ask = Callable[[bytes, bytes, ApplyMethod, Any], "Proposal | asyncio.Future[bytes]"]
-"""See `Proposals.ask`."""
+Ask = Callable[[bytes, bytes, ApplyMethod, Any], Proposal]
+"""See `Proposals.ask_canonical`."""
+
+
+def canonical(request: Any, raw: bytes) -> bytes:
+    """As `entries.canonical`. Raises StatusError: other members could not read the request."""
+    try:
+        return entries.canonical(request, raw)
+    except DecodeError as error:
+        raise malformed(str(error)) from error
 
 
 def _plain_timeout(_: float) -> WireError:
@@ -149,22 +157,7 @@ class Proposals:
             RequestTooLargeError, TooManyRequestsError: nothing was proposed.
             StatusError: other members could not read the request.
         """
-        return self.ask(tag, raw, method, request, signed).future()
-
-    def ask(
-        self,
-        tag: bytes,
-        raw: bytes,
-        method: ApplyMethod,
-        request: Any,
-        signed: bytes = b"",
-    ) -> Proposal:
-        """As `propose`, for the hot path."""
-        try:
-            raw = entries.canonical(request, raw)
-        except DecodeError as error:
-            raise malformed(str(error)) from error
-        return self.ask_canonical(tag, raw, method, request, signed)
+        return self.ask_canonical(tag, canonical(request, raw), method, request, signed).future()
 
     def ask_canonical(
         self,
@@ -174,7 +167,7 @@ class Proposals:
         request: Any,
         signed: bytes = b"",
     ) -> Proposal:
-        """As `ask`, of bytes that are as `entries.canonical` gives them."""
+        """As `propose`, for the hot path: of bytes that are as `canonical` gives them."""
         data = entries.encode(tag, raw, self._ids.next(), signed)
         if len(data) > self._size_max:
             raise RequestTooLargeError
