@@ -14,7 +14,7 @@ from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
 from tests.runbook.commands import wait_until
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35
+from tests.stock import require_stock_35, require_stock_36
 
 DEADLINE_S = 10.0
 NONE, NOSPACE, CORRUPT = 0, 1, 2
@@ -137,7 +137,10 @@ REQUESTS: list[tuple[str, Any, Any]] = [
 def members() -> Iterator[tuple[Member, Member]]:
     """The server under test, and stock 3.5."""
     require_stock_35()
-    with start_server() as ours, start_server("stock") as stock:
+    with (
+        start_server(extra_flags=["--emulated-version=3.5"]) as ours,
+        start_server("stock") as stock,
+    ):
         pair = (Member(ours), Member(stock))
         for member in pair:
             member.prepare()
@@ -159,6 +162,20 @@ def test_an_alarm_forbids_what_stocks_forbids(
             wait_until(member.answers, "the member is back")
         told.append((raised, member.verdicts(), member.errors()))
     assert told[0] == told[1]
+
+
+def test_a_full_cluster_of_36_refuses_puts_in_nested_transactions_too() -> None:
+    """Members decide this when they apply, so those of one cluster must agree."""
+    told = []
+    for kind in ("kvorum", str(require_stock_36().etcd)):
+        with start_server(kind) as server:
+            member = Member(server)
+            with member.channel:
+                member.prepare()
+                member.alarm(ACTIVATE, NOSPACE)
+                told.append(member.verdicts())
+    assert told[0] == told[1]
+    assert "space exceeded" in told[0]["txn nested put"]
 
 
 def test_alarms_are_listed_and_disarmed_as_stocks(members: tuple[Member, Member]) -> None:

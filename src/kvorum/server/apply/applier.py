@@ -177,7 +177,8 @@ class Applier:
         return self._headers.at(self._store.revision) + body if awaited else b""
 
     def txn(self, request: TxnRequest, *, awaited: bool = True) -> bytes:
-        self._check_alarms(grows=self._alarms.no_space and txn_cost(request) > 0)
+        nested = self._store.rules.nested_puts_grow
+        self._check_alarms(grows=self._alarms.no_space and txn_cost(request, nested=nested) > 0)
         body = transactions.apply_txn(self._store, request, awaited=awaited)
         self._note_growth(request)
         return self._headers.at(self._store.revision) + body if awaited else b""

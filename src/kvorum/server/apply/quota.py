@@ -120,20 +120,20 @@ def put_cost(request: PutRequest) -> int:
     return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
 
 
-def txn_cost(request: TxnRequest) -> int:
+def txn_cost(request: TxnRequest, *, nested: bool = True) -> int:
     """As `put_cost`, of a transaction: of its dearer branch.
 
-    Puts in a transaction within the transaction count nothing. All members must agree on what
-    costs something, for that is what they refuse under an alarm; stock counts so.
+    Without `nested`, transactions within it count nothing; see `Rules.nested_puts_grow`.
     """
-    return max(_branch_cost(request.success), _branch_cost(request.failure))
+    return max(
+        sum(_operation_cost(operation, nested) for operation in branch)
+        for branch in (request.success, request.failure)
+    )
 
 
-def _branch_cost(branch: Any) -> int:
-    return sum(_operation_cost(operation) for operation in branch)
-
-
-def _operation_cost(operation: RequestOp) -> int:
+def _operation_cost(operation: RequestOp, nested: bool) -> int:
+    if nested and operation.HasField("request_txn"):
+        return txn_cost(operation.request_txn)
     return put_cost(operation.request_put) if operation.HasField("request_put") else 0
 
 

@@ -68,7 +68,7 @@ async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int =
         ([put_op(b"key", b"value")], [], 264),
         ([put_op(b"a"), put_op(b"b"), delete_op(b"c")], [], 514),
         ([put_op(b"a")], [put_op(b"a"), put_op(b"b")], 514),
-        ([nested(put_op(b"a", b"x" * 1000))], [], 0),  # as stock counts
+        ([nested(put_op(b"a", b"x" * 1000))], [], 1257),
     ],
 )
 def test_a_transaction_costs_what_its_dearer_branch_puts(
