@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 
 import pytest
 
 from kvorum.cli.etcd.gateway import start
+from tests.certificates import Certificates
 from tests.interop.betweens import defaults, own_refusal, refusal, start_between
+from tests.interop.test_secured_clients import curl, secured
 from tests.runbook.commands import CLIENTS, output_of
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
@@ -40,6 +43,49 @@ def test_it_refuses_to_start_as_stock_does(
     require_stock_35()
     flags = [f"--listen-addr=127.0.0.1:{free_port()}", *flags]
     assert own_refusal(capfd, "gateway", *flags) == refusal("gateway", *flags)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_a_gateway_refuses_itself_as_an_endpoint(
+    host: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """CVE-2020-15114: one client made it connect to itself until it had no files left."""
+    require_stock_35()
+    port = free_port()
+    flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.1:1,{host}:{port}"]
+    assert own_refusal(capfd, "gateway", *flags) == refusal("gateway", *flags)
+
+
+def test_a_gateway_on_all_addresses_refuses_each_of_them(capfd: pytest.CaptureFixture[str]) -> None:
+    port = free_port()
+    flags = [f"--listen-addr=0.0.0.0:{port}", f"--endpoints=127.0.0.2:{port}"]
+    code, told = own_refusal(capfd, "gateway", *flags)
+    assert code == 1
+    assert "should not resolve to the gateway listen addr" in told
+
+
+def test_an_endpoint_at_another_address_may_have_the_port_of_the_gateway() -> None:
+    port = free_port()
+    flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.2:{port}"]
+    with start_between("gateway", *flags) as gateway:
+        assert gateway.process.poll() is None
+
+
+def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
+    """CVE-2020-15136, GHSA-h8g9-6gvh-5mrc: operators believed that the gateway does."""
+    certificates = Certificates(tmp_path)
+    ca = certificates.ca
+    with (
+        secured("kvorum", certificates.server) as server,
+        start_between(
+            "gateway", f"--endpoints={server.secure_url}", f"--trusted-ca-file={ca}"
+        ) as gateway,
+    ):
+        assert "the gateway does not check --endpoints" in gateway.log_text()
+        assert curl(f"https://{gateway.target}/health", ca)[0]
+        for foreign, own in zip(certificates.other.server, certificates.server, strict=True):
+            foreign.replace(own)
+        assert not curl(f"https://{gateway.target}/health", ca)[0]
 
 
 def test_clients_notice_nothing() -> None:

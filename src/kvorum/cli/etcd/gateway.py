@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import sys
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
 
 import uvloop
@@ -54,7 +57,7 @@ def start(call: Call) -> None:
     raise_file_limit()
     try:
         remotes = _remotes(call, log)
-        listener = bind_to(call.text("listen-addr"))
+        listener = _listen(call.text("listen-addr"), remotes)
         acceptor = Acceptor(log, client_connections_max() // FILES_OF_A_CLIENT)
     except ConfigError as error:
         raise cannot_start(error) from None
@@ -79,6 +82,8 @@ def _remotes(call: Call, log: Logger) -> list[Remote]:
             insecure=call.on("insecure-discovery"),
             log=log,
         )
+    elif call.text("trusted-ca-file"):
+        log.warn("the gateway does not check --endpoints: --trusted-ca-file is for --discovery-srv")
     if not endpoints:
         raise ConfigError("no endpoints found")
     return [_remote(text, priority) for text, priority in endpoints.items()]
@@ -90,6 +95,45 @@ def _remote(text: str, priority: int) -> Remote:
         raise ConfigError(f'error parsing endpoint "{endpoint.address}"')
     host, port = split_host_port(endpoint.address)
     return Remote(host, int(port), priority)
+
+
+def _listen(address: str, remotes: list[Remote]) -> socket.socket:
+    """The socket for clients.
+
+    Source: etcd server/etcdmain (the text); checked against 3.5.1.
+
+    Raises:
+        ConfigError: it cannot be bound, or a member has its address. Then one client would make
+            the gateway connect to itself until no connection is left.
+    """
+    listener = bind_to(address)
+    for remote in remotes:
+        if host := _own_address(remote, listener):
+            listener.close()
+            raise ConfigError(
+                f"SRV or endpoint ({remote.host}:{remote.port}->{host}:{remote.port}) "
+                f"should not resolve to the gateway listen addr ({address})"
+            )
+    return listener
+
+
+def _own_address(remote: Remote, listener: socket.socket) -> str | None:
+    """The address of `remote` that leads to `listener`, if it has one."""
+    own_host, own_port = listener.getsockname()[:2]
+    if remote.port != own_port:
+        return None
+    try:
+        found = socket.getaddrinfo(remote.host, remote.port, listener.family, socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):
+        return None  # the name may come later
+    for family, kind, _, _, place in found:
+        with suppress(OSError), socket.socket(family, kind) as probe:
+            probe.connect(place)  # it sends nothing, and the kernel tells both ends of the route
+            host: str = probe.getpeername()[0]
+            is_local = host == probe.getsockname()[0] or ip_address(host).is_loopback
+            if host == own_host or (is_local and ip_address(own_host).is_unspecified):
+                return host
+    return None
 
 
 async def _serve(gateway: Gateway, log: Logger) -> None:
