@@ -85,7 +85,8 @@ class InformationService:
             return self._with_body(request, exchange, "POST", self._database)
         if path.startswith(PROMOTE_PATH):
             word = path.removeprefix(PROMOTE_PATH)
-            return self._with_body(request, exchange, "POST", lambda _: self._promote(word))
+            token = request.header(b"authorization").encode("latin-1") or None
+            return self._with_body(request, exchange, "POST", lambda _: self._promote(word, token))
         return None
 
     def _get(
@@ -123,11 +124,11 @@ class InformationService:
     def _downgrade_enabled(self) -> HttpResponse:
         return HttpResponse(200, _json(self._info.downgrade_enabled()), "text/plain")
 
-    async def _promote(self, word: str) -> HttpResponse:
+    async def _promote(self, word: str, token: bytes | None) -> HttpResponse:
         if not (word.isascii() and word.isdecimal() and read_digits(word) < 2**64):
             return refusal(404, f"member {word} not found in cluster")
         try:
-            await self._info.promote(int(word))
+            await self._info.promote(int(word), token)
         except WireError as error:
             kind = type(error)
             return refusal(_PROMOTE_STATUS.get(kind, 500), _PROMOTE_TEXT.get(kind, error.message))

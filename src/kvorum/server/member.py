@@ -219,7 +219,7 @@ class EtcdServer:
             log=self.log,
         )
         self.callers = Callers(self.api, state)
-        self.peer_api = PeerApi(state, node, self.upkeep, self.api)
+        self.peer_api = PeerApi(state, node, self.upkeep, self.api, self.callers)
 
     # Life.
 

@@ -124,8 +124,11 @@ class PeerInfoPort(Protocol):
     def versions(self) -> dict[str, str]: ...
     def downgrade_enabled(self) -> bool: ...
 
-    async def promote(self, member_id: int) -> None:
-        """Make a learner a voter; a member that does not lead asks the one that does."""
+    async def promote(self, member_id: int, token: bytes | None) -> None:
+        """Make a learner a voter; a member that does not lead asks the one that does.
+
+        While authentication is enabled, `token` must belong to a user with the role root.
+        """
         ...
 
     async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:

@@ -122,10 +122,11 @@ class RequestTarget:
         self._log = stack.enter_context(self._server.log_path.open(errors="replace"))
         self._inputs = 0
 
-    def seeds(self) -> list[bytes]:
+    @classmethod
+    def seeds(cls) -> list[bytes]:
         found = []
         for path, route in ROUTES.items():
-            if path.startswith(ENDING) and not self.secured:
+            if path.startswith(ENDING) and not cls.secured:
                 continue
             message = sample(route.request)
             found.append(b"g%b\n%b" % (route.grpc_path.encode(), message.SerializeToString()))

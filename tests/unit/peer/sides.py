@@ -132,7 +132,7 @@ class Info:
     def downgrade_enabled(self) -> bool:
         return False
 
-    async def promote(self, member_id: int) -> None:
+    async def promote(self, member_id: int, token: bytes | None) -> None:
         return
 
     async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:

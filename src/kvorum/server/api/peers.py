@@ -6,6 +6,7 @@ Source: docs/facts/peer.md, "Endpoints".
 from __future__ import annotations
 
 from kvorum.errors import NotLeaderError
+from kvorum.server.api.caller import Callers
 from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.state import State
 from kvorum.server.peer_ports import DatabaseState, DefragReason
@@ -17,15 +18,25 @@ from kvorum.server.upkeep.upkeep import Upkeep
 class PeerApi:
     """Answers what only this member can tell: its hashes, and as the leader its leases."""
 
-    def __init__(self, state: State, node: Node, upkeep: Upkeep, api: MemberApi) -> None:
+    def __init__(
+        self, state: State, node: Node, upkeep: Upkeep, api: MemberApi, callers: Callers
+    ) -> None:
         self._state = state
         self._node = node
         self._leases = upkeep.leases
         self._upkeep = upkeep
         self._api = api
+        self._callers = callers
         self.members = api.members
         self.versions = api.versions
-        self.promote = api.member_promote
+
+    async def promote(self, member_id: int, token: bytes | None) -> None:
+        api, callers = self._api, self._callers
+        if self._state.auth.enabled:
+            if callers.is_to_come(token):
+                await api.wait_linearizable()
+            api = callers.api(lambda: callers.caller(token, b""))
+        await api.member_promote(member_id)
 
     def downgrade_enabled(self) -> bool:
         """Whether the cluster is being taken to a lower version."""

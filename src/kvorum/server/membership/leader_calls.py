@@ -89,7 +89,7 @@ class LeaderCalls:
         )
 
     async def promote(self, member_id: int, token: str = "") -> None:
-        """Have the leader make a learner a voter. A stock leader wants a token of root for that.
+        """Have the leader make a learner a voter. With users, it wants a token of root.
 
         Raises:
             MemberNotFoundError, MemberNotLearnerError, LearnerNotReadyError
