@@ -213,6 +213,38 @@ def test_a_mirror_logs_in_at_its_destination(kind: str, monkeypatch: pytest.Monk
         assert errors == b""
 
 
+@pytest.mark.slow
+def test_a_mirror_has_its_own_certificates_for_the_destination(certificates: Certificates) -> None:
+    """Each side has another CA, so the files for the source do not open the destination."""
+    other = certificates.other
+
+    def files(side: Certificates, prefix: str = "") -> list[str]:
+        paths = {"cacert": side.ca, "cert": side.client.cert, "key": side.client.key}
+        return [f"--{prefix}{name}={path}" for name, path in paths.items()]
+
+    with (
+        server_with_tls("kvorum", other.server, f"--trusted-ca-file={other.ca}") as theirs,
+        server_with_tls(
+            "kvorum", certificates.server, f"--trusted-ca-file={certificates.ca}"
+        ) as source,
+    ):
+        here = (f"--endpoints={source.secure_url}", *files(certificates))
+        there = (f"--endpoints={theirs.secure_url}", *files(other))
+        assert ours(*here, "put", "foo", "mirrored").stdout == "OK\n"
+        mirror = [*OURS, *here, "make-mirror", theirs.secure_url, *files(other, "dest-")]
+        process = subprocess.Popen(mirror, stderr=subprocess.PIPE, env=server_environment())
+        try:
+            wait_for(
+                lambda: ours(*there, "get", "foo").stdout == "foo\nmirrored\n" or None,
+                DEADLINE_S,
+                "nothing was mirrored",
+            )
+        finally:
+            process.kill()
+            _, errors = process.communicate()
+        assert errors == b""
+
+
 def test_settings_are_told_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_PASSWROD", "s3cret")
     words = ("--endpoints=127.0.0.1:1", "--command-timeout=1ms", "--debug", "get", "k")

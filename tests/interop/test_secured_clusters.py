@@ -85,6 +85,22 @@ def test_a_member_far_behind_gets_the_database(late: str, certificates: Certific
 
 
 @pytest.mark.slow
+def test_members_connect_with_a_separate_certificate(certificates: Certificates) -> None:
+    """The certificate that they listen with is good for servers alone."""
+    flags = [
+        f"--peer-cert-file={certificates.server.cert}",
+        f"--peer-key-file={certificates.server.key}",
+        f"--peer-client-cert-file={certificates.client.cert}",
+        f"--peer-client-key-file={certificates.client.key}",
+        f"--peer-trusted-ca-file={certificates.ca}",
+        "--peer-client-cert-auth",
+    ]
+    with start_cluster(("kvorum", "stock3.6"), flags=flags, peer_scheme="https") as cluster:
+        put_quickly(cluster.targets[0], b"k", 1)
+        cluster.wait_equal_hashes()
+
+
+@pytest.mark.slow
 def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: Path) -> None:
     """One is started anew with them; the others, which run on, let it in and go to it."""
     first, second = Certificates(tmp_path / "first"), Certificates(tmp_path / "second")

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
+DEFAULT_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+"""For TLS 1.2 without `--cipher-suites`. Python's default has suites that Go calls insecure."""
+
 _KEYS: Final = {
     "RSA_WITH_": "",
     "ECDHE_RSA_WITH_": "ECDHE-RSA-",

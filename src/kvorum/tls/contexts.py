@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from cryptography import x509
 
 from kvorum.errors import ConfigError
-from kvorum.tls.ciphers import CIPHER_SUITES
+from kvorum.tls.ciphers import CIPHER_SUITES, DEFAULT_CIPHERS
 from kvorum.tls.files import check_cas, check_pair, load_pair, revoked_serials
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.inspecting import Certificate
@@ -163,6 +163,7 @@ def _set_limits(context: ssl.SSLContext, info: TlsInfo) -> None:
     if info.max_version:
         context.maximum_version = VERSIONS[info.max_version]
     if not info.cipher_suites:
+        context.set_ciphers(DEFAULT_CIPHERS)
         return
     ciphers = ":".join(filter(None, map(CIPHER_SUITES.__getitem__, info.cipher_suites)))
     if not ciphers:

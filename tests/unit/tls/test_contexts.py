@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.info import TlsInfo
 from tests.certificates import Certificates, Pair
+
+NOBODY = 65534
 
 
 @pytest.fixture(scope="module")
@@ -69,6 +72,27 @@ def test_each_fault_names_the_file(
     assert without_key == f"KeyFile and CertFile must both be present[key: , cert: {good.cert}]"
     assert told(good, crl_file=str(nothing)) == f"open {nothing}: no such file or directory"
     assert told(good, crl_file=str(text)).startswith(f"{text}: this is no list")
+
+
+@pytest.mark.parametrize("kind", [TlsServer, TlsClient])
+@pytest.mark.parametrize("name", ["peer.crt", "peer.key", "ca/ca.crt", "ca.crl"])
+def test_a_file_that_the_member_may_not_read_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[TlsServer | TlsClient], name: str
+) -> None:
+    monkeypatch.chdir(tmp_path)  # another user cannot pass the folders above
+    own = Certificates(Path())
+    wanted = info(own.peer, own.ca, crl_file=str(own.crl()))
+    for path in (tmp_path, *tmp_path.rglob("*")):
+        path.chmod(0o755)
+    kind(wanted, NO_LOG)
+    Path(name).chmod(0)
+    user = os.geteuid()
+    os.seteuid(user or NOBODY)  # root may read every file
+    try:
+        told = refusal(wanted, kind)
+    finally:
+        os.seteuid(user)
+    assert told == f"open {name}: permission denied"
 
 
 def test_a_server_has_a_name(certificates: Certificates) -> None:
