@@ -18,9 +18,9 @@ from kvorum.tls.authority import Usage
 from tests.certificates import Certificates, Pair
 from tests.cluster import wait_for
 from tests.interop.auth_matrix import CALLERS, Step, Target, steps
-from tests.interop.test_auth_matrix import Answers, differences
+from tests.interop.test_auth_matrix import Answers, check_only_holes_differ, differences
 from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_36
+from tests.stock import require_stock_35, require_stock_36
 
 UNKNOWN = "unknown"
 NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0}
@@ -46,7 +46,7 @@ def pair_of(name: str, certificates: Certificates) -> Pair:
 
 @contextmanager
 def secured(
-    kind: str, certificates: Certificates, *, names_users: bool = True
+    kind: str, certificates: Certificates, *more: str, names_users: bool = True
 ) -> Iterator[tuple[Server, Certified]]:
     """A server that wants certificates of its clients, with the users of the matrix; and `root`."""
     port, pair = free_port(), certificates.server
@@ -61,7 +61,7 @@ def secured(
         "trusted-ca-file": certificates.ca,
     }
     given = [f"--{name}={value}" for name, value in flags.items()]
-    with start_server(kind, extra_flags=given, client_port=port, wait=False) as server:
+    with start_server(kind, extra_flags=[*given, *more], client_port=port, wait=False) as server:
         root = Certified(server, certificates, pair_of("root", certificates))
         wait_for(lambda: True if root.answer(GET) == "ok" else None, READY_S, "no answer")
         root.prepare()
@@ -75,14 +75,18 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 @cache
-def answers(kind: str, certificates: Certificates) -> Answers:
+def answers(kind: str, certificates: Certificates, *flags: str) -> Answers:
     found: Answers = {}
-    with secured(kind, certificates) as (server, root):
+    with secured(kind, certificates, *flags) as (server, root):
         for name, number in NAMES.items():
             client = Certified(server, certificates, pair_of(name, certificates))
             found |= {(step.name, name): client.answer(step) for step in steps(number)}
             client.close()
-        found |= {(step.name, "root"): root.answer(step) for step in steps(CALLERS.index("root"))}
+        for step in steps(CALLERS.index("root")):
+            if step.name.startswith("Member"):
+                # Stock 3.5.1 may drop a change of the members that directly follows another.
+                root.token("reader")  # an entry of the log between them
+            found[step.name, "root"] = root.answer(step)
     return found
 
 
@@ -90,6 +94,17 @@ def answers(kind: str, certificates: Certificates) -> Answers:
 def test_a_certificate_stands_for_its_user_as_at_a_stock_member(certificates: Certificates) -> None:
     ours = answers("kvorum", certificates)
     assert differences(ours, answers(str(require_stock_36().etcd), certificates)) == {}
+
+
+@pytest.mark.slow
+def test_a_certificate_stands_for_its_user_as_in_stock_35_but_where_that_is_a_hole(
+    certificates: Certificates,
+) -> None:
+    check_only_holes_differ(
+        answers("kvorum", certificates, "--emulated-version=3.5"),
+        answers(str(require_stock_35().etcd), certificates),
+        answers(str(require_stock_36().etcd), certificates),
+    )
 
 
 def test_a_token_counts_more_and_the_gateway_is_nobody_without_one(

@@ -86,8 +86,13 @@ def test_every_caller_hears_what_stock_36_says() -> None:
 
 @pytest.mark.slow
 def test_every_caller_hears_what_stock_35_says_but_where_that_is_a_hole() -> None:
-    ours, newest = answers("3.5", stock=False), answers("3.6", stock=True)
-    found = differences(ours, answers("3.5", stock=True))
+    ours = answers("3.5", stock=False)
+    check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))
+
+
+def check_only_holes_differ(ours: Answers, old: Answers, newest: Answers) -> None:
+    """We answer as stock 3.5.1 (`old`), and where that has a hole, as stock 3.6 (`newest`)."""
+    found = differences(ours, old)
     assert {cell: told for cell, told in found.items() if not cell[0].startswith(CLOSED)} == {}
     # What 3.5.1 lets through is refused, and in the words of the release that does.
     refusals = {cell: ours[cell] for cell in found if "Watch" not in cell[0]}

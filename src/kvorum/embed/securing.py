@@ -29,7 +29,7 @@ LOOK_S: Final = 3600.0
 WARNING_S: Final = 86_400.0
 """A warning is repeated so often."""
 WARNED_BEFORE: Final = timedelta(days=30)
-"""So long before the end of a certificate; of one for a few days, in the last quarter of them."""
+"""Warnings begin so long before a certificate ends, but only in the last quarter of its life."""
 
 
 class Security:
