@@ -72,6 +72,7 @@ robustness: $(VENV)/.dev $(BUILD)  ## kill, disturb and feed bad input to runnin
 soak: $(VENV)/.dev $(STOCK)/.done $(BUILD)  ## the tests that take minutes each: members far behind, long faults
 	KVORUM_TEST_FORKS=0 $(BIN)/python -m pytest -m soak tests
 	KVORUM_ADOPTION_KILLS=40 $(BIN)/python -m pytest -m slow tests/robustness/test_adoption_kill.py
+	KVORUM_ROTATIONS=50 $(BIN)/python -m pytest -m slow tests/robustness/test_certificates.py
 
 stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock, to test and measure against
 

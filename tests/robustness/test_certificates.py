@@ -1,6 +1,6 @@
 """Certificates and the CA are replaced under load, and no request fails.
 
-KVORUM_ROTATIONS sets how often (default 3; the full test is 50, and takes minutes).
+KVORUM_ROTATIONS sets how often (default 3; `make soak` sets 50).
 """
 
 from __future__ import annotations
