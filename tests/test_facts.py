@@ -13,7 +13,7 @@ SUFFIXES = {".py", ".proto", ".go", ".js", ".c"}
 _CITATION = re.compile(r'docs/facts/([\w-]+\.md)((?:,? (?:and )?"[^"]+")*)')
 _LINE_BREAK = re.compile(r"\s*\n\s*(?:#|//)?\s*")
 _PROMISE = re.compile(r"^\| ([A-Z]\d+) \|(.*)", re.MULTILINE)
-_RUNBOOK_TEST = re.compile(r"def (test_\w+)")
+_TEST = re.compile(r"def (test_\w+)")
 
 
 def wrong_citations(text: str) -> list[str]:
@@ -48,12 +48,25 @@ def test_each_promise_names_its_tests_and_each_of_their_ids_is_a_promise() -> No
     tests = {
         name
         for path in (ROOT / "tests" / "runbook").glob("test_*.py")
-        for name in _RUNBOOK_TEST.findall(path.read_text(encoding="utf-8"))
+        for name in _TEST.findall(path.read_text(encoding="utf-8"))
     }
     named = {name for shown in promises.values() for name in re.findall(r"`(test_\w+)`", shown)}
     assert named <= tests
     ids = {one for name in tests for one in re.findall(r"_([A-Z]\d+)(?=_)", name)}
     assert ids <= promises.keys()
+
+
+def test_each_advisory_names_a_test_that_exists() -> None:
+    page = (ROOT / "docs" / "internals" / "threat-model.md").read_text(encoding="utf-8")
+    tests = {
+        name
+        for path in (ROOT / "tests").rglob("test_*.py")
+        for name in _TEST.findall(path.read_text(encoding="utf-8"))
+    }
+    assert set(re.findall(r"`(test_\w+)`", page)) <= tests
+    rows = re.findall(r"^\| (?:CVE-|GHSA-|none ).*", page, re.MULTILINE)
+    assert rows
+    assert [row for row in rows if "`test_" not in row] == []
 
 
 def test_the_rule_catches_what_it_is_for() -> None:

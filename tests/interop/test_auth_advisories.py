@@ -1,6 +1,6 @@
 """What has been published about users and roles of etcd 3.4 to 3.7, tried on us.
 
-Each test is named after the advisory. They run on a member that presents itself as 3.5, whose stock
+A test has the number of its advisory. They run on a member that presents itself as 3.5, whose stock
 release 3.5.1 has all these holes: with `KVORUM_TEST_SERVER` naming it, most of them fail. The list
 with all advisories, and where each is tested, is in docs/internals/threat-model.md.
 """
@@ -146,3 +146,20 @@ def test_GHSA_vjg6_93fv_qv64_a_user_without_a_password_cannot_log_in_and_the_log
     assert (
         f'"user":"secretless","error":"auth: authentication failed, {reason}' in server.log_text()
     )
+
+
+def test_CVE_2020_15115_a_password_may_be_short_as_in_stock(target: Target) -> None:
+    """GHSA-4993-m7g5-r9hh: etcd leaves the length to the operator."""
+    target.auth("UserAdd", target.token("root"), name="short", password="x")
+    assert target.token("short", "x")
+
+
+def test_CVE_2026_33186_a_path_without_its_slash_passes_no_check(target: Target) -> None:
+    """Go's gRPC served such a path, and rules for the right path did not apply to it."""
+    get = Step("", "etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a1"), rpc.RangeResponse)
+    assert str(target.answer(get)).startswith("UNIMPLEMENTED")
+
+
+def test_a_user_cannot_revoke_a_lease_with_the_keys_of_others(target: Target) -> None:
+    revoke = step("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=LEASES["of b"]))
+    assert target.answer(revoke, target.token("both")) == DENIED

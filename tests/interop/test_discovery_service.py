@@ -88,6 +88,15 @@ def test_a_token_without_a_size_is_refused(service: str, tmp_path: Path) -> None
         assert "at /_etcd/registry/<token>/_config/size" in told
 
 
+def test_a_negative_size_is_refused(tmp_path: Path) -> None:
+    """GHSA-9gp7-6833-wv89: the member crashed."""
+    with start_server() as server, Calls(server.target) as calls:
+        calls.put(f"/_etcd/registry/{TOKEN}/_config/size".encode(), b"-1")
+        with discovering(tmp_path, server.target, 1) as cluster:
+            assert cluster.members[0].wait_exit(60) == 1
+            assert "discovery: size key is bad" in cluster.members[0].log_text()
+
+
 def test_a_service_that_is_away_is_waited_for(tmp_path: Path) -> None:
     with start_server() as server:
         with Calls(server.target) as calls:

@@ -6,15 +6,18 @@ Codes and texts are what stock etcd 3.5.1 answered to these same requests
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import grpc
 import pytest
 
+from kvorum.peer.bodies import SMALL_BODY_BYTES_MAX
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import DEADLINE_S, Calls, Status, status_of
-from tests.servers import Server, start_server
+from tests.robustness.fuzz.requests import text_request
+from tests.servers import Server, start_server, under_test_is_stock
 
 INVALID_ARGUMENT = 3
 NOT_FOUND = 5
@@ -228,3 +231,15 @@ def test_a_watch_of_a_compacted_revision_is_cancelled(calls: Calls) -> None:
     assert cancelled.canceled
     assert cancelled.compact_revision == COMPACTED_AT
     assert not cancelled.events
+
+
+@pytest.mark.skipif(under_test_is_stock(), reason="stock 3.5.1 reads a body of any size")
+@pytest.mark.parametrize("path", ["/leases", "/leases/internal"])
+def test_a_huge_lease_request_of_a_peer_is_refused_before_its_end(
+    server: Server, path: str
+) -> None:
+    beginning = text_request(f"POST {path}", bytes(SMALL_BODY_BYTES_MAX + 1), length=1 << 40)
+    with socket.create_connection((server.host, server.peer_port), DEADLINE_S) as peer:
+        peer.sendall(beginning)
+        assert peer.recv(100).startswith(b"HTTP/1.1 413 ")
+    server.wait_ready()
