@@ -16,13 +16,13 @@ DONE, FAILED, WRONG_USE, REFUSED = range(4)
 
 
 def kvorum(
-    *arguments: str, env: Mapping[str, str] | None = None
+    *arguments: str, env: Mapping[str, str] | None = None, typed: str = ""
 ) -> subprocess.CompletedProcess[str]:
     """One run of `kvorum`; nothing is said about its exit code."""
     known = {k: v for k, v in server_environment().items() if not k.startswith("ETCDCTL_")}
     return subprocess.run(
         [*KVORUM, *arguments],
-        stdin=subprocess.DEVNULL,
+        input=typed,
         capture_output=True,
         text=True,
         env=known | dict(env or {}),

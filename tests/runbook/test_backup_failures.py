@@ -16,13 +16,16 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import Client
+from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.ops.backup import service as service_module
+from kvorum.ops.backup import taking
 from kvorum.ops.backup.figures import Figures
 from kvorum.ops.backup.following import Pace
 from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.store import FolderStore
 from kvorum.ops.backup.taking import UnprovedError, prove, take_backup
+from kvorum.ops.backup.workplace import Workplace
 from kvorum.rules.schedule import Schedule
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
@@ -177,6 +180,60 @@ async def test_nothing_is_written_between_a_compaction_and_a_backup(
             taken = await take_backup(client, stores, Packer(), place, lambda _: None)
             assert taken.backup.revision == newest
             assert taken.backup.hash_kv is not None
+
+
+@pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
+async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
+    kind: str, tmp_path: Path
+) -> None:
+    with start_server(kind) as server, Workplace(tmp_path) as place:
+        async with Client([server.target]) as client:
+            await client.kv.put(b"key", b"value")
+            await client.kv.delete(b"key")
+            await client.kv.compact(3, physical=True)
+            taken = await take_backup(
+                client, [FolderStore(tmp_path)], Packer(), place.folder, print
+            )
+    assert taken.backup.revision == 3
+
+
+async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receive, compactions = taking.receive, list(range(taking.ATTEMPTS_MAX + 1))
+
+    async def overtaken(source: Client, path: Path) -> int:
+        time_ms = await receive(source, path)
+        if compactions:
+            put = await source.kv.put(b"key", b"%d" % compactions.pop())
+            await source.kv.compact(put.header.revision, physical=True)
+            await source.kv.put(b"key", b"later")
+        return time_ms
+
+    monkeypatch.setattr(taking, "receive", overtaken)
+    store = FolderStore(tmp_path)
+    with start_server() as server, Workplace() as place:
+        async with Client([server.target]) as client:
+            with pytest.raises(UnprovedError, match="nothing was stored"):
+                await take_backup(client, [store], Packer(), place.folder, print)
+            assert store.names() == []
+            taken = await take_backup(client, [store], Packer(), place.folder, print)
+            assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
+
+
+async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Path) -> None:
+    right, wrong, data_dir = (tmp_path / name for name in ("right", "wrong", "data"))
+    for snapshot in (right, wrong):
+        with start_server() as server:
+            async with Client([server.target]) as client:
+                await client.kv.put(b"key", snapshot.name.encode())
+                await taking.receive(client, snapshot)
+    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), taking.QUIET)
+    with pytest.raises(UnprovedError, match="has other keys at revision 2"):
+        await taking.prove_start(right, data_dir)
+    (data_dir / "member" / "snap" / "db").unlink()
+    with pytest.raises(UnprovedError, match=r"no member starts .*snap/db"):
+        await taking.prove_start(wrong, data_dir)
 
 
 async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) -> None:

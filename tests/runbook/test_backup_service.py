@@ -38,7 +38,7 @@ KINDS = [
     pytest.param(("stock3.5",) * 3, id="stock", marks=needs_stock),
     pytest.param(("kvorum", "stock3.5", "kvorum"), id="mixed", marks=needs_stock),
 ]
-KILLS = 3
+KILLS = 5
 RESTORES = 8
 
 _random = random.SystemRandom()
@@ -152,6 +152,34 @@ def test_a_moment_is_the_last_change_before_it(tmp_path: Path) -> None:
 
 def iso_ms(unix_ms: int) -> str:
     return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat()
+
+
+def test_a_dry_run_tells_what_would_happen_and_changes_nothing(tmp_path: Path) -> None:
+    store, data_dir = f"--store={tmp_path}", str(tmp_path / "data")
+    with start_server() as server:
+        words = ["backup", store, f"--endpoints={server.target}", "--keep=1"]
+        name = answer_of(*words, "--once")["name"]
+        before = set(tmp_path.rglob("*"))
+        assert answer_of(*words, "--once", "--dry-run")["would_remove"] == {str(tmp_path): [name]}
+        assert "would store changes every 5 s" in kvorum(*words, "--dry-run").stdout
+    told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
+    assert told == {"from": name, "revision": 1, "would_make": [data_dir], "steps": []}
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_below_kubernetes_each_step_waits_for_the_one_before(tmp_path: Path) -> None:
+    with start_server() as server, Calls(server.target) as calls:
+        calls.put(b"key", b"value")
+        answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
+    for confirmed, code, is_made in ((1, 1, False), (2, 1, True), (6, 0, True)):
+        data_dir = tmp_path / f"data{confirmed}"
+        words = ["restore", f"--store={tmp_path}", f"--data-dir={data_dir}", "--kubernetes"]
+        done = kvorum(*words, typed="\n" * confirmed)
+        assert (done.returncode, data_dir.exists()) == (code, is_made), done.stderr
+        assert done.stderr.startswith("1/7 Stop ALL API servers")
+        assert "7/7 Restart the schedulers" in done.stderr
+    with start_server(data_dir=data_dir) as restored, Calls(restored.target) as calls:
+        assert calls.revision() == 1_000_000_002
 
 
 def test_a_second_service_is_refused(tmp_path: Path) -> None:
@@ -273,6 +301,8 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--store=missing", "--data-dir=x"], "there is no folder missing"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=noon"], "must be like"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
+        (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "give --data-dir"),
+        (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
         (["restore", "--store=."], "--data-dir"),
         (["restore", "--data-dir=x"], "say where from"),
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),

@@ -17,6 +17,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, Literal, Self
 
+from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import check_row, first_row, main_of
 from kvorum.storage.buckets import KEY, LEASE, decode_u64, encode_u64
@@ -109,13 +110,13 @@ class Continued:
         self.kind: Literal["lmdb", "bbolt"] = source.kind
         self.size_bytes: int = source.size_bytes
         self._leases: dict[bytes, bytes] = {}
-        newest = 0 if last is None else main_of(last[0])
+        newest = newest_revision(source, compact_revision(source))
         for kind, key, value in () if changes is None else read_changes(changes):
             if kind == LEASE_KIND:
                 self._leases[key] = value
             elif kind == KEY_KIND:
                 newest = max(newest, main_of(key))
-        if revision > max(newest, 1):
+        if revision > newest:
             raise ConfigError(f"revision {revision} is not in the backup, which ends at {newest}")
         if self._leases:
             for rows in source.rows(LEASE.name):

@@ -82,12 +82,7 @@ def restore(
         CorruptionError: the backup is damaged.
         OSError: it cannot be written; what was written has been removed.
     """
-    founded = _founded(options, resolve)
-    if options.mark_compacted != (options.bump_revision > 0):
-        raise ConfigError(
-            f"{BUMP_WITHOUT_MARK}: give both, with a number that no client can have seen beyond"
-            " the backup's revision, or none"
-        )
+    founded = check_options(options, resolve)
     staging = Staging(options.data_dir, options.wal_dir)
     staging.check()
     places = {
@@ -107,14 +102,24 @@ def restore(
     log.info("restored snapshot", **places)
 
 
-def _founded(options: RestoreOptions, resolve: Resolve) -> Bootstrap:
-    """The new cluster; checks in stock's order."""
+def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootstrap:
+    """The new cluster; checks in stock's order.
+
+    Raises:
+        ConfigError: the flags do not fit each other.
+    """
     advertised = parse_urls(options.initial_advertise_peer_urls)
     named = parse_initial_cluster(options.initial_cluster)
     check_named(named, options.name)
     check_advertised(named, options.name, advertised, resolve)
     check_distinct(named)
-    return bootstrap(named, options.initial_cluster_token)
+    founded = bootstrap(named, options.initial_cluster_token)
+    if options.mark_compacted != (options.bump_revision > 0):
+        raise ConfigError(
+            f"{BUMP_WITHOUT_MARK}: give both, with a number that no client can have seen beyond"
+            " the backup's revision, or none"
+        )
+    return founded
 
 
 def _check_origin(source: DatabaseFile, options: RestoreOptions) -> None:

@@ -24,7 +24,7 @@ def backup(
         time_ms=time_ms,
         size_bytes=1,
         sha256="",
-        hash_kv=None,
+        hash_kv=0,
         pieces=(piece,) if last > revision else (),
     )
 

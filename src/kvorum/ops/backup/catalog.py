@@ -65,8 +65,8 @@ class Backup:
     """As it is stored."""
     sha256: str
     """Of the file as it is stored."""
-    hash_kv: int | None
-    """What the member told and the restored copy had; None: the member could not tell any more."""
+    hash_kv: int
+    """What the member told and the copy had."""
     pieces: tuple[Piece, ...] = ()
 
     @property

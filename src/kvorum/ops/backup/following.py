@@ -140,8 +140,7 @@ class Follower:
 
     def discard(self) -> None:
         """Remove what it has in the workplace."""
-        folder = self._taken.database.parents[3]
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(self._taken.database.parent, ignore_errors=True)
 
     async def run(self) -> None:
         """Store changes until `end`.

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from kvorum.ops.backup.catalog import MANIFEST, folders_of, number_of, time_of
+from kvorum.ops.backup.catalog import MANIFEST, folders_of, new_folder, number_of, time_of
 from kvorum.ops.backup.store import Store
 
 ALWAYS_KEPT: Final = 3
@@ -40,6 +40,13 @@ def surplus(folders: Sequence[str], keep: int, *, thin: bool, now: datetime) -> 
             elif slot[0]:
                 kept.add(slot)
     return [one for one in folders if one in going]
+
+
+def surplus_after_next(names: Sequence[str], keep: int, *, thin: bool, now: datetime) -> list[str]:
+    """The backups that may go when a store with these files gets one more."""
+    whole = [folder for folder, files in folders_of(names).items() if MANIFEST in files]
+    coming = new_folder(names, int(now.timestamp() * 1000))
+    return surplus([*whole, coming], keep, thin=thin, now=now)
 
 
 def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:

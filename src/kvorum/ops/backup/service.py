@@ -157,7 +157,7 @@ class Service:
         figures.full_backups_total += 1
         figures.full_revision, figures.full_size_bytes = backup.revision, backup.size_bytes
         figures.full_time_seconds = backup.time_ms / 1000
-        figures.proved_revision = backup.revision if backup.hash_kv is not None else 0
+        figures.proved_revision = backup.revision
         figures.last_error = ""
         if self._following is None or self._following.done():
             figures.covered(backup.revision)

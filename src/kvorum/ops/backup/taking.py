@@ -1,9 +1,10 @@
 """Takes a full backup and proves it.
 
     1. the member sends its database into a file of the workplace
-    2. it is restored beside, and the copy's hash is compared with what the member says
-    3. it is packed and stored, and read back from each store: the same bytes
-    4. the manifest is stored; only now there is a backup
+    2. the file's hash is compared with what the member says
+    3. it is restored beside, and a member is started on it: that one has the file's hash too
+    4. it is packed and stored, and read back from each store: the same bytes
+    5. the manifest is stored; only now there is a backup
 
 Whatever ends this before leaves a folder without a manifest, which nobody takes for a backup.
 """
@@ -12,11 +13,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import shutil
+import sys
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 from typing import Final
 
 from kvorum.client import Client
@@ -40,11 +44,15 @@ from kvorum.proto.rpc_pb2 import HashKVResponse
 SILENCE_S_MAX: Final = 900.0
 """A member that sends nothing for so long is given up. Before the first piece, it reads the whole
 database, which takes minutes if that is large and the machine busy."""
+START_S_MAX: Final = 900.0
+"""The member on the restored copy has so long to start and to tell its hash."""
+ATTEMPTS_MAX: Final = 3
+"""So many snapshots are taken, if a compaction overtakes the proof of each."""
 QUIET: Final = Logger(lambda _: None, Level.ERROR)
 
 
 class UnprovedError(OperationError):
-    """A restored backup is not what the member has."""
+    """A restored backup is not what the member has, or nothing shows that it is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +61,7 @@ class Taken:
 
     backup: Backup
     database: Path
-    """The restored copy."""
+    """The snapshot, in a folder of its own."""
 
 
 def choose_member(view: ClusterView) -> MemberView:
@@ -83,7 +91,7 @@ async def take_backup(
 
     Raises:
         WireError: the member does not give it.
-        UnprovedError: the copy is not what the member has. Nothing was stored.
+        UnprovedError: the proof failed, or could not be made. Nothing was stored.
         StoreError: it could not be stored.
         KvorumError, OSError: it could not be restored beside.
     """
@@ -94,14 +102,16 @@ async def take_backup(
     place = workplace / folder
     place.mkdir()
     try:
+        snapshot = place / "full.db"
         async with client_of(client, member) as source:
-            snapshot = place / "full.db"
-            time_ms = await receive(source, snapshot)
-            database = await asyncio.to_thread(_restore_beside, snapshot, place / "restored")
-            with open_input(database) as restored:
-                compacted = compact_revision(restored)
-                revision = newest_revision(restored, compacted)
-            hash_kv = await prove(source, database, None, revision)
+            time_ms, hash_kv = await _receive_proved(source, snapshot, say)
+        compacted, revision = _revisions(snapshot)
+        restored = place / "restored"
+        await asyncio.to_thread(
+            restore, RestoreOptions(snapshot=snapshot, data_dir=restored), QUIET
+        )
+        await prove_start(snapshot, restored)
+        shutil.rmtree(restored)
         backup = Backup(
             folder=folder,
             file=f"full.db{packer.suffix}",
@@ -118,7 +128,7 @@ async def take_backup(
     except BaseException:
         shutil.rmtree(place, ignore_errors=True)
         raise
-    return Taken(backup, database)
+    return Taken(backup, snapshot)
 
 
 def _role(view: ClusterView, member: MemberView) -> str:
@@ -146,11 +156,71 @@ async def receive(source: Client, path: Path) -> int:
                 file.write(part.blob)
 
 
-def _restore_beside(snapshot: Path, data_dir: Path) -> Path:
-    """Make a data directory from the snapshot; its database. The SHA-256 is checked on the way."""
-    restore(RestoreOptions(snapshot=snapshot, data_dir=data_dir), QUIET)
-    shutil.rmtree(data_dir / "member" / "wal")
-    return data_dir / "member" / "snap" / "db"
+def _revisions(snapshot: Path) -> tuple[int, int]:
+    """The revision of the last compaction, and the newest."""
+    with open_input(snapshot) as database:
+        compacted = compact_revision(database)
+        return compacted, newest_revision(database, compacted)
+
+
+async def _receive_proved(source: Client, snapshot: Path, say: Say) -> tuple[int, int]:
+    """Receive a snapshot that has the member's hash; its time and that hash."""
+    for _ in range(ATTEMPTS_MAX):
+        time_ms = await receive(source, snapshot)
+        _, revision = _revisions(snapshot)
+        if (found := await prove(source, snapshot, None, revision)) is not None:
+            return time_ms, found
+        say(f"the member compacted revision {revision} before the copy was compared")
+        await asyncio.to_thread(snapshot.unlink)
+    raise UnprovedError(
+        f"a compaction overtook the proof {ATTEMPTS_MAX} times, so nothing was stored. Let the"
+        " cluster keep its history for longer than a snapshot takes"
+    )
+
+
+async def prove_start(snapshot: Path, data_dir: Path) -> None:
+    """Start a member on what was restored from a snapshot, and compare the hashes of the two.
+
+    Raises:
+        UnprovedError: it does not start, or they differ.
+    """
+    compacted, revision = _revisions(snapshot)
+    told = await _hash_when_started(data_dir, revision)
+
+    def agrees() -> bool:
+        with open_input(snapshot) as copy:
+            # With no key alive, the hash changes while the member finishes a compaction.
+            same = hash_at(copy, revision, compacted) == told
+            return same or (compacted > 0 and not has_keys(copy, revision))
+
+    if not await asyncio.to_thread(agrees):
+        raise UnprovedError(f"a member on the restored copy has other keys at revision {revision}")
+
+
+async def _hash_when_started(data_dir: Path, revision: int) -> int:
+    """The member is a process of its own: it neither holds up a service nor leaves memory in it."""
+    paths = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-m", "kvorum.embed.trial", str(revision)),
+        cwd=data_dir,
+        env={**os.environ, "PYTHONPATH": paths},
+        stdin=PIPE,  # it ends when this closes
+        stdout=PIPE,
+        stderr=STDOUT,
+    )
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        output = await asyncio.wait_for(process.stdout.read(), START_S_MAX)
+    except TimeoutError:
+        output = b"it was not ready after %g s" % START_S_MAX
+    finally:
+        process.stdin.close()
+        code = await process.wait()
+    last = output.decode(errors="replace").strip().rpartition("\n")[2]
+    if code != 0:
+        raise UnprovedError(f"no member starts on the restored copy (exit code {code}): {last}")
+    return int(last)
 
 
 async def _hash_told(source: Client, revision: int, compacted: int) -> HashKVResponse | None:
@@ -168,7 +238,7 @@ async def _hash_told(source: Client, revision: int, compacted: int) -> HashKVRes
 
 
 async def prove(source: Client, database: Path, changes: Path | None, revision: int) -> int | None:
-    """Compare a restored copy, continued by changes, with what the member has at a revision.
+    """Compare a copy, continued by changes, with what the member has at a revision.
 
     Returns:
         The hash of both. None: it cannot be compared, for all of it has been compacted since.
@@ -191,7 +261,7 @@ async def prove(source: Client, database: Path, changes: Path | None, revision: 
             if told.compact_revision > 0 and not has_keys(copy, revision):
                 return None
         raise UnprovedError(
-            f"the restored copy differs from the member at revision {revision}: hash {found}, and"
+            f"the copy differs from the member at revision {revision}: hash {found}, and"
             f" the member says {told.hash}. Compare the members with `etcdctl endpoint hashkv"
             " --cluster`"
         )
@@ -211,7 +281,6 @@ def _store(
     packed = snapshot.with_name(backup.file + ".packed")
     with snapshot.open("rb") as source, packed.open("xb") as target:
         packer.pack(source, target)
-    snapshot.unlink()
     backup = replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
     manifest = snapshot.with_name(MANIFEST)
     manifest.write_bytes(backup.manifest())

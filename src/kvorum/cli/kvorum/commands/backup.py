@@ -7,7 +7,13 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import Operation, connection_flags, run_operation, show_result
+from kvorum.cli.kvorum.operation import (
+    Operation,
+    connection_flags,
+    dry_run_flag,
+    run_operation,
+    show_result,
+)
 from kvorum.cli.kvorum.status_page import status_page
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.interrupts import cleaning_up, interrupt_event
@@ -21,12 +27,13 @@ from kvorum.ops.backup.copying import level
 from kvorum.ops.backup.figures import Figures
 from kvorum.ops.backup.following import Pace
 from kvorum.ops.backup.packing import Packer
-from kvorum.ops.backup.retention import remove_surplus
+from kvorum.ops.backup.retention import remove_surplus, surplus_after_next
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.store import Store, open_store
-from kvorum.ops.backup.taking import take_backup
+from kvorum.ops.backup.taking import choose_member, take_backup
 from kvorum.ops.backup.workplace import Workplace
 from kvorum.ops.outcome import OperationError
+from kvorum.ops.view import look
 from kvorum.rules.schedule import Schedule
 
 SECOND_NS: Final = 10**9
@@ -37,7 +44,7 @@ HEALTHY_S_MIN: Final = 30.0
 _TEXT = """\
 Without --once it is a service: a full backup at its start and by --schedule, and all changes in \
 between, every --changes-period. A follower gives the backup, not the leader. Each one is restored \
-beside and compared with the member before it counts.
+beside, started and compared with the member before it counts.
 
 A store is a folder, or a URL such as s3://bucket/path, gs://, az:// or sftp://. Keys and \
 addresses come from the variables that each service's own tools have.
@@ -58,6 +65,7 @@ addresses come from the variables that each service's own tools have.
 @flag("age-recipient", STRINGS, [], "encrypt for this public key of age; may be given again")
 @flag("work-dir", PATH, "", "room for three databases, not encrypted  [default: $TMPDIR]")
 @flag("listen-status-url", STRING, "", "serve /, /metrics and /health, as http://127.0.0.1:2390")
+@dry_run_flag
 @connection_flags
 def backup(call: Call) -> None:
     if call.on("list"):
@@ -100,9 +108,34 @@ def document_of(one: Backup) -> dict[str, object]:
     }
 
 
+async def _preview(operation: Operation, stores: list[Store], plan: Plan | None = None) -> None:
+    """Tell what the next full backup would do; `plan` is that of a service."""
+    call, now = operation.call, datetime.fromtimestamp(unix_ms() / 1000, UTC)
+    view = await look(operation.client)
+    member = choose_member(view).label
+    lines = [f"would take a backup from {member}, which is near revision {view.revision}"]
+    going = {}
+    for store in stores:
+        names = await apart(store.names)
+        going[store.url] = surplus_after_next(
+            names, call.number("keep"), thin=call.on("thin"), now=now
+        )
+        lines.append(f"would store it in {store.url}")
+        lines += [f"would remove {folder} from {store.url}" for folder in going[store.url]]
+    document = {"member": member, "revision": view.revision, "would_remove": going}
+    if plan is not None:
+        document["next_full"] = due = iso(int(plan.schedule.next(now).timestamp() * 1000))
+        lines.append(f"would store changes every {plan.pace.period_s:g} s")
+        lines.append(f"would take the next full backup at {due}")
+    operation.result(document, "\n".join(lines))
+
+
 async def _once(operation: Operation) -> None:
     call = operation.call
     stores, packer = _parts(call)
+    if operation.dry_run:
+        await _preview(operation, stores)
+        return
     with _workplace(call) as place:
         try:
             taken = await take_backup(operation.client, stores, packer, place.folder, operation.say)
@@ -133,6 +166,9 @@ async def _serve(operation: Operation) -> None:
         keep=call.number("keep"),
         thin=call.on("thin"),
     )
+    if operation.dry_run:
+        await _preview(operation, stores, plan)
+        return
     figures = Figures(healthy_s_max=max(HEALTHY_PERIODS * period_s, HEALTHY_S_MIN))
     with _workplace(call) as place, status_page(call.text("listen-status-url"), figures):
         async with interrupt_event() as ending:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, TypeVar
 
 from kvorum.cli.etcdutl.commands.snapshot import restore as restore_command
+from kvorum.cli.kvorum import checklist
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import FORMS, show_result
+from kvorum.cli.kvorum.operation import FORMS, dry_run_flag, show_result
 from kvorum.cli.kvorum.surviving import snapshot_of_newest
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
@@ -20,7 +22,7 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.clock import unix_ms
 from kvorum.cluster.urls import parse_initial_cluster
 from kvorum.datadir.migrate import migrate, parse_target_version
-from kvorum.datadir.restore import RestoreOptions
+from kvorum.datadir.restore import RestoreOptions, check_options
 from kvorum.datadir.restore import restore as restore_snapshot
 from kvorum.datadir.staging import Staging
 from kvorum.datadir.status import snapshot_status
@@ -54,7 +56,8 @@ _TEXT = """\
 Without --to-revision and --to-time it restores all that was stored. The directory is a \
 member's of a new cluster; --every-member makes one for each of --initial-cluster, as DIR/NAME.
 
---bump-revision and --mark-compacted make clients read everything again, which Kubernetes needs.
+--bump-revision and --mark-compacted make clients read everything again, which Kubernetes needs. \
+--kubernetes sets both, and leads through the steps before and after the restore.
 
   kvorum restore --store=/var/backups/etcd --data-dir=default.etcd --to-time=2026-12-17T09:30:00Z
 """
@@ -79,6 +82,8 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
 @flag("save-snapshot", PATH, "", "make this snapshot file instead, for any etcdutl")
 @flag("work-dir", PATH, "", "room for three databases, not encrypted  [default: $TMPDIR]")
 @flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS)
+@flag("kubernetes", BOOL, False, "lead through the checklist of Kubernetes, and bump the revision")
+@dry_run_flag
 @_shared_flags
 def restore(call: Call) -> None:
     with offline():
@@ -90,24 +95,38 @@ def _restore(call: Call) -> None:
     version = parse_target_version(stock, lowest=Version(3, 4, 0)) if stock else None
     saved = call.text("save-snapshot")
     members = [] if saved else list(_members(call))
+    dry_run, kubernetes = call.on("dry-run"), call.on("kubernetes")
+    if saved and kubernetes:
+        raise ConfigError(
+            "--kubernetes makes data directories; give --data-dir, not --save-snapshot"
+        )
     if saved:
         _check_new(Path(saved), "--save-snapshot")
     for member in members:  # before a large backup is fetched
+        check_options(member)
         if version is not None:
             _check_new(member.data_dir, "--data-dir")
         Staging(member.data_dir, member.wal_dir).check()
     source = _source(call, goal)
     work_dir = call.text("work-dir")
-    with Workplace(Path(work_dir) if work_dir else None) as place:
+    made = [saved] if saved else [str(one.data_dir) for one in members]
+    steps = checklist.walking_through() if kubernetes and not dry_run else nullcontext()
+    with Workplace(Path(work_dir) if work_dir else None) as place, steps:
+        if kubernetes:  # the store got more changes while the operator stopped the cluster
+            source = _source(call, goal)
         snapshot, revision, origin = source(place.folder)
+        document = {"from": origin, "revision": revision}
+        if dry_run:
+            lines = checklist.LINES if kubernetes else ()
+            text = "\n".join([f"would make {', '.join(made)}, revision {revision}", *lines])
+            show_result(call, document | {"would_make": made, "steps": lines}, text)
+            return
         if saved:
             _save(snapshot, Path(saved))
         for member in members:
             _say(f"making {member.data_dir}, revision {revision}")
             _make(replace(member, snapshot=snapshot), version)
-    made = [saved] if saved else [str(one.data_dir) for one in members]
-    document = {"from": origin, "revision": revision, "made": made}
-    show_result(call, document, f"revision {revision} is in {', '.join(made)}")
+    show_result(call, document | {"made": made}, f"revision {revision} is in {', '.join(made)}")
 
 
 def _check_new(path: Path, flag_name: str) -> None:
@@ -172,6 +191,7 @@ def _members(call: Call) -> Iterator[RestoreOptions]:
     folder, wal_dir = call.text("data-dir"), call.text("wal-dir")
     if not folder:
         raise ConfigError("say where to: --data-dir, or --save-snapshot for a file")
+    kubernetes = call.on("kubernetes")
     options = RestoreOptions(
         snapshot=Path(),
         data_dir=Path(folder),
@@ -180,8 +200,9 @@ def _members(call: Call) -> Iterator[RestoreOptions]:
         initial_cluster=call.text("initial-cluster"),
         initial_cluster_token=call.text("initial-cluster-token"),
         initial_advertise_peer_urls=call.text("initial-advertise-peer-urls"),
-        bump_revision=call.number("bump-revision"),
-        mark_compacted=call.on("mark-compacted"),
+        bump_revision=call.number("bump-revision")
+        or (checklist.BUMP_REVISION if kubernetes else 0),
+        mark_compacted=call.on("mark-compacted") or kubernetes,
     )
     if not call.on("every-member"):
         yield options

@@ -1,0 +1,54 @@
+"""The order of a restore below Kubernetes, as steps that the operator confirms one by one.
+
+Source: kubernetes.io, "Operating etcd clusters for Kubernetes", "Restoring an etcd cluster".
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from kvorum.cli.shared.stdio import write_error
+from kvorum.ops.outcome import OperationError
+
+BUMP_REVISION: Final = 1_000_000_000
+"""No client has seen a revision so far beyond the backup."""
+
+_RESTORE: Final = (
+    "This command makes the data directories, with a revision that no client has seen."
+)
+STEPS: Final = (
+    "Stop ALL API servers (kubeadm: move kube-apiserver.yaml out of /etc/kubernetes/manifests).",
+    "Stop all members of etcd.",
+    _RESTORE,
+    "On every machine, move the old data directory away and put the new one in its place.",
+    "Start all members. `kvorum doctor` must find no problem.",
+    "Start the API servers.",
+    "Restart the schedulers, the controller managers and the kubelets.",
+)
+LINES: Final = tuple(f"{number}/{len(STEPS)} {step}" for number, step in enumerate(STEPS, 1))
+
+
+@contextmanager
+def walking_through() -> Iterator[None]:
+    """Lead through the steps; the block restores.
+
+    Raises:
+        OperationError: the input ended before a step was confirmed.
+    """
+    for index, line in enumerate(LINES):
+        write_error(f"{line}\n")
+        if STEPS[index] == _RESTORE:
+            yield
+            continue
+        write_error("    Press Enter when that is done.\n")
+        confirmed = ""
+        try:
+            confirmed = sys.stdin.readline()
+        finally:  # also after Ctrl-C
+            if not confirmed:
+                write_error("\n".join(["These steps are left:", *LINES[index:], ""]))
+        if not confirmed:
+            raise OperationError(f"nobody confirmed step {index + 1}")

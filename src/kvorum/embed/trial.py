@@ -1,0 +1,47 @@
+"""A program that starts a member on a restored backup, prints its hash, and ends.
+
+    python -m kvorum.embed.trial REVISION
+
+The working directory is the data directory. The member listens only on sockets in it, so no other
+user can read the keys. The program asks the member from inside, so it needs no password.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import threading
+
+from kvorum.embed.member import Config, Member
+from kvorum.errors import KvorumError
+from kvorum.logs.logger import Level, Logger
+from kvorum.proto.versions import EMULATED_MINORS
+
+
+async def _tell_hash(revision: int) -> None:
+    config = Config(
+        data_dir=".",
+        listen_client_urls=("unix://clients:0",),
+        listen_peer_urls=("unix://peers:0",),
+        emulated_version=EMULATED_MINORS[-1],  # it starts on the data of every older one
+        unsafe_no_fsync=True,
+    )
+    member = Member(config, Logger(lambda _: None, Level.ERROR))
+    await member.start()
+    found, _, _ = member.server.state.store.hash_kv(revision)
+    os.write(sys.stdout.fileno(), b"%d\n" % found)
+    os._exit(0)  # nobody needs the directory again
+
+
+def _end_with_parent() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+    try:
+        asyncio.run(_tell_hash(int(sys.argv[1])))
+    except (KvorumError, OSError) as error:
+        sys.exit(str(error))
