@@ -117,8 +117,9 @@ async def test_what_adds_nothing_has_room_in_a_full_database(tmp_path: Path) -> 
         with pytest.raises(NoSpaceError):
             await txn(put_op(b"k"))
         await txn(delete_op(b"old"))
-        await txn(nested(put_op(b"inside")))
-        assert await keys(server) == [b"inside"]
+        with pytest.raises(NoSpaceError):
+            await txn(nested(put_op(b"inside")))
+        assert await keys(server) == []
 
 
 async def keys(server: EtcdServer) -> list[bytes]:
@@ -150,7 +151,7 @@ def requests_of(api: MemberApi) -> dict[str, Callable[[], Any]]:
     }
 
 
-GROWING = {"put", "txn put", "txn put if not", "grant"}
+GROWING = {"put", "txn put", "txn put if not", "txn nested put", "grant"}
 READING = {"range", "txn range", "txn of nothing"}
 
 
