@@ -282,6 +282,8 @@ class ClientConnection(asyncio.Protocol):
             self._http1.lost()
         if self._http2 is not None:
             self._http2.lost()
+        # They know this object. In a cycle, all would stay until Python looks for garbage.
+        self._http1 = self._http2 = None
         self._listener.gone(self)
 
     def eof_received(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import socket
 import struct
 from collections.abc import AsyncIterator, Callable
@@ -17,7 +18,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc import listener as module
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.http2.frames import PREFACE, Limits
-from kvorum.rpc.listener import Listener, bind
+from kvorum.rpc.listener import ClientConnection, Listener, bind
 from tests.unit.rpc.peer import (
     DATA,
     ECHO,
@@ -124,6 +125,25 @@ async def test_every_probe_of_the_bandwidth_is_answered() -> None:
             said = stream.to_bytes(8, "big")
             client.send(client.raw.request(stream, ECHO) + http2_frame(PING, 0, 0, said))
             assert await client.until(PING) == (PING, 1, 0, said)
+
+
+async def test_a_connection_leaves_memory_when_its_client_has_gone() -> None:
+    async with serving() as (_, listener, connect):
+        client = await greet(connect)
+        (place,) = map(id, listener.connections)
+        gc.disable()
+        try:
+            client.writer.close()
+            await wait_until(
+                lambda: (
+                    not any(
+                        id(one) == place and type(one) is ClientConnection
+                        for one in gc.get_objects()
+                    )
+                )
+            )
+        finally:
+            gc.enable()
 
 
 async def test_both_kinds_of_http_share_the_port() -> None:
