@@ -1,4 +1,4 @@
-"""One chart of all ratios: how many times as good as stock, whatever the unit."""
+"""Charts: how many times as good as stock, whatever the unit; what grows with a store."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import matplotlib.pyplot as plt
 
 from bench.results import Row, ratio
 
+mpl.rcParams.update({"svg.hashsalt": "kvorum", "svg.fonttype": "none", "font.size": 8})
+
 COLOURS = {True: "#2a7f3f", False: "#b3321f", None: "#5b6b7a"}
 ROW_HEIGHT_INCH = 0.26
 
@@ -23,7 +25,6 @@ def times_as_good(row: Row, value: float) -> float:
 
 def draw(rows: list[Row], path: Path, title: str) -> None:
     """Write an SVG: a dot for each median, a line over the rounds, a mark for the target."""
-    mpl.rcParams.update({"svg.hashsalt": "kvorum", "svg.fonttype": "none", "font.size": 8})
     figure, axes = plt.subplots(figsize=(8, 1.2 + ROW_HEIGHT_INCH * len(rows)))
     for place, row in enumerate(rows):
         colour = COLOURS[row.met]
@@ -49,6 +50,22 @@ def draw(rows: list[Row], path: Path, title: str) -> None:
     axes.set_title(title)
     for side in ("top", "right"):
         axes.spines[side].set_visible(False)
+    figure.tight_layout()
+    figure.savefig(path, metadata={"Date": None})
+    plt.close(figure)
+
+
+def draw_growth(keys: list[int], columns: list[dict[str, float]], path: Path) -> None:
+    """Write an SVG: each figure over the number of keys, as a multiple of its first."""
+    figure, axes = plt.subplots(figsize=(8, 4))
+    for name, first in columns[0].items():
+        axes.loglog(keys, [column[name] / first for column in columns], ".-", label=name)
+    axes.minorticks_off()
+    for axis in (axes.xaxis, axes.yaxis):
+        axis.set_major_formatter("{x:,.10g}")
+    axes.set(xlabel="keys", ylabel=f"times the figure with {keys[0]:,} keys")
+    axes.grid(alpha=0.2)
+    axes.legend()
     figure.tight_layout()
     figure.savefig(path, metadata={"Date": None})
     plt.close(figure)

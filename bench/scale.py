@@ -1,6 +1,6 @@
 """What Kvorum costs with 10,000, 100,000 and 1,000,000 keys: `python -m bench.scale`.
 
-    python -m bench.scale --keys 10000,10000000
+    python -m bench.scale --keys 10000,10000000 --chart scale.svg
 
 Each key has 2.3 revisions of 128 bytes. The member's own code writes them into the database,
 without a log, as that takes a tenth of the time. Then a member serves them.
@@ -25,7 +25,9 @@ from random import Random
 from tests.servers import Server, start_server
 
 from bench import h2load
+from bench.chart import draw_growth
 from bench.loadgen import build, load, start_ready_probe
+from bench.results import number
 from kvorum.client import Client
 from kvorum.lease import Lessor
 from kvorum.mvcc import saved_index
@@ -42,6 +44,7 @@ VALUE_BYTES = 128
 REVISIONS = 2.3
 MIB = 1 << 20
 START_S = 120.0
+QUOTA = "--quota-backend-bytes=8589934592"
 COMPILED = {"PYTHONDONTWRITEBYTECODE": ""}
 """As installed: a server that compiles itself at each start takes a second longer."""
 CLIENTS = {"clients": 100, "conns": 10}
@@ -61,8 +64,8 @@ def fill(folder: Path, keys: int) -> None:
     with Backend.open(database, fsync=False) as backend:
         store = Store(backend, Lessor(backend, time.monotonic, 1, delete_keys=lambda _: None))
         store.watched = ()
-        for number in order:
-            put_alone(store, b"%b%0*d" % (PREFIX, width, number), value)
+        for which in order:
+            put_alone(store, b"%b%0*d" % (PREFIX, width, which), value)
             backend.maybe_commit_nowait()
         mark = secrets.token_bytes(saved_index.MARK_BYTES)
         backend.put(MARKS, mark, b"")
@@ -71,12 +74,13 @@ def fill(folder: Path, keys: int) -> None:
         with database.with_name(saved_index.NAME).open("wb") as file:
             file.writelines(saving.pieces())
         saving.close()
+    os.sync()  # or the member's first flush would write it all
 
 
 def processor_s(server: Server) -> float:
-    """Processor time of the member so far, user and system."""
+    """Processor time of the member and of its workers that have ended, user and system."""
     fields = Path(f"/proc/{server.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def cost_us(server: Server, work: Callable[[], float]) -> float:
@@ -104,7 +108,9 @@ def measure(program: Path, folder: Path, keys: int) -> dict[str, float]:
     with start_server(data_dir=folder, env=COMPILED):
         pass
     fill(folder, keys)
-    with start_server(data_dir=folder, env=COMPILED, deadline_s=START_S) as server:
+    with start_server(
+        data_dir=folder, env=COMPILED, extra_flags=[QUOTA], deadline_s=START_S
+    ) as server:
         server.terminate()
         probe = start_ready_probe(program, server.target, START_S)
         begun_s = time.monotonic()
@@ -126,9 +132,9 @@ def measure(program: Path, folder: Path, keys: int) -> dict[str, float]:
             found[f"{name}, µs"] = posted["processor"]
         watching = {"clients": 100, "conns": 10, "total": 200, "rate": 0}
         found["event at a watcher, µs"] = cost_us(server, lambda: requests("watch", **watching))
-        begun_s = time.monotonic()
-        found["snapshot, MiB"] = asyncio.run(snapshot_bytes(server)) / MIB
-        found["snapshot, s by the clock"] = time.monotonic() - begun_s
+        found["snapshot, µs a KiB"] = cost_us(
+            server, lambda: asyncio.run(snapshot_bytes(server)) / 1024
+        )
         found["compaction, µs a revision that goes"] = cost_us(
             server, lambda: asyncio.run(compact(server))
         )
@@ -138,7 +144,9 @@ def measure(program: Path, folder: Path, keys: int) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--keys", default="10000,100000,1000000", help="how many, with commas")
-    sizes = [int(size) for size in parser.parse_args().keys.split(",")]
+    parser.add_argument("--chart", type=Path, help="an SVG file to draw the lines into")
+    given = parser.parse_args()
+    sizes = [int(size) for size in given.keys.split(",")]
     program = build()
     h2load.check_installed()
     columns = []
@@ -148,8 +156,10 @@ def main() -> None:
     print(f"| keys | {' | '.join(f'{keys:,}' for keys in sizes)} |")
     print(f"| --- |{' ---: |' * len(sizes)}")
     for name in columns[0]:
-        print(f"| {name} | {' | '.join(f'{column[name]:.3g}' for column in columns)} |")
+        print(f"| {name} | {' | '.join(number(column[name]) for column in columns)} |")
     print(f"\nLoad average at the end: {os.getloadavg()[0]:.1f}")
+    if given.chart:
+        draw_growth(sizes, columns, given.chart)
 
 
 if __name__ == "__main__":
