@@ -67,6 +67,9 @@ class _Chunk:
             chunk.keys, chunk._packed = chunk._names(), b""
         return chunk
 
+    def key_lists(self) -> tuple[list[bytes], ...]:
+        return (self.keys,) if self._born is None else (self.keys, self._born, self._died)
+
     def _names(self) -> list[bytes]:
         """The keys, whatever form they have."""
         if not self._packed:
@@ -122,6 +125,11 @@ class LivenessLog:
         chunk.revisions.append(revision)
         chunk.keys.append(key)
         chunk.births.append(birth)
+
+    def key_lists(self) -> Iterator[list[bytes]]:
+        """Every list of keys that is kept here."""
+        for chunk in self._chunks:
+            yield from chunk.key_lists()
 
     def add_deaths(self, revision: int, keys: Sequence[bytes]) -> None:
         """Note that `keys` died at `revision`."""

@@ -12,6 +12,7 @@ from typing import Final
 from kvorum.clock import monotonic_ns, monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
+from kvorum.mvcc.untracking import untrack
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest
 from kvorum.server.apply.state import State
@@ -132,6 +133,7 @@ class Upkeep:
         """Begin to compare data, and to look after the room, by the clock."""
         options = self._options
         every(INDEX_ROUND_S, self.index_saver.round)
+        every(INDEX_ROUND_S, lambda: untrack(self._state.store.index))
         every(SPACE_LOOK_S, self._space.look)
         if self.defrag_rounds is not None:
             every(DEFRAG_LOOK_S, self.defrag_rounds.look)
