@@ -38,7 +38,7 @@ from kvorum.datadir.stored_state import (
     newest_snapshot,
 )
 from kvorum.durable import fsync_directory
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot
@@ -53,6 +53,7 @@ from kvorum.server.snapshots.receiving import (
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META
 from kvorum.wal import SnapshotFiles, Wal, WalContents, WalSnapshot, exists, lock_newest
+from kvorum.wal.reader import Reading, read_to_end
 
 DIRECTORY_MODE = 0o700
 
@@ -119,9 +120,9 @@ def _open(
     database = snap_dir / "db"
     had_database = database.exists()
     files = SnapshotFiles(snap_dir)
-    snapshot = None
+    snapshot = reading = None
     if lock is not None:
-        snapshot = newest_snapshot(wal_dir, files)
+        snapshot, reading = _find_start(wal_dir, files)
         if snapshot is not None and not had_database:
             raise missing_database(database, snapshot.metadata.index)
     backend = Backend.open(
@@ -141,13 +142,29 @@ def _open(
         log.info("opened backend db", path=str(database))
         defragment_at_start(backend, options.bootstrap_defrag_threshold_mb * MIB, log)
         if lock is not None:
-            return _reopen(options, founding, backend, files, snapshot, lock, log)
+            return _reopen(options, founding, backend, files, snapshot, reading, lock, log)
         if index_of(backend.get(META, CONSISTENT_INDEX), database):
             raise missing_log(wal_dir)
         return _create(options, founding, backend, files, log)
     except BaseException:
         backend.close()
         raise
+
+
+def _find_start(wal_dir: Path, files: SnapshotFiles) -> tuple[Snapshot | None, Reading | None]:
+    """The snapshot to start from, and the log behind it if that has been read on the way.
+
+    Nearly always the newest file is the right one. Then the log is read once and not twice, which
+    saves a second for each segment. All else is left to `newest_snapshot`, errors too.
+    """
+    with suppress(CorruptionError, DecodeError, OSError):
+        snapshot = files.read_newest()
+        if snapshot is not None:
+            start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
+            collector, end = read_to_end(wal_dir, start)
+            if start.index <= collector.contents.hard_state.commit:
+                return snapshot, (collector, end)
+    return newest_snapshot(wal_dir, files), None
 
 
 def _use_received(backend: Backend, snap_dir: Path, snapshot: Snapshot | None, log: Logger) -> None:
@@ -237,6 +254,7 @@ def _reopen(
     backend: Backend,
     files: SnapshotFiles,
     snapshot: Snapshot | None,
+    reading: Reading | None,
     lock: int,
     log: Logger,
 ) -> OpenedMember:
@@ -244,7 +262,7 @@ def _reopen(
     if snapshot is not None:
         start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
     fsync = not options.unsafe_no_fsync
-    wal, contents = Wal.open(options.wal_path, start, lock=lock, fsync=fsync)
+    wal, contents = Wal.open(options.wal_path, start, lock=lock, reading=reading, fsync=fsync)
     try:
         metadata = Metadata.FromString(contents.metadata)
         log.info(

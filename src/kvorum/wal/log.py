@@ -26,7 +26,7 @@ from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
 from kvorum.wal.pipeline import SegmentPipeline
-from kvorum.wal.reader import ADVICE, ContentsCollector, LogEnd, WalContents, mapped, read_segments
+from kvorum.wal.reader import ADVICE, LogEnd, Reading, WalContents, mapped, read_to_end
 from kvorum.wal.records import METADATA, SNAPSHOT, STATE, Encoder, WalSnapshot, crc_frame
 from kvorum.wal.segments import SEGMENT_BYTES, Segment
 from kvorum.wal.tail import first_written
@@ -148,6 +148,7 @@ class Wal:
         start: WalSnapshot,
         *,
         lock: int | None = None,
+        reading: Reading | None = None,
         repair: bool = True,
         segment_bytes: int = SEGMENT_BYTES,
         fsync: bool = True,
@@ -159,6 +160,7 @@ class Wal:
             start: the snapshot that was loaded; (0, 0) when there is none.
             lock: what `lock_newest` has returned, if the caller has the lock. It may be closed
                 when this returns.
+            reading: the log from `start` on, if the caller has read it while it had `lock`.
             repair: cut off a torn write at the end. The segment as it was is kept as `*.broken`.
             segment_bytes: where a segment ends.
             fsync: whether to flush.
@@ -176,9 +178,7 @@ class Wal:
                 locked.append((segment, files.open_locked(segment.path)))
             fd = files.open_locked(needed[-1].path) if lock is None else os.dup(lock)
             locked.append((needed[-1], fd))
-            collector = ContentsCollector(start)
-            end = read_segments(needed, collector.take)
-            collector.check(directory)
+            collector, end = reading or read_to_end(directory, start)
             if end.torn is not None:
                 if not repair:
                     raise CorruptionError(end.segment.path, end.offset, end.torn, ADVICE)

@@ -194,10 +194,19 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
     Raises:
         CorruptionError: the log is damaged, or `start` is not in it.
     """
+    return read_to_end(directory, start)[0].contents
+
+
+Reading = tuple[ContentsCollector, LogEnd]
+"""What a log says, and all that a writer must know to go on with it."""
+
+
+def read_to_end(directory: Path, start: WalSnapshot) -> Reading:
+    """As `read_wal`, for `Wal.open`."""
     collector = ContentsCollector(start)
-    read_segments(segments_from(directory, start.index, ADVICE), collector.take)
+    end = read_segments(segments_from(directory, start.index, ADVICE), collector.take)
     collector.check(directory)
-    return collector.contents
+    return collector, end
 
 
 def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) -> list[WalSnapshot]:

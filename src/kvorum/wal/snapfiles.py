@@ -107,6 +107,11 @@ class SnapshotFiles:
                 return snapshot
         return None
 
+    def read_newest(self) -> Snapshot | None:
+        """The newest file, whether the log has a record of it or not. Raises as `read_snapshot`."""
+        names = self._names()
+        return read_snapshot(names[-1]) if names else None
+
     def oldest_index(self) -> int | None:
         """Index of the oldest file by its name, for `valid_snapshot_entries`; None: no files."""
         return min((int(path.stem[17:], 16) for path in self._names()), default=None)
