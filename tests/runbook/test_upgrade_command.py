@@ -10,6 +10,7 @@ from kvorum.datadir.status import snapshot_status
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.changing import Run, runs_in
 from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
+from tests.runbook.test_upgrading import put_v2
 from tests.runbook.writer import Writer
 
 pytestmark = pytest.mark.slow
@@ -34,6 +35,18 @@ def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
         assert not backup.exists()
         told = answer_of("upgrade", "check", at(cluster), "--to=3.7", code=FAILED)
         assert told["findings"][1]["problem"] == "from 3.5 to 3.7 is more than one step"
+
+
+def test_version_2_data_is_found_in_snapshot_and_log() -> None:
+    with start_cluster(["stock3.5"], flags=["--enable-v2", "--snapshot-count=5"]) as cluster:
+        (member,) = cluster.members
+        for key in "abcd":
+            put_v2(member, key, "value")
+        told = kvorum("upgrade", "check", at(cluster)).stdout
+        assert "BLOCKS: 3.6 does not start with version 2 data: 4 keys (/a, /b, /c, /d)" in told
+        cluster.stop(0)
+        assert list(member.data_dir.rglob("*.snap"))
+        assert "version 2, and it has 4" in kvorum("doctor", f"--data-dir={member.data_dir}").stdout
 
 
 def move(cluster: Cluster, name: str, version: str) -> None:

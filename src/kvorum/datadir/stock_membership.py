@@ -13,6 +13,7 @@ Source: docs/facts/disk.md, "Membership on the disk" and "Restored directories".
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from kvorum.cluster import v2requests, v2store
@@ -27,6 +28,7 @@ from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType, Snapsho
 from kvorum.proto.versions import Version, parse_version
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import Row
+from kvorum.wal import WalSnapshot, read_snapshot, read_wal, valid_snapshot_entries
 
 _PLAIN: Final = frozenset(b"\x22\x2a\x32\x3a\x42\x4a\x52\x5a")
 """First bytes of requests about keys, leases and alarms, which are nearly all: fields 4 to 11. A
@@ -109,6 +111,20 @@ def read_state(
         if entry.index == consistent_index:
             state.term = entry.term
     return state
+
+
+def read_v2_data(snap_dir: Path, wal_dir: Path) -> V2Data:
+    """The version-2 data of a member, which may be running. Nothing is changed.
+
+    Raises:
+        CorruptionError, DecodeError: the log or the snapshot is damaged.
+    """
+    snapshot, start = None, WalSnapshot()
+    for place in reversed(valid_snapshot_entries(wal_dir)):  # `SnapshotFiles` would tidy up
+        if (path := snap_dir / f"{place.term:016x}-{place.index:016x}.snap").exists():
+            snapshot, start = read_snapshot(path), place
+            break
+    return read_state(0, snapshot, read_wal(wal_dir, start).entries, 0, MemoryBuckets()).v2
 
 
 def _check_configuration(raft: ConfState, members: ConfState) -> None:

@@ -3,7 +3,7 @@
 Members move one at a time, and by one minor version: 3.4, 3.5, 3.6, 3.7. As long as one has not,
 the others can go back.
 
-Source: the upgrade guides of etcd.io; flags: tried with the binaries of 3.4.23, 3.5.1 and 3.6.
+Source: the upgrade guides of etcd.io; flags: tried with 3.4.23, 3.5.1, 3.6 and 3.7.4.
 """
 
 from __future__ import annotations
@@ -13,11 +13,41 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
 
+from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.ops.outcome import OperationError
+from kvorum.ops.processes import process_of
 from kvorum.ops.view import ClusterView, MemberView
 from kvorum.proto.versions import Version, parse_version
 
 _V2_CURE = "move what is left of version 2 data (`etcdutl check v2store`), then leave the flag away"
+
+_RENAMED = (
+    "bootstrap-defrag-threshold-megabytes",
+    "compact-hash-check-time",
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "corrupt-check-time",
+    "distributed-tracing-address",
+    "distributed-tracing-instance-id",
+    "distributed-tracing-sampling-rate",
+    "distributed-tracing-service-name",
+    "downgrade-check-time",
+    "enable-distributed-tracing",
+    "memory-mlock",
+    "peer-skip-client-san-verification",
+    "snapshot-catchup-entries",
+    "warning-apply-duration",
+    "warning-unary-request-duration",
+    "watch-progress-notify-interval",
+)
+_GATES = {
+    "compact-hash-check-enabled": "CompactHashCheck",
+    "enable-lease-checkpoint": "LeaseCheckpoint",
+    "enable-lease-checkpoint-persist": "LeaseCheckpointPersist",
+    "initial-corrupt-check": "InitialCorruptCheck",
+    "stop-grpc-service-on-defrag": "StopGRPCServiceOnDefrag",
+    "txn-mode-write-with-shared-buffer": "TxnModeWriteWithSharedBuffer",
+}
 
 GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
     Version(3, 5): {
@@ -35,6 +65,15 @@ GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
         "proxy-refresh-interval": "leave it away",
         "proxy-write-timeout": "leave it away",
     },
+    Version(3, 7): {
+        "discovery": "leave it away",
+        "discovery-proxy": "leave it away",
+        **{f"experimental-{name}": f"use --{name}" for name in _RENAMED},
+        **{
+            f"experimental-{name}": f"set {gate} in --feature-gates"
+            for name, gate in _GATES.items()
+        },
+    },
 }
 """By the version that does not start with them: flags, and what to do instead."""
 
@@ -44,6 +83,12 @@ PATCH_BEFORE: Mapping[Version, Version] = {
 }
 """By version: what stock members must run before. With an older 3.5, members that were removed or
 promoted long ago can come back as they were."""
+
+V2_GONE_SINCE = Version(3, 6)
+V2_DATA_CURE = (
+    "Export and delete it with `ETCDCTL_API=2 etcdctl` while the members run with --enable-v2;"
+    " keys that have expired count until the next raft snapshot"
+)
 
 USERS_DIFFER_SINCE = Version(3, 5)
 """This version writes changes of users into the log in another form than the one before."""
@@ -109,6 +154,33 @@ def check_upgrade(
     return found
 
 
+def check_v2_data(
+    view: ClusterView, target: Version, command_lines: Mapping[int, Sequence[str]]
+) -> list[Finding]:
+    """Look for version 2 data in the files of a stock member on this machine; all have the same.
+
+    Raises:
+        KvorumError, OSError: the files cannot be read.
+    """
+    stock = [
+        one
+        for one in view.members
+        if (minor_of(one) or target) < target and not is_kvorum(command_lines.get(one.id, ()))
+    ]
+    if target != V2_GONE_SINCE or not stock:
+        return []
+    for process in filter(None, (process_of(view.id, one.id) for one in stock)):
+        for database, log in zip(
+            process.written("/snap/db"), process.written(".wal"), strict=False
+        ):
+            data = read_v2_data(database.parent, log.parent)
+            problem = f"{target.short} does not start with version 2 data: {data.summary()}"
+            return [Finding("", problem, V2_DATA_CURE)] if data.keys() else []
+    problem = "only the files of a member show whether there is version 2 data"
+    cure = "Give this command on the machine of a stock member, as root or as the member's user"
+    return [Finding("", problem, cure, blocks=False)]
+
+
 def _of_cluster(view: ClusterView, target: Version) -> Iterator[Finding]:
     for problem in view.check_well():
         yield Finding("", problem, "Let the cluster be well first: `kvorum member list`")
@@ -138,11 +210,12 @@ def _of_member(
         problem = f"it runs {version}, which cannot safely move to {target.short}"
         yield Finding(label, problem, f"Bring all members to {needed} or later first")
     gone = GONE_FLAGS.get(target.cluster, {})
+    if is_kvorum(words) and target.cluster == Version(3, 7):  # it still takes those flags
+        gone = {}
     if gone and not words:
         cure = f"See that none of these is set: {', '.join(gone)}"
         yield Finding(label, "it does not tell its flags", cure, blocks=False)
-    given = {word.lstrip("-").partition("=")[0] for word in words if word.startswith("-")}
-    for flag in sorted(given & gone.keys()):
+    for flag in sorted(flags_of(words) & gone.keys()):
         problem = f"{target.short} does not start with --{flag}"
         yield Finding(label, problem, f"There, {gone[flag]}")
 
@@ -163,6 +236,11 @@ def _going_back(view: ClusterView, target: Version) -> list[Finding]:
     if min(known) < Version(3, 6):
         cure = f"Restore a backup that was taken with {target.short}"
     return [Finding("", f"the cluster has moved beyond {target.short} as a whole", cure)]
+
+
+def flags_of(words: Sequence[str]) -> set[str]:
+    """The names of the flags in a command line."""
+    return {word.lstrip("-").partition("=")[0] for word in words if word.startswith("-")}
 
 
 def is_kvorum(words: Sequence[str]) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from kvorum.config.deprecated import DEPRECATED
 from kvorum.ops.outcome import OperationError
 from kvorum.ops.upgrade import check_upgrade, members_to_move, next_version
 from kvorum.ops.view import ClusterView, MemberView
@@ -58,6 +59,14 @@ def test_flags_that_are_gone_are_named_however_they_are_written() -> None:
         "3.6 does not start with --enable-v2",
         "3.6 does not start with --proxy",
     ]
+
+
+def test_every_flag_whose_end_is_announced_for_3_7_is_named() -> None:
+    flags = sorted(f"--{name}" for name, text in DEPRECATED.items() if "3.7" in text)
+    assert flags
+    found = blocks(cluster("3.6.11"), "3.7", [*STOCK, *flags, "--max-snapshots=5"])
+    assert found == [f"3.7 does not start with {flag}" for flag in flags]
+    assert blocks(cluster("3.6.0"), "3.7", [*KVORUM, *flags]) == []
 
 
 def test_a_cluster_goes_back_as_long_as_one_has_not_moved_or_it_is_allowed() -> None:

@@ -9,6 +9,7 @@ from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.upgrade import (
     Finding,
     check_upgrade,
+    check_v2_data,
     command_line_of,
     members_to_move,
     next_version,
@@ -24,8 +25,8 @@ to_flag = flag("to", STRING, "", "the version to go to, such as 3.6  [default: t
     "",
     "Tell what would break when the cluster moves to the next version",
     """\
-Members, versions and flags are looked at; nothing is changed. The exit code is 1 when something is
-in the way.
+It looks at members, versions, flags and version 2 data, and changes nothing. The exit code is 1
+when something is in the way.
 
   kvorum upgrade check --to=3.6
 """,
@@ -69,4 +70,5 @@ async def findings_of(operation: Operation, view: ClusterView) -> tuple[Version,
         if one.endpoint:
             told = await operation.http_get(one.endpoint, "/debug/vars")
             command_lines[one.id] = command_line_of(told)
-    return target, check_upgrade(view, target, command_lines)
+    found = check_upgrade(view, target, command_lines)
+    return target, found + check_v2_data(view, target, command_lines)

@@ -12,13 +12,16 @@ from kvorum.cli.kvorum.commands.upgrade import findings_of, to_flag
 from kvorum.cli.kvorum.operation import Operation, connection_flags, dry_run_flag, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.interrupts import cleaning_up
-from kvorum.cli.shared.pflag import DURATION, PATH, STRING
+from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.cli.shared.stdio import STDERR
 from kvorum.clock import unix_ms
+from kvorum.errors import ConfigError
 from kvorum.golang.text import format_duration
+from kvorum.ops.exchanging import MANIFEST, Swap, Wanted, prepare
 from kvorum.ops.outcome import OperationError
+from kvorum.ops.processes import process_of
 from kvorum.ops.upgrade import command_line_of, is_kvorum, members_to_move
-from kvorum.ops.upgrading import move_all
+from kvorum.ops.upgrading import Undo, move_all
 from kvorum.ops.view import ClusterView, MemberView, look
 from kvorum.proto.versions import Version
 
@@ -33,12 +36,14 @@ WAIT_NS = 600 * NS
     """\
 First everything is checked as by `kvorum upgrade check`, and a backup is taken. Then you are told
 which member is next: exchange its program and start it on the same data. With --with a command does
-that; it finds the name of the member in $MEMBER.
+that; it finds the name of the member in $MEMBER. With --here this command does it for the
+processes, units of systemd and static Pods of this machine, and undoes it if a member fails.
 
 If it is broken off, give the same command again. Until the last member has moved, --to with the old
 version leads back.
 
   kvorum upgrade run --to=3.6
+  kvorum upgrade run --to=3.6 --here --program=/opt/etcd-3.6/etcd
   kvorum upgrade run --to=3.6 --with='ssh $MEMBER systemctl restart etcd'
 """,
     words_count=0,
@@ -47,6 +52,10 @@ version leads back.
 @dry_run_flag
 @to_flag
 @flag("with", STRING, "", "command that exchanges the program of $MEMBER and starts it")
+@flag("here", BOOL, False, "exchange the members that run on this machine")
+@flag("program", PATH, "", "with --here: the new etcd, for processes and units of stock etcd")
+@flag("image", STRING, "", "with --here: the new image, for a static Pod of stock etcd")
+@flag("manifest", PATH, "", "with --here: the file of the static Pod  [default: kubeadm's]")
 @flag("backup", PATH, "", "file for the backup  [default: before-VERSION.db]")
 @flag("wait", DURATION, WAIT_NS, "how long a member may take to be well again  [default: 10m]")
 def run(call: Call) -> None:
@@ -56,6 +65,8 @@ def run(call: Call) -> None:
 
 async def _run(operation: Operation) -> None:
     call, client = operation.call, operation.client
+    if not call.on("here") and any(map(call.text, ("program", "image", "manifest"))):
+        raise ConfigError("--program, --image and --manifest need --here")
     view = await look(client)
     target, findings = await findings_of(operation, view)
     moving = [one.label for one in members_to_move(view, target)]
@@ -63,16 +74,33 @@ async def _run(operation: Operation) -> None:
         operation.say(one.text)
     if moving and any(one.blocks for one in findings):
         operation.refuse(f"the cluster cannot move to {target.short} now", "see what BLOCKS above")
+    here = {
+        one.label: swap.text
+        for one in members_to_move(view, target)
+        if (swap := _swap_of(call, view, one, target))
+    }
+    if call.on("here") and moving and not here:
+        raise ConfigError(
+            f"--here finds no process of {', '.join(moving)}; give the command on the machine of"
+            f" {moving[0]}, as root or as the member's user"
+        )
     if operation.dry_run:
-        operation.result({"to": target.short, "members": moving}, f"would move {', '.join(moving)}")
+        lines = [f"would move {', '.join(moving)}"]
+        lines += [f"{label}: would {text}" for label, text in here.items()]
+        operation.result({"to": target.short, "members": moving, "here": here}, "\n".join(lines))
         return
 
-    async def exchange(member: MemberView) -> None:
+    async def exchange(member: MemberView) -> Undo | None:
+        if swap := _swap_of(call, view, member, target):  # anew: it may have restarted meanwhile
+            operation.say(f"  it runs here: this command will {swap.text}")
+            swap.forth()
+            return swap.back
         if given := call.text("with"):
             await _run_command(given, member)
         elif is_kvorum(command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))):
             flag_text = f"--emulated-version={target.short}"
             operation.say(f"  it is a member of Kvorum: start the same program with {flag_text}")
+        return None
 
     if moving:
         path = Path(call.text("backup") or f"before-{target.short}.db")
@@ -80,6 +108,16 @@ async def _run(operation: Operation) -> None:
     wait_s = call.number("wait") / NS
     view = await move_all(client, target, exchange, operation.say, wait_s)
     operation.result({"moved": moving, **document_of(view)}, text_of(view))
+
+
+def _swap_of(call: Call, view: ClusterView, member: MemberView, target: Version) -> Swap | None:
+    """How this command exchanges a member; None: somebody else does."""
+    if not call.on("here") or (process := process_of(view.id, member.id)) is None:
+        return None
+    manifest = Path(call.text("manifest") or MANIFEST)
+    if call.text("manifest") and not manifest.is_file():
+        raise ConfigError(f"--manifest {manifest}: there is no such file")
+    return prepare(process, Wanted(target, call.text("program"), call.text("image"), manifest))
 
 
 async def _run_command(text: str, member: MemberView) -> None:

@@ -1,0 +1,204 @@
+"""Exchanges the program of a member on this machine: of a static Pod, a unit, or a plain process.
+
+A stock member gets another program or image. A member of Kvorum keeps its own, and gets another
+`--emulated-version`. Somebody else stops and starts the member: the kubelet, systemd, or
+`successor`. So a run that is killed between the two does not leave the member stopped.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from shutil import which
+from typing import Final
+
+from kvorum.durable import replace_file
+from kvorum.errors import ConfigError
+from kvorum.ops import successor
+from kvorum.ops.deploy.pods import as_yaml
+from kvorum.ops.deploy.systemd import command_line
+from kvorum.ops.outcome import OperationError, RefusedError
+from kvorum.ops.processes import Process
+from kvorum.ops.upgrade import flags_of, is_kvorum
+from kvorum.proto.versions import Version
+
+MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
+UNITS: Final = Path("/etc/systemd/system")
+DROP_IN: Final = "zz-kvorum-upgrade.conf"
+"""systemd reads drop-ins in the order of their names, and the last one counts."""
+COMMAND_S_MAX: Final = 60.0
+
+_EMULATED: Final = "--emulated-version"
+_BY_HAND: Final = "leave --here away, and exchange it by hand or by --with"
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What the members are to run."""
+
+    version: Version
+    program: str
+    """For processes and units of stock etcd."""
+    image: str
+    """For Pods of stock etcd."""
+    manifest: Path
+
+
+@dataclass(frozen=True, slots=True)
+class Swap:
+    """An exchange that is prepared. Neither function waits for the member."""
+
+    text: str
+    forth: Callable[[], None]
+    back: Callable[[], None]
+
+
+def prepare(process: Process, wanted: Wanted) -> Swap:
+    """Find out how a member is started, and how that has to change. Nothing is changed yet.
+
+    Raises:
+        ConfigError: the program or the image is missing, or wrong.
+        RefusedError: the member is started in another way.
+        OperationError, OSError: that cannot be found out.
+    """
+    words, variables = process.words(), process.variables()
+    settings = {"config-file", "ETCD_CONFIG_FILE", "ETCD_EMULATED_VERSION"}
+    if is_kvorum(words) and (found := settings & {*flags_of(words), *variables}):
+        raise RefusedError(f"process {process.pid} has its version from {min(found)}", _BY_HAND)
+    return _of_pod(words, wanted) or _of_unit(process, wanted) or _of_process(process, wanted)
+
+
+def _of_pod(words: list[str], wanted: Wanted) -> Swap | None:
+    import yaml  # noqa: PLC0415 - it takes longer to load than the rest
+
+    path = wanted.manifest
+    if not path.exists():
+        return None
+    old = path.read_bytes()
+    try:
+        pod = yaml.safe_load(old)
+        container = pod["spec"]["containers"][0]
+        flags = [*container.get("command", [])[1:], *container.get("args", [])]
+    except (yaml.YAMLError, LookupError, TypeError, AttributeError):
+        raise ConfigError(f"{path} is not the manifest of a Pod") from None
+    if words[-len(flags) :] != flags:
+        return None
+    if is_kvorum(words):
+        last = "args" if container.get("args") else "command"
+        container[last] = _emulating(container[last], wanted.version)
+    elif wanted.image:
+        container["image"] = wanted.image
+    else:
+        raise ConfigError(f"{path} is a Pod of stock etcd; name the new image with --image")
+    write = partial(replace_file, path, mode=stat.S_IMODE(path.stat().st_mode))
+    return Swap(f"rewrite {path}", partial(write, as_yaml(pod).encode()), partial(write, old))
+
+
+def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
+    found = re.search(r"/([^/\n]+\.service)$", (process.folder / "cgroup").read_text(), re.M)
+    if found is None or not Path("/run/systemd/system").exists():
+        return None
+    unit = found[1]
+    if int(_output("systemctl", "show", "--value", "--property=MainPID", unit)) != process.pid:
+        return None
+    # The text of the unit, not the words of the process: variables in it stay variables.
+    text = re.sub(r"(?m)^\s*[#;].*\n", "", _output("systemctl", "cat", unit)).replace("\\\n", " ")
+    program, flags = re.findall(r"(?m)^\s*ExecStart *= *(\S+)(.*)", text)[-1]
+    if not Path(program).name.startswith(("etcd", "python")):
+        raise RefusedError(f"{unit} starts its member through {program}", _BY_HAND)
+    if is_kvorum(process.words()):
+        flags = " ".join(_emulating(flags.split(" "), wanted.version))
+    else:
+        program = command_line([_program(wanted)])
+    path = UNITS / f"{unit}.d" / DROP_IN
+
+    def restart(content: bytes | None) -> None:
+        if content is None:
+            path.unlink()
+        else:
+            path.parent.mkdir(exist_ok=True)
+            replace_file(path, content)
+        _output("systemctl", "daemon-reload")
+        _output("systemctl", "reset-failed", unit)  # it may have reached its limit of starts
+        _output("systemctl", "restart", "--no-block", unit)
+
+    return Swap(
+        f"write {path} and restart {unit}",
+        partial(restart, f"[Service]\nExecStart=\nExecStart={program}{flags}\n".encode()),
+        partial(restart, path.read_bytes() if path.exists() else None),
+    )
+
+
+def _of_process(process: Process, wanted: Wanted) -> Swap:
+    old, variables, folder = process.words(), process.variables(), process.folder
+    # The variable names the main process of a unit: this one, or its supervisor.
+    watched = variables.get("SYSTEMD_EXEC_PID") in {str(process.pid), str(*process.numbers("PPid"))}
+    watched |= any((folder / "fd" / one).is_socket() for one in "12")  # that of a journal
+    if watched or not all(
+        (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net")
+    ):
+        raise RefusedError(f"process {process.pid} has a supervisor or a container", _BY_HAND)
+    new = _emulating(old, wanted.version) if is_kvorum(old) else [_program(wanted), *old[1:]]
+    # These stay open until we end: going back needs them, and a pipe must not lose its writer.
+    stdout, stderr = (
+        os.open(folder / "fd" / one, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY | os.O_NONBLOCK)
+        for one in "12"
+    )
+    for fd in (stdout, stderr):
+        os.set_blocking(fd, True)
+    pidfds = [os.pidfd_open(process.pid)]  # unlike an id, it never means a later process
+    same = {"folder": os.readlink(folder / "cwd"), "variables": variables}
+    owner = {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
+
+    def restart(words: list[str]) -> None:
+        order = json.dumps({"words": words, "pidfds": pidfds, **same, **owner})
+        started = subprocess.Popen(
+            [sys.executable, "-I", successor.__file__],
+            env={**os.environ, successor.ORDER: order},
+            pass_fds=pidfds,
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,
+        )
+        pidfds.insert(0, os.pidfd_open(started.pid))
+
+    text = f"stop process {process.pid} and start {new[0]} in its place"
+    return Swap(text, partial(restart, new), partial(restart, old))
+
+
+def _emulating(words: Sequence[str], version: Version) -> list[str]:
+    """Words of a member of Kvorum with another version; of two flags the last one counts."""
+    kept = [word for word in words if not word.startswith(f"{_EMULATED}=")]
+    return [*kept, f"{_EMULATED}={version.short}"]
+
+
+def _program(wanted: Wanted) -> str:
+    """The full path of the new stock program, which has the right version."""
+    version, path = wanted.version.short, which(wanted.program)
+    if path is None:
+        raise ConfigError(f"a stock member runs here, so --program must name the etcd of {version}")
+    told = _output(path, "--version").partition("\n")[0]
+    if not told.startswith(f"etcd Version: {version}."):
+        raise ConfigError(f"--program {path} is not etcd {version}: it says {told!r}")
+    return os.path.abspath(path)
+
+
+def _output(*words: str) -> str:
+    try:
+        done = subprocess.run(
+            words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise OperationError(str(error)) from None
+    if done.returncode != 0:
+        raise OperationError(f"`{' '.join(words)}` failed: {done.stderr.strip()}")
+    return done.stdout

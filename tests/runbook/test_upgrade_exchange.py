@@ -1,0 +1,194 @@
+"""`kvorum upgrade run` exchanges processes, units and static Pods itself, and goes back."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kvorum.ops.processes import process_of
+from tests.cluster import Cluster, command_of, start_cluster
+from tests.runbook.changing import runs_in
+from tests.runbook.commands import is_well, wait_until
+from tests.runbook.machine import start_machine
+from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_broken_off import UPGRADES
+from tests.runbook.test_upgrade_command import at, move
+from tests.runbook.writer import Writer
+from tests.stock import require_stock_34, require_stock_35
+
+pytestmark = pytest.mark.slow
+QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
+"""A stock member that is alone waits for one election at each start."""
+
+
+@contextmanager
+def local_cluster(kinds: Sequence[str]) -> Iterator[Cluster]:
+    """Members with command lines of their own. The processes in their places are ended too."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONFAULTHANDLER", "1")  # such a variable makes a new process, not a fork
+        with start_cluster(kinds, flags=QUICK if len(kinds) == 1 else ()) as cluster:
+            patch.undo()
+            headers = [cluster.status(index).header for index in range(len(kinds))]
+            try:
+                yield cluster
+            finally:
+                for header in headers:
+                    if process := process_of(header.cluster_id, header.member_id):
+                        os.kill(process.pid, signal.SIGKILL)
+
+
+def upgrade(cluster: Cluster, version: str = "3.5") -> list[str]:
+    return [
+        "upgrade",
+        "run",
+        at(cluster),
+        f"--to={version}",
+        f"--backup={cluster.folder / 'backup'}",
+    ]
+
+
+@pytest.fixture
+def broken(tmp_path: Path) -> Path:
+    """A program that tells the right version, and does not serve."""
+    path = tmp_path / "etcd"
+    path.write_text("#!/bin/sh\necho etcd Version: 3.5.0\n")
+    path.chmod(0o755)
+    return path
+
+
+def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
+    with local_cluster(["kvorum3.4", "stock3.4", "stock3.4"]) as cluster:
+        words, program = upgrade(cluster), f"--program={require_stock_35().etcd}"
+        for flags, told in (
+            ([program], "need --here"),
+            (["--here"], "--program must name the etcd of 3.5"),
+            (["--here", f"--program={require_stock_34().etcd}"], "is not etcd 3.5"),
+        ):
+            done = kvorum(*words, *flags)
+            assert (done.returncode, told in done.stderr) == (WRONG_USE, True), done.stderr
+        here = answer_of(*words, "--here", program, "--dry-run")["here"]
+        assert all(f"process {one.pid} " in here[one.name] for one in cluster.members)
+        assert cluster.running() == [0, 1, 2]
+        assert answer_of(*words, "--here", program)["problems"] == []
+        assert [cluster.status(index).version for index in range(3)] == ["3.5.0", "3.5.1", "3.5.1"]
+
+
+@pytest.mark.soak
+def test_a_process_that_fails_gets_its_old_program_again(broken: Path) -> None:
+    with local_cluster(["stock3.4"]) as cluster:
+        done = kvorum(*upgrade(cluster), "--here", f"--program={broken}", "--wait=3s")
+        assert (done.returncode, "It runs as before" in done.stderr) == (FAILED, True), done.stderr
+        assert cluster.status(0).version.startswith("3.4.")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("kinds", UPGRADES.values(), ids=UPGRADES)
+def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_path: Path) -> None:
+    """It is killed at the backup, and at each stop: one member goes up, back, and then all up."""
+    old, new = ("3.5", "3.6") if kinds[0] == "kvorum3.5" else ("3.4", "3.5")
+    with local_cluster(kinds) as cluster, runs_in(tmp_path) as begin:
+        headers = [cluster.status(index).header for index in range(3)]
+
+        def processes() -> list[object]:
+            return [process_of(one.cluster_id, one.member_id) for one in headers]
+
+        def are_well() -> bool:
+            return all(is_well(one.host, one.client_port) for one in cluster.members)
+
+        with Writer(cluster.endpoints) as writer:
+            for number, version in enumerate((new, new, old, new, new, new)):
+                (program,), _ = command_of(f"stock{version}")
+                words = [*upgrade(cluster, version), "--here", f"--program={program}"]
+                before, run = processes(), begin(*words)
+                assert run.wait_told("it runs here" if number else "back up"), run.text
+                if number:
+                    wait_until(lambda before=before: processes() != before, "a member stops")
+                run.kill()
+                wait_until(are_well, "all members serve")
+            begin(*words).wait_done()
+        assert all(cluster.status(index).version.startswith(new) for index in range(3))
+        cluster.wait_equal_hashes()
+        assert writer.acknowledged
+        assert not writer.missing(cluster.targets[0])
+
+
+@pytest.mark.parametrize(
+    ("kind", "starts"),
+    [
+        ("stock3.4", True),
+        pytest.param("kvorum3.4", True, marks=pytest.mark.soak),
+        pytest.param("stock3.4", False, marks=pytest.mark.soak),
+    ],
+)
+def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Path) -> None:
+    """The test plays the kubelet, and an image is a kind of member."""
+    manifest = tmp_path / "etcd.yaml"
+    with local_cluster([kind]) as cluster, runs_in(tmp_path) as begin:
+        (member,) = cluster.members
+        container = {"image": kind, "command": ["etcd", *member.flags()]}
+        manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
+        flags = ["--here", f"--manifest={manifest}", "--image=stock3.5", "--wait=10s"]
+        run = begin(*upgrade(cluster), *flags)
+        wait_until(lambda: manifest.read_text() != old, "a new manifest")
+        cluster.stop(0)
+        if not starts:
+            wait_until(lambda: manifest.read_text() == old, "the old manifest")
+        (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
+        member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
+        cluster.restart(0)
+        assert run.wait_told("m1 runs 3.5" if starts else "It runs as before"), run.text
+
+
+@pytest.mark.parametrize(
+    "kind", ["stock", *(pytest.param(one, marks=pytest.mark.soak) for one in ("kvorum", "broken"))]
+)
+def test_a_unit_gets_a_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
+    old = (
+        "/opt/kvorum/bin/etcd --emulated-version=3.4"
+        if kind == "kvorum"
+        else require_stock_34().etcd
+    )
+    new = broken if kind == "broken" else require_stock_35().etcd
+    unit = tmp_path / "member.service"
+    unit.write_text(
+        f'[Service]\nType=notify\nRestart=always\nEnvironment="MORE={" ".join(QUICK)}"\n'
+        f"ExecStart={old} \\\n  --data-dir=/var/lib/etcd $MORE\n"
+    )
+    with start_machine(tmp_path / "log") as machine:
+        done = machine.run(
+            f"cd /var; cp {unit} /etc/systemd/system; systemctl start member\n"
+            f"kvorum upgrade run --here --program={new} --wait={3 if kind == 'broken' else 60}s"
+        )
+        text = machine.run("systemctl is-active member; systemctl cat member").stdout
+    told, count = ("It runs as before", 1) if kind == "broken" else ("default runs 3.5", 2)
+    assert told in done.stdout, done.stdout
+    assert text.count("$MORE") == count, text
+
+
+@pytest.mark.soak
+def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) -> None:
+    with start_machine(tmp_path / "log") as machine:
+        done = machine.run(
+            f"cd /var/tmp; cp {require_stock_34().etcd} old; cp {require_stock_35().etcd} new\n"
+            "ETCD_NAME=mine setpriv --reuid=77 --regid=78 --clear-groups ./old >log 2>&1 &\n"
+            "etcdctl --dial-timeout=30s --command-timeout=30s put key value\n"
+            "kvorum upgrade run --here --program=./new --wait=30s\n"
+            "stat --format=%u:%g /proc/$(pidof new); etcdctl get key --print-value-only"
+        )
+    assert {"77:78", "value"} <= set(done.stdout.splitlines()), done.stdout
+
+
+def test_a_command_of_the_operator_exchanges_a_member(tmp_path: Path) -> None:
+    with start_cluster(["kvorum3.4"]) as cluster, runs_in(tmp_path) as begin:
+        done = kvorum(*upgrade(cluster), "--with=exit 7")
+        assert (done.returncode, "ended with 7 for m1" in done.stderr) == (FAILED, True)
+        run = begin(*upgrade(cluster), "--with=echo please move $MEMBER")
+        assert run.wait_told("please move m1"), run.text
+        move(cluster, "m1", "3.5")
+        run.wait_done()
