@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import re
 import tarfile
 from collections.abc import Sequence
@@ -10,9 +11,12 @@ from typing import Any
 
 import pytest
 
+from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from tests.cluster import start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.operating import FAILED, answer_of, kvorum
+from tests.runbook.changing import runs_in
+from tests.runbook.commands import get
+from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_corruption import damage
 from tests.runbook.test_maintaining import QUOTA_BYTES, fill
 
@@ -24,8 +28,14 @@ def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
 
 @pytest.mark.parametrize(
     "kinds",
-    [("kvorum",) * 3, ("stock3.4",) * 3, ("stock3.6",) * 3],
-    ids=["ours", "stock 3.4", "stock 3.6"],
+    [
+        ("kvorum",) * 3,
+        ("stock3.4",) * 3,
+        ("stock3.6",) * 3,
+        pytest.param(("stock3.5",) * 3, marks=pytest.mark.soak),
+        pytest.param(("kvorum3.5", "stock3.5", "kvorum3.5"), marks=pytest.mark.soak),
+    ],
+    ids=["ours", "stock 3.4", "stock 3.6", "stock 3.5", "mixed"],
 )
 def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[str]) -> None:
     with start_cluster(kinds) as cluster:
@@ -36,6 +46,8 @@ def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[
         assert "3 of 3 voting members are well, 2 must be" in well
         assert "equal on 3 members (HashKV)" in well
         assert "the members' clocks agree" in well
+        assert "m1 has no watcher that is behind" in well
+        assert any(text.startswith("no key gets") for text in well)
         assert any("flushing the log" in text for text in told(report, "well", "warning"))
         cluster.kill(1)
         cluster.wait_leader()
@@ -71,6 +83,9 @@ def test_a_full_database_is_told_and_the_cure_cures(tmp_path: Path) -> None:
             "metrics.txt",
         }
         assert not [name for name, text in content.items() if b"big/" in text], "no keys in it"
+        cluster.stop(0)
+        report = answer_of("doctor", f"--data-dir={cluster.members[0].data_dir}", code=FAILED)
+        assert list(told(report, "problem").values()) == [cure]
 
 
 def test_different_data_is_found_with_the_member_that_has_it() -> None:
@@ -83,3 +98,48 @@ def test_different_data_is_found_with_the_member_that_has_it() -> None:
         cluster.restart(2)
         report = answer_of("doctor", f"--endpoints={cluster.endpoints[0]}", code=FAILED)
         assert list(told(report, "problem")) == ["m3 has other data than the majority"]
+
+
+each_program = pytest.mark.parametrize(
+    "kind", ["kvorum", pytest.param("stock3.5", marks=pytest.mark.soak)]
+)
+
+
+@each_program
+def test_a_data_directory_is_examined_and_stays_as_it_is(kind: str, tmp_path: Path) -> None:
+    with start_cluster([kind]) as cluster:
+        data_dir, hashed = cluster.members[0].data_dir, cluster.wait_equal_hashes()
+        words = ("doctor", f"--data-dir={data_dir}", f"--bundle={tmp_path / 'bundle'}")
+        assert kvorum(*words).returncode == WRONG_USE, "its member runs"
+        cluster.stop(0)
+        before = {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")}
+        assert f"HashKV is {hashed.hash} at revision 1" in told(answer_of(*words), "well")
+        assert {path: path.stat().st_mtime_ns for path in data_dir.rglob("*")} == before
+        (log,) = data_dir.rglob("*.wal")
+        with log.open("r+b") as file:
+            file.seek(40)
+            file.write(b"damage")
+        (problem,) = told(answer_of(*words, code=FAILED), "problem")
+        assert log.name in problem
+
+
+@each_program
+def test_a_hot_key_and_a_client_that_reads_nothing_are_found(kind: str, tmp_path: Path) -> None:
+    with (
+        start_cluster([kind], flags=["--unsafe-no-fsync"]) as cluster,
+        Calls(cluster.targets[0]) as calls,
+        Calls(cluster.targets[0]) as slow,
+        runs_in(tmp_path) as begin,
+    ):
+        (member,), bundle = cluster.members, tmp_path / "bundle"
+        unread = slow.watch(WatchCreateRequest(key=b"large"))
+        next(unread)
+        while "slow_watcher_total 1" not in get(member.host, "/metrics", member.client_port)[1]:
+            for _ in range(50):  # the quota ends this at the latest
+                calls.put(b"large", bytes(50_000))
+        run = begin("doctor", f"--endpoints={member.target}", f"--bundle={bundle}")
+        while run.process.poll() is None:
+            calls.put(b"popular")
+    assert 'hot keys: "popular" gets' in run.text
+    assert "slow clients: m1 has watchers that are behind: 1" in run.text
+    assert b"popular" not in gzip.decompress(bundle.read_bytes())

@@ -14,7 +14,7 @@ from google.protobuf.json_format import MessageToDict
 
 from kvorum import __version__
 from kvorum.durable import replace_file
-from kvorum.ops.doctor.checks import Finding
+from kvorum.ops.doctor.checks import HOT_KEYS, Finding
 from kvorum.ops.doctor.evidence import Evidence
 
 MODE = 0o600
@@ -28,24 +28,27 @@ cluster.json            the members with their URLs, hashes and times
 members/ID/status.json  what a member answers to `etcdctl endpoint status`
 members/ID/metrics.txt  its metrics
 
+A report on a data directory has the first file only.
 There is no key, no value, no user and no password in it.
 """
 
 
-def write_bundle(path: Path, evidence: Evidence, findings: Sequence[Finding]) -> None:
+def write_bundle(path: Path, evidence: Evidence | None, findings: Sequence[Finding]) -> None:
     """Write the file whole, or not at all.
 
     Raises:
         OSError
     """
-    files = {"README.txt": _README, "report.json": _json({"findings": [*map(asdict, findings)]})}
-    files["cluster.json"] = _json(_cluster(evidence))
-    for one in evidence.view.members:
-        if one.status is not None:
-            files[f"members/{one.id:x}/status.json"] = _json(MessageToDict(one.status))
-        plain = evidence.plain.get(one.id)
-        if plain is not None and plain.metrics:
-            files[f"members/{one.id:x}/metrics.txt"] = plain.metrics
+    told = [asdict(one) for one in findings if one.subject != HOT_KEYS]
+    files = {"README.txt": _README, "report.json": _json({"findings": told})}
+    if evidence is not None:
+        files["cluster.json"] = _json(_cluster(evidence))
+        for one in evidence.view.members:
+            if one.status is not None:
+                files[f"members/{one.id:x}/status.json"] = _json(MessageToDict(one.status))
+            plain = evidence.plain.get(one.id)
+            if plain is not None and plain.metrics:
+                files[f"members/{one.id:x}/metrics.txt"] = plain.metrics
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, text in files.items():

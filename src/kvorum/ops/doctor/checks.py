@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 
 from kvorum.clock import unix_ms
+from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.plain import Plain, days_until, quantile_s
 from kvorum.ops.upgrade import check_upgrade, next_version
-from kvorum.ops.view import MemberView
+from kvorum.ops.view import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 
@@ -38,6 +39,11 @@ UPTIME_S_TELLING = 600.0
 ELECTIONS_MANY = 3
 """In an hour."""
 HOUR_S = 3600.0
+HOT_PER_S = 50
+"""A key with so many requests in a second is hot."""
+HOT_SHOWN_MAX = 3
+HOT_KEYS = "hot keys"
+"""The one subject whose findings name keys."""
 
 
 class Weight(StrEnum):
@@ -64,9 +70,11 @@ Findings = Iterator[Finding]
 
 def judge(evidence: Evidence) -> list[Finding]:
     """Everything that can be said, the worst first."""
-    found = [one for check in CHECKS for one in check(evidence)]
-    worst_first = list(reversed(Weight))
-    return sorted(found, key=lambda one: worst_first.index(one.weight))
+    return worst_first(one for check in CHECKS for one in check(evidence))
+
+
+def worst_first(found: Iterable[Finding]) -> list[Finding]:
+    return sorted(found, key=lambda one: -list(Weight).index(one.weight))
 
 
 def _members(evidence: Evidence) -> Findings:
@@ -114,8 +122,12 @@ def _members(evidence: Evidence) -> Findings:
 
 
 def _alarms(evidence: Evidence) -> Findings:
-    for alarm in evidence.view.alarms:
-        member = evidence.view.member(alarm.memberID)
+    return alarm_findings(evidence.view)
+
+
+def alarm_findings(view: ClusterView) -> Findings:
+    for alarm in view.alarms:
+        member = view.member(alarm.memberID)
         label = member.label if member else f"{alarm.memberID:x}"
         if alarm.alarm == NOSPACE:
             yield Finding(
@@ -132,7 +144,7 @@ def _alarms(evidence: Evidence) -> Findings:
                 f"CORRUPT: the data of {label} is not that of the others",
                 f"Replace it: `kvorum member replace {label}`; then `etcdctl alarm disarm`.",
             )
-    if not evidence.view.alarms:
+    if not view.alarms:
         yield Finding(Weight.WELL, "alarms", "none")
 
 
@@ -350,6 +362,36 @@ def _network(evidence: Evidence) -> Findings:
             )
 
 
+def _hot_keys(evidence: Evidence) -> Findings:
+    busiest, seconds = evidence.busiest, evidence.busy_s
+    if isinstance(busiest, str):
+        yield Finding(Weight.NOTE, HOT_KEYS, f"not counted: {busiest}")
+        return
+    what = "writes" if busiest.writes_only else "requests"
+    rates = {one.name: (one.reads + one.writes) / seconds for one in busiest.keys[:HOT_SHOWN_MAX]}
+    hot = {key: rate for key, rate in rates.items() if rate >= HOT_PER_S}
+    for key, rate in hot.items():
+        cure = "`kvorum keys busy` tells more. Let clients watch it, or write it less often."
+        yield Finding(Weight.NOTE, HOT_KEYS, f"{quote(key)} gets {rate:.0f} {what} a second", cure)
+    if not hot:
+        yield Finding(Weight.WELL, HOT_KEYS, f"no key gets {HOT_PER_S} {what} a second")
+
+
+def _slow_clients(evidence: Evidence) -> Findings:
+    for one, plain in _answering(evidence):
+        count = plain.values.get("etcd_debugging_mvcc_slow_watcher_total") if plain else None
+        if count is not None and count > 0:
+            yield Finding(
+                Weight.WARNING,
+                "slow clients",
+                f"{one.label} has watchers that are behind: {count:.0f}",
+                "If it stays so, their clients read too slowly: let them watch fewer keys. "
+                "`ss --tcp` on the member shows them by a long Send-Q.",
+            )
+        elif count is not None:
+            yield Finding(Weight.WELL, "slow clients", f"{one.label} has no watcher that is behind")
+
+
 def _clocks(evidence: Evidence) -> Findings:
     ahead = {
         one.label: plain.clock_ahead_s
@@ -402,6 +444,8 @@ CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     _space,
     _disks,
     _network,
+    _hot_keys,
+    _slow_clients,
     _clocks,
     _certificates,
 )

@@ -10,10 +10,13 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.doctor.plain import Plain, ask_plainly
+from kvorum.ops.keys.busy import Busiest, find_busiest
+from kvorum.ops.outcome import RefusedError
 from kvorum.ops.view import ClusterView, MemberView, client_of, look
 from kvorum.proto.rpc_pb2 import HashKVResponse
 
 PINGS_COUNT = 5
+BUSY_LATE_S_MAX = 15.0
 HASH_ATTEMPTS = 4
 HASH_PAUSE_S = 0.5
 """Before the second attempt; each time more."""
@@ -40,10 +43,14 @@ class Evidence:
     read_s: float | None
     """Of a read that a majority has to confirm; None: there was no answer."""
     hashes: Hashes
+    busiest: Busiest | str = "not asked for"
+    """Or why that is not known."""
+    busy_s: float = 0.0
+    """For so long requests were counted."""
 
 
 async def gather(
-    client: Client, tls: TlsOptions | None, *, hashes: bool, hash_s_max: float
+    client: Client, tls: TlsOptions | None, *, hashes: bool, hash_s_max: float, busy_s: float
 ) -> Evidence:
     """Ask all members.
 
@@ -52,6 +59,7 @@ async def gather(
         tls: what the client has.
         hashes: compare checksums too: the members read their whole database for that.
         hash_s_max: how long that may take.
+        busy_s: how long requests are counted; 0: not at all.
 
     Raises:
         WireError: no endpoint answers.
@@ -70,7 +78,22 @@ async def gather(
         hashes=await _hashes(client, reached, hash_s_max)
         if hashes
         else Hashes(problem="not asked for"),
+        busiest=await _busiest(client, view, busy_s) if busy_s else "not asked for",
+        busy_s=busy_s,
     )
+
+
+async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest | str:
+    if not view.has_quorum:
+        return "there is no quorum"
+    try:
+        # A mixed cluster is counted twice: by its members of Kvorum, and then by a watch.
+        async with asyncio.timeout(2 * seconds + BUSY_LATE_S_MAX):
+            return await find_busiest(client, b"", seconds)
+    except WireError as error:
+        return describe(error)
+    except (TimeoutError, RefusedError):
+        return "the members did not answer"
 
 
 async def _ping_s(client: Client, member: MemberView) -> float | None:
