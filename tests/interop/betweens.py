@@ -31,10 +31,14 @@ class Between:
 
 @contextlib.contextmanager
 def start_between(
-    what: str, *flags: str, kind: str = "kvorum", env: Mapping[str, str] | None = None
+    what: str,
+    *flags: str,
+    kind: str = "kvorum",
+    env: Mapping[str, str] | None = None,
+    port: int = 0,
 ) -> Iterator[Between]:
     """Start one; it listens at `target`. Its end must be quick and quiet."""
-    port = free_port()
+    port = port or free_port()
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder, "log")
         command = [*server_command(kind), what, "start", f"--listen-addr=127.0.0.1:{port}", *flags]

@@ -8,18 +8,23 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from tests.interop.betweens import start_between
 from tests.interop.third_party import DEADLINE_S
 from tests.interop.third_party.go_program import build
-from tests.servers import Server, start_server
+from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
 
 SOURCES = Path(__file__).parent / "third_party" / "go_kube"
 # kubeadm gives 5s; here nobody wants to wait that long for a notification.
 FLAGS = ["--experimental-watch-progress-notify-interval=200ms"]
+
+SAME = {"kvorum": "stock", "kvorum gateway": "stock", "kvorum grpc-proxy": "stock grpc-proxy"}
+"""Ways that must print the same. A proxy has its own limits and its own list of members."""
 
 EXPECTED = {
     "startup": "endpoints after sync: the same: true",
@@ -42,30 +47,50 @@ def program() -> Path:
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[list[Server]]:
-    """Kvorum and stock."""
+def endpoints() -> Iterator[dict[str, str]]:
+    """Each way of SAME, to a member of its own."""
     require_stock_35()
-    with start_server(extra_flags=FLAGS) as ours, start_server("stock", extra_flags=FLAGS) as stock:
-        yield [ours, stock]
+    with ExitStack() as stack:
+        found = {}
+        for kind in ("stock", "kvorum"):
+            found[kind] = stack.enter_context(start_server(kind, extra_flags=FLAGS)).client_url
+        for kind, what in (
+            ("kvorum", "gateway"),
+            ("kvorum", "grpc-proxy"),
+            ("stock", "grpc-proxy"),
+        ):
+            # A client that asks for the members stays with what is between.
+            port = free_port()
+            found[f"{kind} {what}"] = url = f"http://127.0.0.1:{port}"
+            member = stack.enter_context(
+                start_server(kind, extra_flags=[*FLAGS, f"--advertise-client-urls={url}"])
+            )
+            flags = [f"--advertise-client-url={url}"] if what == "grpc-proxy" else []
+            stack.enter_context(
+                start_between(what, f"--endpoints={member.target}", *flags, kind=kind, port=port)
+            )
+        yield found
 
 
-def transcript(program: Path, server: Server, scenario: str) -> str:
+def transcript(program: Path, endpoint: str, scenario: str) -> str:
     ran = subprocess.run(
-        [str(program), f"--endpoint={server.client_url}", scenario],
+        [str(program), f"--endpoint={endpoint}", scenario],
         capture_output=True,
         text=True,
         timeout=DEADLINE_S,
         check=False,
     )
-    assert ran.returncode == 0, f"{server.command}:\n{ran.stdout}{ran.stderr}"
+    assert ran.returncode == 0, f"{endpoint}:\n{ran.stdout}{ran.stderr}"
     return ran.stdout
 
 
 @pytest.mark.parametrize("scenario", EXPECTED)
 def test_kube_apiserver_storage_finds_what_it_finds_on_stock(
-    program: Path, servers: list[Server], scenario: str
+    program: Path, endpoints: dict[str, str], scenario: str
 ) -> None:
     with ThreadPoolExecutor() as pool:
-        ours, stock = pool.map(lambda server: transcript(program, server, scenario), servers)
-    assert ours.splitlines() == stock.splitlines()
-    assert any(line.startswith(EXPECTED[scenario]) for line in ours.splitlines()), ours
+        printed = pool.map(lambda url: transcript(program, url, scenario), endpoints.values())
+    lines = dict(zip(endpoints, map(str.splitlines, printed), strict=True))
+    for ours, stock in SAME.items():
+        assert lines[ours] == lines[stock], ours
+    assert any(line.startswith(EXPECTED[scenario]) for line in lines["kvorum"]), lines["kvorum"]

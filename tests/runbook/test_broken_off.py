@@ -13,7 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.proto.rpc_pb2 import DeleteRangeRequest
 from tests.cluster import Cluster, start_cluster
+from tests.robustness.calls import Calls
 from tests.robustness.replacing import change_program
 from tests.runbook.backing_up import keys_in
 from tests.runbook.changing import Run, runs_in, start_as_told
@@ -89,15 +91,16 @@ def test_a_cluster_grows_and_shrinks(kinds: list[str], tmp_path: Path) -> None:
                 cluster.kill(index)
 
 
-def test_a_member_joins_and_leaves(tmp_path: Path) -> None:
-    with under_load(["kvorum"] * 3, tmp_path) as (cluster, _, begin):
+@each_kind
+def test_a_member_joins_and_leaves(kinds: list[str], tmp_path: Path) -> None:
+    with under_load(kinds, tmp_path) as (cluster, _, begin):
         add = ["member", "add", "m4", *new_flags(), at(cluster)]
         points = ("add m4", "wait until m4", "waiting for its start", "caught up", "promote m4")
         fourth = -1
         for point in points:
             run = begin(*add)
             if point == "caught up":
-                fourth = start_as_told(cluster, "kvorum", run.command_of("m4"))
+                fourth = start_as_told(cluster, kinds[1], run.command_of("m4"))
             run.wait_told(point)
             run.kill()
         begin(*add).wait_done()
@@ -128,6 +131,39 @@ def test_members_are_defragmented(kinds: list[str], tmp_path: Path) -> None:
         break_off(begin, *words)
         told = answer_of(*words)
         assert [one["outcome"] for one in told["members"]] == ["done"] * 3
+
+
+@each_kind
+@pytest.mark.parametrize("command", ["rollback", "undelete"])
+def test_all_keys_come_back_or_none(command: str, kinds: list[str], tmp_path: Path) -> None:
+    keys = {b"app/%d" % number: b"%d" % number for number in range(100)}
+    with under_load(kinds, tmp_path) as (cluster, _, begin), Calls(cluster.targets[0]) as calls:
+
+        def present() -> dict[bytes, bytes]:
+            return {one.key: one.value for one in calls.get(b"app/", b"app0").kvs}
+
+        for key, value in keys.items():
+            calls.put(key, value)
+        which = f"--to-revision={calls.revision()}" if command == "rollback" else "--prefix"
+        words = ("keys", command, "app/", which, at(cluster))
+        took_s = 0.0
+        for point in range(POINTS + 1):  # the first round finds out how long a run takes
+            calls.delete_call(DeleteRangeRequest(key=b"app/", range_end=b"app0"))
+            run = begin(*words)
+            time.sleep(took_s * point / POINTS)
+            run.kill()
+            assert present() in ({}, keys)
+            begun_s = time.monotonic()
+            begin(*words).wait_done()
+            took_s = took_s or time.monotonic() - begun_s
+            assert present() == keys
+
+
+@each_kind
+def test_the_doctor_finds_no_problem(kinds: list[str], tmp_path: Path) -> None:
+    with under_load(kinds, tmp_path) as (cluster, _, begin):
+        break_off(begin, "doctor", at(cluster))
+        assert answer_of("doctor", at(cluster))["counts"]["problem"] == 0
 
 
 @each_kind
