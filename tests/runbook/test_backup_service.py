@@ -38,7 +38,7 @@ KINDS = [
     pytest.param(("stock3.5",) * 3, id="stock", marks=needs_stock),
     pytest.param(("kvorum", "stock3.5", "kvorum"), id="mixed", marks=needs_stock),
 ]
-KILLS = 5
+KILLS = (3, pytest.param(5, marks=pytest.mark.soak))
 RESTORES = 8
 
 _random = random.SystemRandom()
@@ -53,8 +53,9 @@ def wait_stored(store: Path | str, revision: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kinds", KINDS)
+@pytest.mark.parametrize("kills", KILLS)
 def test_every_revision_comes_back_though_the_service_is_killed(
-    kinds: tuple[str, ...], tmp_path: Path
+    kills: int, kinds: tuple[str, ...], tmp_path: Path
 ) -> None:
     store = tmp_path / "store"
     store.mkdir()
@@ -62,7 +63,7 @@ def test_every_revision_comes_back_though_the_service_is_killed(
         leader = cluster.wait_leader()
         flags = [f"--endpoints={','.join(cluster.endpoints)}", f"--work-dir={tmp_path}"]
         with History(cluster.targets[leader]) as history:
-            for _ in range(KILLS):
+            for _ in range(kills):
                 with backup_service(str(store), *flags, log=tmp_path / "log") as service:
                     wait_stored(store, history.newest + _random.randrange(1, 200))
                     service.kill()
@@ -180,6 +181,15 @@ def test_below_kubernetes_each_step_waits_for_the_one_before(tmp_path: Path) -> 
         assert "7/7 Restart the schedulers" in done.stderr
     with start_server(data_dir=data_dir) as restored, Calls(restored.target) as calls:
         assert calls.revision() == 1_000_000_002
+
+
+def test_a_directory_of_the_newest_version_is_restored(tmp_path: Path) -> None:
+    with start_server(extra_flags=["--emulated-version=3.7"]) as server:
+        wait_until(lambda: page(f"{server.client_url}/version")["etcdcluster"] == "3.7.0", "3.7")
+        server.terminate()
+        answer_of(
+            "restore", f"--from-data-dir={server.data_dir}", f"--save-snapshot={tmp_path / 'db'}"
+        )
 
 
 def test_a_second_service_is_refused(tmp_path: Path) -> None:
@@ -303,6 +313,7 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
         (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "give --data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
+        (["restore", "--store=.", "--data-dir=x", "--for-stock=3.7"], "ends at 3.6"),
         (["restore", "--store=."], "--data-dir"),
         (["restore", "--data-dir=x"], "say where from"),
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),

@@ -32,6 +32,7 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.ops.outcome import OperationError, RefusedError, Say
+from kvorum.proto.versions import NEWEST_STOCK, parse_version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.wal import read_wal, valid_snapshot_entries
 
@@ -125,6 +126,20 @@ class Survivor:
 def newest(survivors: Iterable[Survivor]) -> Survivor:
     """The one that has every write that any of them has, as in an election."""
     return max(survivors, key=lambda one: (one.last_term, one.last_index))
+
+
+def check_format(survivor: Survivor) -> None:
+    """Refuse a directory that could not be given back to stock etcd.
+
+    Raises:
+        RefusedError
+    """
+    is_stock = is_bolt(survivor.data_dir / "member" / "snap" / "db")
+    if is_stock and parse_version(survivor.cluster_version) > NEWEST_STOCK:
+        raise RefusedError(
+            f"Kvorum cannot write a directory for stock etcd {survivor.cluster_version}",
+            f"copy {survivor.data_dir}, and start its member once with --force-new-cluster",
+        )
 
 
 async def check_all_gone(survivor: Survivor) -> None:

@@ -17,6 +17,7 @@ from kvorum.embed import Config, Member
 from kvorum.ops.backup.taking import QUIET, receive
 from kvorum.ops.outcome import Say
 from kvorum.ops.recovery import Survivor, newest
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 
 ANY_PORT = ("http://127.0.0.1:0",)
 
@@ -37,14 +38,16 @@ def snapshot_of_newest(data_dirs: Sequence[Path], folder: Path, say: Say) -> Pat
     with StoppedMember(chosen):
         shutil.copytree(chosen / "member", copy / "member")
     snapshot = folder / "survivor.db"
-    asyncio.run(_save(copy, snapshot))
+    version = max(DEFAULT_SERVER_VERSION, parse_version(newest(survivors).cluster_version))
+    asyncio.run(_save(copy, snapshot, version))
     shutil.rmtree(copy)
     return snapshot
 
 
-async def _save(data_dir: Path, snapshot: Path) -> None:
+async def _save(data_dir: Path, snapshot: Path, version: Version) -> None:
     config = Config(
         data_dir=str(data_dir),
+        emulated_version=version.short,
         force_new_cluster=True,
         listen_client_urls=ANY_PORT,
         listen_peer_urls=ANY_PORT,

@@ -14,7 +14,7 @@ from kvorum.cli.kvorum.operation import (
 )
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRINGS
-from kvorum.ops.recovery import Survivor, check_all_gone, make_alone, newest
+from kvorum.ops.recovery import Survivor, check_all_gone, check_format, make_alone, newest
 from kvorum.ops.view import MemberView, look
 
 
@@ -81,6 +81,7 @@ async def _recover(operation: Operation) -> None:
         + (", more than the others" if len(survivors) > 1 else "")
     )
     await check_all_gone(best)
+    check_format(best)
     if operation.dry_run:
         operation.result(
             {"data_dir": str(best.data_dir)},

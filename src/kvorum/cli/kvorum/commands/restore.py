@@ -35,7 +35,7 @@ from kvorum.ops.backup.store import READ_BYTES, open_store
 from kvorum.ops.backup.taking import QUIET
 from kvorum.ops.backup.workplace import Workplace
 from kvorum.ops.restore import Goal, assemble, choose_backup, cut
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import NEWEST_STOCK, Version
 
 OwnerT = TypeVar("OwnerT", bound=Callable[..., None])
 
@@ -93,6 +93,10 @@ def restore(call: Call) -> None:
 def _restore(call: Call) -> None:
     goal, stock = _goal(call), call.text("for-stock")
     version = parse_target_version(stock, lowest=Version(3, 4, 0)) if stock else None
+    if version is not None and version > NEWEST_STOCK:
+        raise ConfigError(
+            f"--for-stock ends at {NEWEST_STOCK.short}; the next etcd starts on that too"
+        )
     saved = call.text("save-snapshot")
     members = [] if saved else list(_members(call))
     dry_run, kubernetes = call.on("dry-run"), call.on("kubernetes")
