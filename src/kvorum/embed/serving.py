@@ -229,7 +229,7 @@ class Serving:
             # A tracer wants to see each call as it came.
             unary=frozenset(() if self._tracing else self.services.unary_methods),
         )
-        return Fronts(
+        fronts = Fronts(
             count,
             sockets.client,
             setup,
@@ -238,6 +238,8 @@ class Serving:
             listener=listener,
             log=self._log,
         )
+        self._endpoints.fronts_usage = fronts.usage
+        return fronts
 
     async def start_metrics(self) -> None:
         """Serve probes and metrics: also while the member is not ready, which they tell."""

@@ -65,13 +65,19 @@ class Endpoints:
         changes_level = pprof or version < LOG_LEVEL_BEFORE
         self._log_level = LogLevel(log, on_log_level) if changes_level else None
         self.pauses = GcPauses()
+        self.fronts_usage: Callable[[], dict[str, float]] = dict
+        """What front processes add to the figures of this one."""
         sources: list[Source] = [server.metrics, calls, self._health.values, self._process]
         if self._checks is not None:
             sources.append(self._checks.values)
         self._metrics = MetricsEndpoint(sources)
 
     def _process(self) -> Values:
-        return process_values(self.pauses)
+        values = dict(process_values(self.pauses))
+        for name, more in self.fronts_usage().items():
+            if isinstance(own := values.get(name), int | float):
+                values[name] = own + more
+        return values
 
     async def client(self, request: HttpRequest) -> HttpResponse:
         """Answer on a port for clients."""

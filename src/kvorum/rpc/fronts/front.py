@@ -11,6 +11,7 @@ import pickle
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -21,7 +22,16 @@ from kvorum.errors import StatusError, TooManyRequestsError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.plain import plain_get, plain_put
 from kvorum.rpc.accepting import Acceptor
-from kvorum.rpc.fronts.handover import MESSAGE_BYTES_MAX, READY, STOP, Came, encode_event
+from kvorum.rpc.fronts.handover import (
+    ALIVE,
+    BEAT,
+    BEAT_S,
+    MESSAGE_BYTES_MAX,
+    STOP,
+    USAGE,
+    Came,
+    encode_event,
+)
 from kvorum.rpc.fronts.records import (
     ANSWER,
     ASK,
@@ -53,6 +63,7 @@ from kvorum.rpc.listener import (
     client_keep_alive,
     client_limits,
 )
+from kvorum.rpc.metrics.process import memory_values
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 from kvorum.tls.handshakes import Secured
 
@@ -181,7 +192,7 @@ class FrontCall:
         if status == 0:
             send_response(self._stream, data)
         elif status == ASK_AS_STREAM:
-            self._pass_on(self._chunk, ended=True)
+            self._pass_on(self._chunk, ended=self._stream.half_closed)
         else:
             error = StatusError(status, data.decode())
             self._stream.send_headers(refusal_block(error), end=True)
@@ -291,6 +302,43 @@ class FrontListener(Listener):
         return FrontConnection(self)
 
 
+class MemberWatch:
+    """Answers the member's beats, and holds the whole front up while they stay out.
+
+    A front that went on would answer pings and new connections for a member that hangs. Clients
+    would then stay with that member.
+
+    Attributes:
+        last_word: `STOP`, or empty when the member has gone.
+    """
+
+    def __init__(self, control: socket.socket) -> None:
+        self._control = control
+        self._loop = asyncio.get_running_loop()
+        self.last_word: asyncio.Future[bytes] = self._loop.create_future()
+        self._loop.add_reader(control, self._hear)
+        # The loop has just changed that. A crowd of clients must wait for the member, not fail.
+        control.setblocking(True)
+        self._answer()
+
+    def _answer(self) -> None:
+        resident_bytes = memory_values().get("process_resident_memory_bytes", 0)
+        self._control.send(ALIVE + USAGE.pack(time.process_time(), resident_bytes))
+        self._overdue = self._loop.call_later(2 * BEAT_S, self._hear)
+
+    def _hear(self) -> None:
+        self._overdue.cancel()
+        try:
+            word = self._control.recv(MESSAGE_BYTES_MAX)  # blocks when the beat is overdue
+            if word == BEAT:
+                self._answer()
+                return
+        except ConnectionError:
+            word = b""
+        self._loop.remove_reader(self._control)
+        self.last_word.set_result(word)
+
+
 def _log_to(control: socket.socket) -> Callable[[Event], None]:
     def write(event: Event) -> None:
         message = encode_event(event)
@@ -308,12 +356,7 @@ async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
     listener = FrontListener(setup, link, control, log)
     await listener.start()
-    control.send(READY)
-    heard = asyncio.Event()
-    loop.add_reader(control, heard.set)
-    await heard.wait()
-    loop.remove_reader(control)
-    if control.recv(MESSAGE_BYTES_MAX) == STOP:
+    if await MemberWatch(control).last_word == STOP:
         await listener.stop()
 
 

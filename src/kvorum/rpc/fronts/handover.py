@@ -9,15 +9,20 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Mapping
+from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from kvorum.logs.logger import Event, Level
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024
-READY, TAKE, LOG, STOP = b"r", b"t", b"l", b"s"
+ALIVE, TAKE, LOG, BEAT, STOP = b"a", b"t", b"l", b"b", b"s"
 """How messages begin: a front accepts clients; here is a connection; write this line into the log;
-and from the member: stop in order."""
+and from the member: say `ALIVE` again; stop in order."""
+USAGE: Final = Struct("<dd")
+"""Behind `ALIVE`: the front's processor time in seconds, and its resident bytes."""
+BEAT_S: Final = 0.5
+"""Time between two of `BEAT`."""
 
 
 class Came(NamedTuple):

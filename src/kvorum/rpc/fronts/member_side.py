@@ -34,17 +34,19 @@ from kvorum.rpc.fronts.records import (
 from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.grpc.unary import too_much_unsent
+from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
 from kvorum.server.ports.clients import KeyValuePort
 from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.ports.proposal import Proposal
 
-STUCK_S: Final = 10.0
-"""A front that takes none of many answers for so long is given up."""
 AT_ONCE_MAX: Final = 100
 """Plain requests that are answered together: their answers are all in memory then."""
 LONG_BYTES: Final = 16 * 1024
-"""Longer answers fail while there is no room for them: as on a client's connection."""
+"""Longer answers count for the room on the link."""
+EXCESS_BYTES_MAX: Final = Limits().unsent_bytes
+"""Long answers that one client gets while the link has no room. Further ones fail, as they do on a
+connection to the member; those of other clients do not."""
 
 _Asked = tuple[int, Client, Any, MethodFigures, bytes, float]
 """One call: its number, who makes it, class and bytes of the request, when the method was called.
@@ -63,13 +65,14 @@ class FrontCalls(Link):
         server: answers plain requests many at a time.
 
     Attributes:
-        on_lost: called when the front has gone, or hangs.
+        on_lost: called when the front has gone.
     """
 
     def __init__(self, app: GrpcApp, server: KeyValuePort) -> None:
         super().__init__()
         self.on_lost: Callable[[], None] = _nothing
-        self._stuck_timer: asyncio.TimerHandle | None = None
+        self._excess_bytes: dict[int, int] = {}
+        """See `EXCESS_BYTES_MAX`; by the `id` of the client."""
         self._app = app
         self._server = server
         self._kinds: dict[int, tuple[CallHead, Client]] = {}
@@ -80,6 +83,8 @@ class FrontCalls(Link):
     def take(self, data: bytes) -> int:
         offset, end, head_bytes, unpack = 0, len(data), ASK.size, ASK.unpack_from
         kinds, ask = self._kinds, self._ask
+        if self._excess_bytes and self._has_room:
+            self._excess_bytes.clear()
         puts: list[_Came] = []
         gets: list[_Came] = []
         while end - offset >= head_bytes:
@@ -113,7 +118,7 @@ class FrontCalls(Link):
 
     @property
     def _has_room(self) -> bool:
-        """Whether long answers can be sent."""
+        """Whether long answers can be sent, whoever has asked."""
         return self.unsent_bytes < UNSENT_BYTES_MAX and not self.is_stuck
 
     def _put(self, puts: list[_Came]) -> bool:
@@ -164,7 +169,6 @@ class FrontCalls(Link):
         return figures
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._stop_timer()
         for number in (*self._proposals, *self._futures):
             self._give_up(number)
         self.on_lost()
@@ -173,17 +177,11 @@ class FrontCalls(Link):
         super().pause_writing()
         assert self._transport is not None
         self._transport.pause_reading()
-        self._stuck_timer = self._loop.call_later(STUCK_S, self.on_lost)
 
     def resume_writing(self) -> None:
         super().resume_writing()
         assert self._transport is not None
         self._transport.resume_reading()
-        self._stop_timer()
-
-    def _stop_timer(self) -> None:
-        if self._stuck_timer is not None:
-            self._stuck_timer.cancel()
 
     def _control(self, kind: int, number: int, data: bytes) -> None:
         if kind == DEFINE:
@@ -260,7 +258,7 @@ class FrontCalls(Link):
             self._wait(asked, response)
 
     def _answer(self, asked: _Asked, response: bytes) -> None:
-        number, _, _, figures, _, begun_s = asked
+        number, client, _, figures, _, begun_s = asked
         figures.ok += 1
         size = len(response)
         figures.sent_bytes += size
@@ -269,8 +267,11 @@ class FrontCalls(Link):
             self._tell(asked, took_s, Code.OK, response)
         if size > LONG_BYTES:
             if not self._has_room:
-                self._send_error(number, too_much_unsent())
-                return
+                excess_bytes = self._excess_bytes.get(id(client), 0)
+                if excess_bytes > EXCESS_BYTES_MAX:
+                    self._send_error(number, too_much_unsent())
+                    return
+                self._excess_bytes[id(client)] = excess_bytes + size
             self.unsent_bytes += size
         self.send(ANSWER.pack(size, number, 0), response)
 

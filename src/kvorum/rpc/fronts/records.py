@@ -14,6 +14,7 @@ from struct import Struct
 from typing import Final, NamedTuple, cast
 
 from kvorum.rpc.http2.headers import DecodedHeaders
+from kvorum.rpc.listener import JOINED_BYTES_MAX
 
 ASK: Final = Struct("<III")
 """To the member: size, number of the call, kind."""
@@ -66,7 +67,9 @@ class Link(asyncio.Protocol):
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._output: list[bytes] = []
-        self._rest = b""
+        self._pieces: list[bytes] = []
+        self._missing_bytes = 0
+        """Of a record whose first pieces have come. They are put together once."""
         self.unsent_bytes = 0
         """Of long answers, in this turn."""
         self._transport: asyncio.Transport | None = None
@@ -89,9 +92,12 @@ class Link(asyncio.Protocol):
 
     def _flush(self) -> None:
         output, self._output = self._output, []
-        self.unsent_bytes = 0
-        if self._transport is not None:
-            self._transport.write(b"".join(output))
+        size, self.unsent_bytes = self.unsent_bytes, 0
+        if self._transport is not None and not self._transport.is_closing():
+            if size > JOINED_BYTES_MAX:
+                self._transport.writelines(output)
+            else:
+                self._transport.write(b"".join(output))
 
     # What the event loop calls.
 
@@ -100,9 +106,15 @@ class Link(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
 
     def data_received(self, data: bytes) -> None:
-        if self._rest:
-            data = self._rest + data
-        self._rest = data[self.take(data) :]
+        self._pieces.append(data)
+        self._missing_bytes -= len(data)
+        if self._missing_bytes > 0:
+            return
+        data = b"".join(self._pieces)
+        rest = data[self.take(data) :]
+        self._pieces = [rest] if rest else []
+        size = ASK.unpack_from(rest)[0] if len(rest) >= ASK.size else 0  # `ANSWER` is alike
+        self._missing_bytes = ASK.size + size - len(rest)
 
     def pause_writing(self) -> None:
         self.is_stuck = True

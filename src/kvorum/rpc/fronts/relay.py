@@ -14,6 +14,7 @@ import socket
 from typing import Final, cast
 
 from kvorum.rpc.fronts.handover import Came
+from kvorum.rpc.http.http1 import LINGER_S
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import (
     ACK,
@@ -85,7 +86,7 @@ class ToMember(asyncio.Protocol):
 
     def _flush(self) -> None:
         output, self._output = self._output, []
-        if output and self._transport is not None:
+        if output and self._transport is not None and not self._transport.is_closing():
             self._transport.write(b"".join(output))
 
     # What the event loop calls.
@@ -110,6 +111,7 @@ class Http1Relay(ToMember):
     """Passes on what is no HTTP/2, in place of an `Http1Connection`."""
 
     _has_ended = False
+    _member_has_ended = False
 
     def receive(self, data: bytes) -> None:
         self.write(data)
@@ -117,10 +119,10 @@ class Http1Relay(ToMember):
     def ended(self) -> bool:
         """The client has sent its last. True: it may wait for an answer still."""
         self._has_ended = True
-        if self._transport is not None:
+        if self._transport is not None and not self._transport.is_closing():
             self._flush()
             self._transport.write_eof()
-        return True
+        return not self._member_has_ended
 
     def lost(self) -> None:
         self.close()
@@ -153,10 +155,13 @@ class Http1Relay(ToMember):
         self._client.write(data)
 
     def eof_received(self) -> bool:
-        if self._client.can_write_eof():
-            self._client.write_eof()
-            return True
-        return False
+        self._member_has_ended = True
+        if self._has_ended or self._client.is_closing() or not self._client.can_write_eof():
+            return False
+        # The member has closed, or it lingers and closes then. Nothing tells us of that.
+        self._client.write_eof()
+        self._loop.call_later(LINGER_S, self.close)
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._client.close()
@@ -295,5 +300,9 @@ class StreamRelay(ToMember):
         if self._block_ends:
             self._end(stream_id)
             stream.end(block)
+        elif stream.connection.unsent_bytes > stream.connection.limits.unsent_bytes:
+            # The member cannot see that the client does not read: it has sent those bytes.
+            self.cancel(stream_id)
+            stream.reset(ErrorCode.ENHANCE_YOUR_CALM)
         else:
             stream.send_headers(block)

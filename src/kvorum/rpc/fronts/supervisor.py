@@ -1,8 +1,8 @@
 """The front processes of a member: started, started again when one dies, stopped in order.
 
 A front that dies takes its clients' connections along. They connect again, to another one. One that
-hangs keeps nobody else waiting: nothing here waits for it, and when it has read nothing for
-`STUCK_S` while its answers pile up, it is killed.
+hangs keeps nobody else waiting: nothing here waits for it, and when it has said nothing for
+`SILENT_S_MAX`, it is killed.
 """
 
 from __future__ import annotations
@@ -17,13 +17,18 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, cast
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
+from kvorum.rpc.accepting import ACCEPTS_AT_ONCE_MAX
 from kvorum.rpc.fronts.handover import (
+    ALIVE,
+    BEAT,
+    BEAT_S,
     LOG,
     MESSAGE_BYTES_MAX,
-    READY,
     STOP,
     TAKE,
+    USAGE,
     Came,
     decode_event,
 )
@@ -37,6 +42,8 @@ from kvorum.server.ports.clients import KeyValuePort
 FRONT: Final = "kvorum.rpc.fronts.front"
 AGAIN_S: Final = 1.0
 """Time between two starts of a front that dies again and again."""
+SILENT_S_MAX: Final = 10.0
+"""It is counted in beats: the time in which the member itself stands still does not count."""
 STOP_S_MAX: Final = DRAIN_S_MAX + 2.0
 """How long fronts may take to stop in order."""
 
@@ -74,18 +81,35 @@ class Fronts:
         self._log = log
         self._is_stopping = False
         self._fronts: set[Front] = set()
+        self._gone_cpu_s = 0.0
+
+    def usage(self) -> dict[str, float]:
+        """What the fronts add to the metrics of the member's process."""
+        fronts = self._fronts
+        return {
+            "process_cpu_seconds_total": self._gone_cpu_s + sum(one.cpu_s for one in fronts),
+            "process_resident_memory_bytes": sum(one.resident_bytes for one in fronts),
+        }
 
     async def start(self) -> None:
-        """Return when connections are accepted."""
+        """Return when connections are accepted.
+
+        Raises:
+            ConfigError: a front cannot start.
+        """
         for _ in range(self._count):
             self._begin()
-        await asyncio.gather(*(front.ready for front in self._fronts))
+        if not all(await asyncio.gather(*(front.ready for front in self._fronts))):
+            raise ConfigError(
+                "a front process has ended at its start; see the standard error output, "
+                "or start with --front-processes=0"
+            )
 
     async def stop(self) -> None:
         """Stop accepting; let requests under way end for a while."""
         self._is_stopping = True
         for front in tuple(self._fronts):  # one that has just died leaves them
-            front.ask_to_stop()
+            front.tell(STOP)
         await self._listener.stop()
         if self._fronts:
             await asyncio.wait([front.gone for front in self._fronts], timeout=STOP_S_MAX)
@@ -104,6 +128,7 @@ class Fronts:
 
     def _gone(self, front: Front) -> None:
         self._fronts.discard(front)
+        self._gone_cpu_s += front.cpu_s
         if not self._is_stopping:
             self._log.warn("a front process has ended; another takes its place", pid=front.pid)
             self._begin_later(max(0.0, front.began_s + AGAIN_S - monotonic_s()))
@@ -123,8 +148,9 @@ class Front:
     """One front process, as long as that lives. To start one costs 1 to 2 ms on the loop.
 
     Attributes:
-        ready: done when it accepts connections, or has gone.
+        ready: True when it accepts connections, False when it has gone before that.
         gone: done when it has gone.
+        cpu_s, resident_bytes: what it has used, as it said last.
     """
 
     def __init__(
@@ -137,12 +163,14 @@ class Front:
         on_gone: Callable[[Front], None],
     ) -> None:
         self.began_s = monotonic_s()
+        self.cpu_s = self.resident_bytes = 0.0
+        self._silent_s = 0.0
         self._calls = calls
         self._listener = listener
         self._log = log
         self._on_gone = on_gone
         self._loop = asyncio.get_running_loop()
-        self.ready: asyncio.Future[None] = self._loop.create_future()
+        self.ready: asyncio.Future[bool] = self._loop.create_future()
         self.gone: asyncio.Future[None] = self._loop.create_future()
         self._opening: set[asyncio.Task[Any]] = set()
         link, its_link = socket.socketpair()
@@ -163,10 +191,10 @@ class Front:
         calls.on_lost = self.end
         self._open(link, lambda: calls)
 
-    def ask_to_stop(self) -> None:
-        """Let it end what is under way, and then itself."""
+    def tell(self, word: bytes) -> None:
+        """Send it `BEAT` or `STOP`."""
         try:
-            self._control.send(STOP)
+            self._control.send(word)
         except OSError:  # it hangs, or has gone
             self.end()
 
@@ -176,7 +204,7 @@ class Front:
             return
         self.gone.set_result(None)
         if not self.ready.done():
-            self.ready.set_result(None)
+            self.ready.set_result(False)
         self._loop.remove_reader(self._control)
         self._control.close()
         self._calls.close()
@@ -184,15 +212,34 @@ class Front:
         self._loop.run_in_executor(None, self._process.wait)
         self._on_gone(self)
 
-    def _heard(self) -> None:
-        try:
-            data, descriptors, _, _ = socket.recv_fds(self._control, MESSAGE_BYTES_MAX, 1)
-        except BlockingIOError:
+    def _beat(self) -> None:
+        if self.gone.done():
             return
-        except OSError:
-            data, descriptors = b"", []
+        self._silent_s += BEAT_S
+        if self._silent_s > SILENT_S_MAX:
+            self._log.warn("a front process hangs, and is killed", pid=self.pid)
+            self.end()
+        else:
+            self.tell(BEAT)
+            self._loop.call_later(BEAT_S, self._beat)
+
+    def _heard(self) -> None:
+        for _ in range(ACCEPTS_AT_ONCE_MAX):
+            try:
+                data, descriptors, _, _ = socket.recv_fds(self._control, MESSAGE_BYTES_MAX, 1)
+            except BlockingIOError:
+                return
+            except OSError:
+                self.end()
+                return
+            self._take(data, descriptors)
+
+    def _take(self, data: bytes, descriptors: list[int]) -> None:
         kind, rest = data[:1], data[1:]
-        if kind == TAKE:
+        self._silent_s = 0.0
+        if kind == TAKE and not descriptors:  # the system has closed it, and the front sees that
+            self._log.warn("cannot take a connection from a front process: too many open files")
+        elif kind == TAKE:
             extra = Came.decode(rest).extra_info()
             self._open(
                 socket.socket(fileno=descriptors[0]), lambda: _HandedOver(self._listener, extra)
@@ -201,8 +248,11 @@ class Front:
             event = decode_event(rest)
             if self._log.takes(event.level, event.message):
                 self._log.emit(event.level, event.message, event.fields, caller=event.caller)
-        elif kind == READY:
-            self.ready.set_result(None)
+        elif kind == ALIVE:
+            self.cpu_s, self.resident_bytes = USAGE.unpack(rest)
+            if not self.ready.done():
+                self.ready.set_result(True)
+                self._beat()
         else:
             self.end()
 

@@ -1,0 +1,210 @@
+"""Front processes, their member and their clients are mistreated."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import resource
+import select
+import signal
+import socket
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum.proto import rpc_pb2 as rpc
+from tests.cluster import wait_for
+from tests.interop.test_front_processes import DEADLINE_S, are_gone, fronts_of, handled
+from tests.robustness.calls import Calls
+from tests.robustness.raw_http2 import RawHttp2, grpc_frame
+from tests.servers import Server, is_healthy, start_server
+
+ONE_FRONT = ["--front-processes=1"]
+RANGE = "/etcdserverpb.KV/Range"
+MB = 1_000_000
+GET_LARGE = grpc_frame(rpc.RangeRequest(key=b"large").SerializeToString())
+
+
+@pytest.fixture
+def server() -> Iterator[Server]:
+    with start_server(extra_flags=ONE_FRONT) as server:
+        yield server
+        assert server.returncode is None, server.log_text()
+        assert not re.findall(r'(?s)(?:"level":"error"|Traceback).{,1000}', server.log_text())
+
+
+@pytest.fixture
+def front(server: Server) -> int:
+    (pid,) = fronts_of(server.pid)
+    return pid
+
+
+@pytest.fixture
+def calls(server: Server) -> Iterator[Calls]:
+    with Calls(server.target) as calls:
+        calls.put(b"large", b"v" * MB)
+        yield calls
+
+
+@contextlib.contextmanager
+def frozen(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+def files_of(pid: int) -> int:
+    return len(os.listdir(f"/proc/{pid}/fd"))
+
+
+def wait_for_files(pid: int, count: int) -> None:
+    wait_for(lambda: files_of(pid) <= count or None, DEADLINE_S, "files stay open")
+
+
+def connect(server: Server, initial_window: int | None = None) -> RawHttp2:
+    client = RawHttp2(server.client_port, initial_window=initial_window)
+    client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return client
+
+
+def test_plain_requests_leave_no_file_open(server: Server, front: int) -> None:
+    before = files_of(front)
+    for _ in range(10):
+        assert is_healthy(server.client_port)  # the client closes first
+        handled(server, "Put")  # the member does
+    wait_for_files(front, before)
+
+
+@pytest.mark.slow
+def test_a_client_that_was_sent_away_cannot_keep_its_place(server: Server, front: int) -> None:
+    before = files_of(front)
+    with contextlib.ExitStack() as stack:
+        for _ in range(5):
+            address = (server.host, server.client_port)
+            client = stack.enter_context(socket.create_connection(address, DEADLINE_S))
+            client.sendall(b"nonsense\r\n\r\n")
+            assert client.recv(1000).startswith(b"HTTP/1.1 400")
+        wait_for_files(front, before)
+
+
+def test_a_member_without_a_free_file_loses_only_the_new_connection(
+    server: Server, front: int
+) -> None:
+    limits = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+    assert not is_healthy(server.client_port)
+    resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
+    server.wait_ready()
+    assert fronts_of(server.pid) == [front]
+
+
+def test_a_member_whose_front_cannot_start_does_not_start(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, sys\nif 'kvorum.rpc.fronts.front' in sys.orig_argv:\n    os._exit(1)\n"
+    )
+    env = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(Path(rpc.__file__).parents[2])])}
+    with start_server(extra_flags=ONE_FRONT, env=env, wait=False) as server:
+        assert server.wait_exit() == 1
+        assert "a front process has ended at its start" in server.log_text()
+        assert "ready to serve client requests" not in server.log_text()
+
+
+def test_a_crowd_waits_for_a_busy_member(server: Server, front: int) -> None:
+    before, address = files_of(front), (server.host, server.client_port)
+    with contextlib.ExitStack() as stack:
+        crowd = [
+            stack.enter_context(socket.create_connection(address, DEADLINE_S)) for _ in range(400)
+        ]
+        wait_for(lambda: files_of(front) > before + 390 or None, DEADLINE_S, "nobody accepts")
+        with frozen(server.pid):
+            for client in crowd:
+                client.sendall(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
+            assert not select.select(crowd[-1:], [], [], 0.5)[0]
+        assert {client.recv(12) for client in crowd} == {b"HTTP/1.1 200"}
+
+
+def test_a_greedy_client_takes_no_answer_from_another(
+    server: Server, front: int, calls: Calls
+) -> None:
+    swap = rpc.PutRequest(key=b"large", value=b"v", prev_kv=True).SerializeToString()
+    with connect(server, initial_window=0) as greedy, connect(server) as other:
+        greedy.call(RANGE, grpc_frame(b""))
+        other.call(RANGE, grpc_frame(b""))
+        with frozen(front):
+            for _ in range(120):
+                greedy.send(greedy.open(RANGE), GET_LARGE, end=True)
+            other.send(get := other.open(RANGE), GET_LARGE, end=True)
+            other.send(put := other.open("/etcdserverpb.KV/Put"), grpc_frame(swap), end=True)
+        assert other.finish(get).status == other.finish(put).status == (0, "")
+        greedy.pump_until(lambda: all(one.headers for one in greedy.answers.values()))
+        assert (handled(server, "Range"), handled(server, "Put")) == (121, 2)
+
+
+@pytest.mark.slow
+def test_answers_that_nobody_reads_do_not_fill_a_front(server: Server, calls: Calls) -> None:
+    before = server.memory_bytes()
+    with connect(server, initial_window=0) as client:
+        streams = [client.open(RANGE, headers={"grpc-encoding": "identity"}) for _ in range(700)]
+        for stream in streams:
+            client.send(stream, GET_LARGE, end=True)
+            while not (client.answers[stream].headers or client.answers[stream].ended):
+                assert client.pump()
+        assert server.memory_bytes() - before < 500 * MB
+
+
+@pytest.mark.slow
+def test_a_very_long_answer_to_a_write_arrives(calls: Calls) -> None:
+    for number in range(130):
+        calls.put(b"k%d" % number, b"v" * MB)
+    request = rpc.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
+    assert len(calls.delete_call(request, timeout=DEADLINE_S).prev_kvs) == 130
+
+
+def test_a_client_may_end_its_side_while_a_long_answer_comes(server: Server, calls: Calls) -> None:
+    for number in range(12):
+        calls.put(b"k%d" % number, b"v" * MB)
+    request = rpc.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
+    with connect(server) as client:
+        stream = client.open(RANGE)
+        client.send(stream, grpc_frame(request))
+        client.pump_until(lambda: bool(client.answers[stream].headers))
+        client.send(stream, b"", end=True)
+        assert client.finish(stream).status == (0, "")
+
+
+@pytest.mark.slow
+def test_a_front_does_not_hide_that_its_member_hangs(server: Server, calls: Calls) -> None:
+    """Clients go to another member when their pings and new connections get no answer."""
+
+    def is_silent() -> bool | None:
+        with RawHttp2(server.client_port) as client:
+            client.socket.settimeout(1.0)
+            try:
+                client.pump()
+            except TimeoutError:
+                return True
+        return None
+
+    with frozen(server.pid):
+        wait_for(is_silent, DEADLINE_S, "the front answers for its member")
+    assert calls.get(b"large").count == 1
+
+
+@pytest.mark.soak
+def test_a_front_that_hangs_is_replaced(server: Server, front: int) -> None:
+    with frozen(front):
+        wait_for(lambda: are_gone([front]), DEADLINE_S, "the front stays")
+    server.wait_ready()
+
+
+def test_the_figures_of_the_process_count_its_fronts(server: Server) -> None:
+    with urllib.request.urlopen(f"{server.client_url}/metrics", timeout=DEADLINE_S) as answer:
+        shown = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines())
+    resident = float(shown["process_resident_memory_bytes"])
+    assert resident == pytest.approx(server.memory_bytes(), rel=0.1)
