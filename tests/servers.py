@@ -177,13 +177,16 @@ class Server:
         """Start the process. Does not wait: see `wait_ready` and `wait_exit`."""
         if self.process is not None and self.process.poll() is None:
             raise ServerError(f"{self.name} runs already as process {self.process.pid}")
+        env = server_environment(self.env)
+        if any(flag.startswith("--front-processes") for flag in self.extra_flags):
+            env.pop("ETCD_FRONT_PROCESSES", None)  # a member refuses to have both
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.command, *self.flags()],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=server_environment(self.env),
+                env=env,
             )
 
     def wait_ready(self, deadline_s: float = READY_DEADLINE_S) -> None:

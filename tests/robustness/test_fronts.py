@@ -17,7 +17,7 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import wait_for
-from tests.interop.test_front_processes import DEADLINE_S, are_gone, fronts_of, handled
+from tests.interop.test_front_processes import DEADLINE_S, FRONT, are_gone, fronts_of, handled
 from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import RawHttp2, grpc_frame
 from tests.servers import Server, is_healthy, start_server
@@ -104,11 +104,39 @@ def test_a_member_without_a_free_file_loses_only_the_new_connection(
     assert fronts_of(server.pid) == [front]
 
 
-def test_a_member_whose_front_cannot_start_does_not_start(tmp_path: Path) -> None:
-    (tmp_path / "sitecustomize.py").write_text(
-        "import os, sys\nif 'kvorum.rpc.fronts.front' in sys.orig_argv:\n    os._exit(1)\n"
+def fronts_begin_with(statement: str, folder: Path) -> dict[str, str]:
+    """The environment in which a front runs a statement before it imports anything."""
+    (folder / "sitecustomize.py").write_text(
+        f"import os, signal, sys\nif {FRONT!r} in sys.orig_argv:\n    {statement}\n"
     )
-    env = {"PYTHONPATH": os.pathsep.join([str(tmp_path), str(Path(rpc.__file__).parents[2])])}
+    return {"PYTHONPATH": os.pathsep.join([str(folder), str(Path(rpc.__file__).parents[2])])}
+
+
+def test_a_front_that_is_starting_does_not_keep_a_killed_members_port(tmp_path: Path) -> None:
+    env = fronts_begin_with("signal.pause()", tmp_path)
+    with start_server(extra_flags=ONE_FRONT, env=env, wait=False) as server:
+        (front,) = wait_for(lambda: fronts_of(server.pid) or None, DEADLINE_S, "no front comes")
+        try:
+            server.kill9()
+            socket.create_server((server.host, server.client_port)).close()
+        finally:
+            os.kill(front, signal.SIGKILL)
+
+
+def test_a_start_waits_for_the_front_of_a_killed_member(server: Server, front: int) -> None:
+    with frozen(front):
+        server.kill9()
+        server.start()
+        wait_for(
+            lambda: server.log_text().count("configuring client listeners") == 2 or None,
+            DEADLINE_S,
+            "it does not start",
+        )
+    server.wait_ready()
+
+
+def test_a_member_whose_front_cannot_start_does_not_start(tmp_path: Path) -> None:
+    env = fronts_begin_with("os._exit(1)", tmp_path)
     with start_server(extra_flags=ONE_FRONT, env=env, wait=False) as server:
         assert server.wait_exit() == 1
         assert "a front process has ended at its start" in server.log_text()

@@ -8,16 +8,20 @@ metrics   probes and metrics (`--listen-metrics-urls`)
 
 from __future__ import annotations
 
+import errno
 import socket
+import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Protocol
 
+from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import Url, parse_url, with_port
 from kvorum.config.config import Config
 from kvorum.embed.auditing import open_auditing
 from kvorum.embed.open_files import client_connections_max
 from kvorum.embed.securing import Security
 from kvorum.embed.tracing import open_tracing
+from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
 from kvorum.rpc.accepting import Acceptor
 from kvorum.rpc.app import ServerPort, client_services
@@ -42,6 +46,9 @@ cut; without this, messages would wait on it until TCP tries again, long after t
 Accepted sockets have it from the one that listens."""
 METRICS_CONNECTIONS_MAX: Final = 32
 """On the ports for metrics, whose probes are answered also when no client gets in."""
+FRONTS_END_S_MAX: Final = 2.0
+"""The fronts of a killed member keep its ports for a moment. A start with fronts waits so long."""
+BIND_AGAIN_S: Final = 0.02
 LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
@@ -63,6 +70,7 @@ class Sockets:
         self.client_tls = security.client_info
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
+        self._wait_s = FRONTS_END_S_MAX if fronts_count(config.front_processes) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
         """How TLS is spoken on those that have it."""
         try:
@@ -95,7 +103,7 @@ class Sockets:
         for text in urls:
             url = parse_url(text)
             place = text if url.is_any_port else url.socket_path if url.is_unix else url.address
-            listener = places.get(place) or self._listen(url)
+            listener = places.get(place) or self._listen_when_free(url)
             places[place] = listener
             bound.append(text if url.is_unix else with_port(text, listener.getsockname()[1]))
             if url.secure:
@@ -105,6 +113,17 @@ class Sockets:
         for listener in plain & self.secured.keys():
             self.secured[listener] = self.secured[listener]._replace(allows_plain=True)
         return list(places.values()), tuple(bound)
+
+    def _listen_when_free(self, url: Url) -> socket.socket:
+        until_s = monotonic_s() + self._wait_s
+        while True:
+            try:
+                return self._listen(url)
+            except ConfigError as error:
+                is_in_use = getattr(error.__cause__, "errno", None) == errno.EADDRINUSE
+                if not is_in_use or monotonic_s() >= until_s:
+                    raise
+            time.sleep(BIND_AGAIN_S)
 
     def _listen(self, url: Url) -> socket.socket:
         if url.is_unix:
@@ -219,10 +238,10 @@ class Serving:
         from kvorum.rpc.fronts.supervisor import Fronts  # noqa: PLC0415 - few members have them
 
         sockets = self._sockets
-        secured = {port: sockets.secured.get(port) for port in sockets.client}
+        secured = map(sockets.secured.get, sockets.client)
         setup = Setup(
             config=config,
-            ports={port.fileno(): how and how.allows_plain for port, how in secured.items()},
+            ports=[how and how.allows_plain for how in secured],
             tls=sockets.client_tls,
             # One of them alone may need two files for each client.
             connections_max=sockets.clients_max // max(count, 2),

@@ -13,6 +13,8 @@ import socket
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import uvloop
@@ -26,7 +28,9 @@ from kvorum.rpc.fronts.handover import (
     ALIVE,
     BEAT,
     BEAT_S,
+    HELLO,
     MESSAGE_BYTES_MAX,
+    PORTS_MAX,
     STOP,
     USAGE,
     Came,
@@ -55,6 +59,7 @@ from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.metadata import CallHead
 from kvorum.rpc.grpc.responses import refusal_block
 from kvorum.rpc.grpc.unary import send_response
+from kvorum.rpc.http2.frames import FRAME_BYTES_MAX
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import Receiver, Stream
 from kvorum.rpc.listener import (
@@ -271,8 +276,18 @@ class FrontConnection(ClientConnection):
 class FrontListener(Listener):
     """Accepts clients for the member."""
 
-    def __init__(self, setup: Setup, link: MemberLink, control: socket.socket, log: Logger) -> None:
-        ports = {socket.socket(fileno=number): how for number, how in setup.ports.items()}
+    def __init__(
+        self,
+        setup: Setup,
+        descriptors: list[int],
+        link: MemberLink,
+        control: socket.socket,
+        log: Logger,
+    ) -> None:
+        ports = {
+            socket.socket(fileno=number): how
+            for number, how in zip(descriptors, setup.ports, strict=True)
+        }
         secured = {}
         if any(allows_plain is not None for allows_plain in ports.values()):
             from kvorum.tls.contexts import TlsServer  # noqa: PLC0415 - 100 ms that only TLS needs
@@ -288,7 +303,8 @@ class FrontListener(Listener):
             None,
             None,
             config=setup.config,
-            limits=client_limits(setup.config),
+            # The member keeps what a slow client has not taken: the front need not do that too.
+            limits=replace(client_limits(setup.config), stream_buffer_bytes=FRAME_BYTES_MAX),
             acceptor=Acceptor(log, setup.connections_max, at_once=1),
             secured=secured,
             log=log,
@@ -350,11 +366,15 @@ def _log_to(control: socket.socket) -> Callable[[Event], None]:
 
 async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    setup: Setup = pickle.loads(control.recv(MESSAGE_BYTES_MAX))
+    control.send(HELLO)
+    word, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, PORTS_MAX)
+    if word in {STOP, b""}:
+        return
+    setup: Setup = pickle.loads(word)
     # The member's log has the level.
     log = Logger(_log_to(control), Level.DEBUG)
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
-    listener = FrontListener(setup, link, control, log)
+    listener = FrontListener(setup, descriptors, link, control, log)
     await listener.start()
     if await MemberWatch(control).last_word == STOP:
         await listener.stop()
@@ -365,7 +385,8 @@ def main(arguments: list[str]) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     link, control = (socket.socket(fileno=int(number)) for number in arguments)
-    uvloop.run(_run(link, control))
+    with suppress(ConnectionError):  # the member has gone
+        uvloop.run(_run(link, control))
     return 0
 
 

@@ -16,9 +16,13 @@ from kvorum.logs.logger import Event, Level
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024
-ALIVE, TAKE, LOG, BEAT, STOP = b"a", b"t", b"l", b"b", b"s"
-"""How messages begin: a front accepts clients; here is a connection; write this line into the log;
-and from the member: say `ALIVE` again; stop in order."""
+HELLO, ALIVE, TAKE, LOG = b"h", b"a", b"t", b"l"
+"""How a front's messages begin: it wants its `Setup` and the ports; it accepts clients; here is a
+connection; write this line into the log."""
+BEAT, STOP = b"b", b"s"
+"""From the member: say `ALIVE` again; stop in order."""
+PORTS_MAX: Final = 253
+"""Sockets that one message can have with it. Source: unix(7), SCM_MAX_FD."""
 USAGE: Final = Struct("<dd")
 """Behind `ALIVE`: the front's processor time in seconds, and its resident bytes."""
 BEAT_S: Final = 0.5

@@ -45,7 +45,7 @@ from kvorum.rpc.http2.streams import TABLE_EMPTIED, Stream
 
 STREAM_WINDOW: Final = 256 * 1024
 """What the member may send on a stream before the client's connection has taken it in."""
-UNSENT_BYTES_MAX: Final = 1024 * 1024
+UNSENT_BYTES_MAX: Final = 64 * 1024
 """What may wait for the member; above it the client is not read from."""
 
 
@@ -114,7 +114,12 @@ class Http1Relay(ToMember):
     _member_has_ended = False
 
     def receive(self, data: bytes) -> None:
-        self.write(data)
+        # The loop reads megabytes of one client in a turn, unless it is told to pause meanwhile.
+        self._output.append(data)
+        if self._transport is None:
+            self.pause_writing()
+        else:
+            self._flush()
 
     def ended(self) -> bool:
         """The client has sent its last. True: it may wait for an answer still."""
@@ -147,6 +152,7 @@ class Http1Relay(ToMember):
     # What the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.resume_writing()
         super().connection_made(transport)
         if self._has_ended:
             self.ended()

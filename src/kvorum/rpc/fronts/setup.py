@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvorum.rpc.options import RpcConfig
@@ -24,11 +24,14 @@ def fronts_count(wanted: int) -> int:
 
 
 class Setup(NamedTuple):
-    """It goes to the front as a pickle."""
+    """It goes to the front as a pickle, with the listening sockets, when the front asks for it.
+
+    A front that inherited them would keep a killed member's ports until it has imported its code.
+    """
 
     config: RpcConfig
-    ports: Mapping[int, bool | None]
-    """Descriptors of the listening sockets. None: without TLS; else whether clients may come
+    ports: Sequence[bool | None]
+    """For each listening socket. None: without TLS; else whether clients may come
     without it all the same."""
     tls: TlsInfo
     connections_max: float

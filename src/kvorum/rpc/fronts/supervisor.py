@@ -24,6 +24,7 @@ from kvorum.rpc.fronts.handover import (
     ALIVE,
     BEAT,
     BEAT_S,
+    HELLO,
     LOG,
     MESSAGE_BYTES_MAX,
     STOP,
@@ -165,6 +166,8 @@ class Front:
         self.began_s = monotonic_s()
         self.cpu_s = self.resident_bytes = 0.0
         self._silent_s = 0.0
+        self._ports = ports
+        self._setup = setup
         self._calls = calls
         self._listener = listener
         self._log = log
@@ -181,20 +184,19 @@ class Front:
                 [sys.executable, "-P", "-m", FRONT, *map(str, inherited)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                pass_fds=(*inherited, *(port.fileno() for port in ports)),
+                pass_fds=inherited,
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
             )
         self.pid = self._process.pid
-        self._control.send(pickle.dumps(setup))
         self._control.setblocking(False)
         self._loop.add_reader(self._control, self._heard)
         calls.on_lost = self.end
         self._open(link, lambda: calls)
 
-    def tell(self, word: bytes) -> None:
-        """Send it `BEAT` or `STOP`."""
+    def tell(self, word: bytes, ports: Sequence[socket.socket] = ()) -> None:
+        """Send it a message."""
         try:
-            self._control.send(word)
+            socket.send_fds(self._control, [word], [port.fileno() for port in ports])
         except OSError:  # it hangs, or has gone
             self.end()
 
@@ -248,6 +250,8 @@ class Front:
             event = decode_event(rest)
             if self._log.takes(event.level, event.message):
                 self._log.emit(event.level, event.message, event.fields, caller=event.caller)
+        elif kind == HELLO:
+            self.tell(pickle.dumps(self._setup), self._ports)
         elif kind == ALIVE:
             self.cpu_s, self.resident_bytes = USAGE.unpack(rest)
             if not self.ready.done():
