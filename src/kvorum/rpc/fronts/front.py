@@ -6,6 +6,7 @@ It lives as long as its member: when that has gone, so has the front, with what 
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import pickle
 import signal
@@ -201,6 +202,7 @@ class FrontCall:
         else:
             error = StatusError(status, data.decode())
             self._stream.send_headers(refusal_block(error), end=True)
+        del self._stream  # the two know each other, and would wait for the garbage collector
 
     def _pass_on(self, chunk: bytes, *, ended: bool) -> None:
         receiver = self._connection.pass_on(self._stream, self._headers)
@@ -375,6 +377,7 @@ async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     log = Logger(_log_to(control), Level.DEBUG)
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
     listener = FrontListener(setup, descriptors, link, control, log)
+    gc.freeze()  # to look through all that was imported would hold every call up
     await listener.start()
     if await MemberWatch(control).last_word == STOP:
         await listener.stop()
