@@ -6,12 +6,16 @@ It lives as long as its member: when that has gone, so has the front, with what 
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import pickle
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import uvloop
@@ -21,7 +25,18 @@ from kvorum.errors import StatusError, TooManyRequestsError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.plain import plain_get, plain_put
 from kvorum.rpc.accepting import Acceptor
-from kvorum.rpc.fronts.handover import MESSAGE_BYTES_MAX, READY, STOP, Came, encode_event
+from kvorum.rpc.fronts.handover import (
+    ALIVE,
+    BEAT,
+    BEAT_S,
+    HELLO,
+    MESSAGE_BYTES_MAX,
+    PORTS_MAX,
+    STOP,
+    USAGE,
+    Came,
+    encode_event,
+)
 from kvorum.rpc.fronts.records import (
     ANSWER,
     ASK,
@@ -45,6 +60,7 @@ from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.metadata import CallHead
 from kvorum.rpc.grpc.responses import refusal_block
 from kvorum.rpc.grpc.unary import send_response
+from kvorum.rpc.http2.frames import FRAME_BYTES_MAX
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import Receiver, Stream
 from kvorum.rpc.listener import (
@@ -53,6 +69,7 @@ from kvorum.rpc.listener import (
     client_keep_alive,
     client_limits,
 )
+from kvorum.rpc.metrics.process import memory_values
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 from kvorum.tls.handshakes import Secured
 
@@ -181,10 +198,11 @@ class FrontCall:
         if status == 0:
             send_response(self._stream, data)
         elif status == ASK_AS_STREAM:
-            self._pass_on(self._chunk, ended=True)
+            self._pass_on(self._chunk, ended=self._stream.half_closed)
         else:
             error = StatusError(status, data.decode())
             self._stream.send_headers(refusal_block(error), end=True)
+        del self._stream  # the two know each other, and would wait for the garbage collector
 
     def _pass_on(self, chunk: bytes, *, ended: bool) -> None:
         receiver = self._connection.pass_on(self._stream, self._headers)
@@ -260,8 +278,18 @@ class FrontConnection(ClientConnection):
 class FrontListener(Listener):
     """Accepts clients for the member."""
 
-    def __init__(self, setup: Setup, link: MemberLink, control: socket.socket, log: Logger) -> None:
-        ports = {socket.socket(fileno=number): how for number, how in setup.ports.items()}
+    def __init__(
+        self,
+        setup: Setup,
+        descriptors: list[int],
+        link: MemberLink,
+        control: socket.socket,
+        log: Logger,
+    ) -> None:
+        ports = {
+            socket.socket(fileno=number): how
+            for number, how in zip(descriptors, setup.ports, strict=True)
+        }
         secured = {}
         if any(allows_plain is not None for allows_plain in ports.values()):
             from kvorum.tls.contexts import TlsServer  # noqa: PLC0415 - 100 ms that only TLS needs
@@ -277,7 +305,8 @@ class FrontListener(Listener):
             None,
             None,
             config=setup.config,
-            limits=client_limits(setup.config),
+            # The member keeps what a slow client has not taken: the front need not do that too.
+            limits=replace(client_limits(setup.config), stream_buffer_bytes=FRAME_BYTES_MAX),
             acceptor=Acceptor(log, setup.connections_max, at_once=1),
             secured=secured,
             log=log,
@@ -291,6 +320,43 @@ class FrontListener(Listener):
         return FrontConnection(self)
 
 
+class MemberWatch:
+    """Answers the member's beats, and holds the whole front up while they stay out.
+
+    A front that went on would answer pings and new connections for a member that hangs. Clients
+    would then stay with that member.
+
+    Attributes:
+        last_word: `STOP`, or empty when the member has gone.
+    """
+
+    def __init__(self, control: socket.socket) -> None:
+        self._control = control
+        self._loop = asyncio.get_running_loop()
+        self.last_word: asyncio.Future[bytes] = self._loop.create_future()
+        self._loop.add_reader(control, self._hear)
+        # The loop has just changed that. A crowd of clients must wait for the member, not fail.
+        control.setblocking(True)
+        self._answer()
+
+    def _answer(self) -> None:
+        resident_bytes = memory_values().get("process_resident_memory_bytes", 0)
+        self._control.send(ALIVE + USAGE.pack(time.process_time(), resident_bytes))
+        self._overdue = self._loop.call_later(2 * BEAT_S, self._hear)
+
+    def _hear(self) -> None:
+        self._overdue.cancel()
+        try:
+            word = self._control.recv(MESSAGE_BYTES_MAX)  # blocks when the beat is overdue
+            if word == BEAT:
+                self._answer()
+                return
+        except ConnectionError:
+            word = b""
+        self._loop.remove_reader(self._control)
+        self.last_word.set_result(word)
+
+
 def _log_to(control: socket.socket) -> Callable[[Event], None]:
     def write(event: Event) -> None:
         message = encode_event(event)
@@ -302,18 +368,18 @@ def _log_to(control: socket.socket) -> Callable[[Event], None]:
 
 async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     loop = asyncio.get_running_loop()
-    setup: Setup = pickle.loads(control.recv(MESSAGE_BYTES_MAX))
+    control.send(HELLO)
+    word, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, PORTS_MAX)
+    if word in {STOP, b""}:
+        return
+    setup: Setup = pickle.loads(word)
     # The member's log has the level.
     log = Logger(_log_to(control), Level.DEBUG)
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
-    listener = FrontListener(setup, link, control, log)
+    listener = FrontListener(setup, descriptors, link, control, log)
+    gc.freeze()  # to look through all that was imported would hold every call up
     await listener.start()
-    control.send(READY)
-    heard = asyncio.Event()
-    loop.add_reader(control, heard.set)
-    await heard.wait()
-    loop.remove_reader(control)
-    if control.recv(MESSAGE_BYTES_MAX) == STOP:
+    if await MemberWatch(control).last_word == STOP:
         await listener.stop()
 
 
@@ -322,7 +388,8 @@ def main(arguments: list[str]) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     link, control = (socket.socket(fileno=int(number)) for number in arguments)
-    uvloop.run(_run(link, control))
+    with suppress(ConnectionError):  # the member has gone
+        uvloop.run(_run(link, control))
     return 0
 
 

@@ -14,6 +14,7 @@ import socket
 from typing import Final, cast
 
 from kvorum.rpc.fronts.handover import Came
+from kvorum.rpc.http.http1 import LINGER_S
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import (
     ACK,
@@ -44,7 +45,7 @@ from kvorum.rpc.http2.streams import TABLE_EMPTIED, Stream
 
 STREAM_WINDOW: Final = 256 * 1024
 """What the member may send on a stream before the client's connection has taken it in."""
-UNSENT_BYTES_MAX: Final = 1024 * 1024
+UNSENT_BYTES_MAX: Final = 64 * 1024
 """What may wait for the member; above it the client is not read from."""
 
 
@@ -85,7 +86,7 @@ class ToMember(asyncio.Protocol):
 
     def _flush(self) -> None:
         output, self._output = self._output, []
-        if output and self._transport is not None:
+        if output and self._transport is not None and not self._transport.is_closing():
             self._transport.write(b"".join(output))
 
     # What the event loop calls.
@@ -110,17 +111,23 @@ class Http1Relay(ToMember):
     """Passes on what is no HTTP/2, in place of an `Http1Connection`."""
 
     _has_ended = False
+    _member_has_ended = False
 
     def receive(self, data: bytes) -> None:
-        self.write(data)
+        # The loop reads megabytes of one client in a turn, unless it is told to pause meanwhile.
+        self._output.append(data)
+        if self._transport is None:
+            self.pause_writing()
+        else:
+            self._flush()
 
     def ended(self) -> bool:
         """The client has sent its last. True: it may wait for an answer still."""
         self._has_ended = True
-        if self._transport is not None:
+        if self._transport is not None and not self._transport.is_closing():
             self._flush()
             self._transport.write_eof()
-        return True
+        return not self._member_has_ended
 
     def lost(self) -> None:
         self.close()
@@ -145,6 +152,7 @@ class Http1Relay(ToMember):
     # What the event loop calls.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.resume_writing()
         super().connection_made(transport)
         if self._has_ended:
             self.ended()
@@ -153,10 +161,13 @@ class Http1Relay(ToMember):
         self._client.write(data)
 
     def eof_received(self) -> bool:
-        if self._client.can_write_eof():
-            self._client.write_eof()
-            return True
-        return False
+        self._member_has_ended = True
+        if self._has_ended or self._client.is_closing() or not self._client.can_write_eof():
+            return False
+        # The member has closed, or it lingers and closes then. Nothing tells us of that.
+        self._client.write_eof()
+        self._loop.call_later(LINGER_S, self.close)
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._client.close()
@@ -295,5 +306,9 @@ class StreamRelay(ToMember):
         if self._block_ends:
             self._end(stream_id)
             stream.end(block)
+        elif stream.connection.unsent_bytes > stream.connection.limits.unsent_bytes:
+            # The member cannot see that the client does not read: it has sent those bytes.
+            self.cancel(stream_id)
+            stream.reset(ErrorCode.ENHANCE_YOUR_CALM)
         else:
             stream.send_headers(block)
