@@ -72,6 +72,8 @@ class IndexSaver:
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._rests_until_s = 0.0
+        self._old_rows = store.backend.count(KEY)
+        """Rows of the database at the start or at the last save; fewer after a compaction."""
 
     def round(self) -> None:
         """Begin to save the index if it is due."""
@@ -80,10 +82,16 @@ class IndexSaver:
 
     def _is_due(self) -> bool:
         store = self._store
-        changes = store.revision - store.saved_revision
-        if changes >= max(CHANGES_MIN, len(store.index.live) // 2):
+        if self._changes() >= max(CHANGES_MIN, len(store.index.live) // 2):
             return True
         return store.compact_revision > store.saved_revision and self._is_worth_it()
+
+    def _changes(self) -> int:
+        """Rows behind the saved index, at least. One revision may have many."""
+        store = self._store
+        rows = store.backend.count(KEY)
+        self._old_rows = min(self._old_rows, rows) if store.saved_revision else 0
+        return max(store.revision - store.saved_revision, rows - self._old_rows)
 
     def _is_worth_it(self) -> bool:
         return self._store.backend.count(KEY) >= ROWS_MIN
@@ -103,7 +111,7 @@ class IndexSaver:
             store.backend.commit()
         except CommitFailedError:
             return  # who closes the database is told again
-        behind = store.revision - store.saved_revision >= ROWS_MIN
+        behind = self._changes() >= ROWS_MIN
         if (behind or store.compact_revision > store.saved_revision) and self._is_worth_it():
             await self._save(is_last=True)
 
@@ -145,6 +153,7 @@ class IndexSaver:
         if saving.is_void:
             return  # the other database does not have the mark
         store.saved_revision = saving.revision
+        self._old_rows = store.backend.count(KEY)
         for other, _ in store.backend.range(MARKS, b"", None):
             if other != mark:
                 store.backend.delete(MARKS, other)

@@ -10,10 +10,11 @@ import pytest
 from kvorum.datadir.defrag import defrag
 from kvorum.mvcc.restore import build_index
 from kvorum.mvcc.saved_index import NAME
-from kvorum.proto.rpc_pb2 import CompactionRequest
+from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
 from kvorum.server.member import EtcdServer
 from kvorum.server.upkeep import index_saving
 from kvorum.storage.buckets import MARKS
+from tests.unit.mvcc.stores import put_op
 from tests.unit.server.members import crashed_copy, eventually, put, put_many, rows, running
 
 
@@ -50,6 +51,13 @@ async def test_a_stop_saves_it_and_the_next_start_uses_it(tmp_path: Path) -> Non
         assert is_equal_to_its_rows(server)
         made = saved_file(tmp_path).stat()
     assert saved_file(tmp_path).stat() == made, "one change is not worth a new file"
+
+
+async def test_few_revisions_with_many_keys_count_too(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
+        await server.api.txn(request, request.SerializeToString())
+    assert saved_file(tmp_path).exists()
 
 
 async def test_a_killed_member_starts_from_the_newest_one(tmp_path: Path) -> None:
