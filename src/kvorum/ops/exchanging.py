@@ -27,6 +27,7 @@ from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.deploy.systemd import command_line
 from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.ops.processes import Process
+from kvorum.ops.successor import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
 from kvorum.ops.upgrade import flags_of, is_kvorum
 from kvorum.proto.versions import Version
 
@@ -138,38 +139,55 @@ def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
 
 
 def _of_process(process: Process, wanted: Wanted) -> Swap:
+    """The process may be an impostor, so its successor gets no other user, file or folder."""
+
+    def call(*numbers: int) -> int:
+        try:
+            return system_call(*numbers)
+        except OSError as error:
+            reason = f"Linux does not hand over process {process.pid}: {error.strerror}"
+            raise RefusedError(reason, _BY_HAND) from None
+
+    pidfd = call(PIDFD_OPEN, process.pid, 0)  # unlike an id, it never means a later process
     old, variables, folder = process.words(), process.variables(), process.folder
     # The variable names the main process of a unit: this one, or its supervisor.
     watched = variables.get("SYSTEMD_EXEC_PID") in {str(process.pid), str(*process.numbers("PPid"))}
     watched |= any((folder / "fd" / one).is_socket() for one in "12")  # that of a journal
     if watched or not all(
-        (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net")
+        (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net", "root")
     ):
         raise RefusedError(f"process {process.pid} has a supervisor or a container", _BY_HAND)
     new = _emulating(old, wanted.version) if is_kvorum(old) else [_program(wanted), *old[1:]]
-    # These stay open until we end: going back needs them, and a pipe must not lose its writer.
-    stdout, stderr = (
-        os.open(folder / "fd" / one, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY | os.O_NONBLOCK)
-        for one in "12"
-    )
-    for fd in (stdout, stderr):
-        os.set_blocking(fd, True)
-    pidfds = [os.pidfd_open(process.pid)]  # unlike an id, it never means a later process
-    same = {"folder": os.readlink(folder / "cwd"), "variables": variables}
     owner = {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
+    user = owner["Uid"][0]
+    if not process.has_log_of(user):  # a setuid program has the words and files of its caller
+        raise RefusedError(f"the user of process {process.pid} does not own its log", _BY_HAND)
+
+    def output(number: int) -> int:
+        if user != os.geteuid():  # root could open for writing what the process may only read
+            return call(PIDFD_GETFD, pidfd, number, 0)
+        flags = os.O_WRONLY | os.O_APPEND | os.O_NOCTTY | os.O_NONBLOCK
+        fd = os.open(folder / "fd" / str(number), flags)
+        os.set_blocking(fd, True)
+        return fd
+
+    # These stay open until we end: going back needs them, and a pipe must not lose its writer.
+    stdout, stderr, cwd = output(1), output(2), os.open(folder / "cwd", os.O_PATH)
+    call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # it still runs, so all of this is about one process
+    pidfds, same = [pidfd], {"folder": cwd, "variables": variables}
 
     def restart(words: list[str]) -> None:
         order = json.dumps({"words": words, "pidfds": pidfds, **same, **owner})
         started = subprocess.Popen(
             [sys.executable, "-I", successor.__file__],
             env={**os.environ, successor.ORDER: order},
-            pass_fds=pidfds,
+            pass_fds=[cwd, *pidfds],
             stdin=subprocess.DEVNULL,
             stdout=stdout,
             stderr=stderr,
             start_new_session=True,
         )
-        pidfds.insert(0, os.pidfd_open(started.pid))
+        pidfds.insert(0, system_call(PIDFD_OPEN, started.pid, 0))
 
     text = f"stop process {process.pid} and start {new[0]} in its place"
     return Swap(text, partial(restart, new), partial(restart, old))

@@ -1,7 +1,8 @@
 """The process of a member that runs on this machine, found by the log that it writes.
 
 Names and addresses can mislead, but each segment of a log begins with the ids of member and
-cluster. Only root and the member's own user see the files of its process.
+cluster. Only root and the member's own user see the files of its process. But any user can
+write such a log, so the process may be an impostor.
 
 Source: proc(5).
 """
@@ -47,11 +48,19 @@ class Process:
 
     def written(self, ending: str) -> Iterator[Path]:
         """The files with this ending that it writes; the paths lead into a container too."""
+        return (self.folder / "root" / name.lstrip("/") for _, name in self._links(ending))
+
+    def has_log_of(self, user: int) -> bool:
+        """Whether it writes a log that this user owns, and that not everybody may write."""
+        logs = (link.stat() for link, _ in self._links(".wal"))
+        return any(log.st_uid == user and not log.st_mode & stat.S_IWOTH for log in logs)
+
+    def _links(self, ending: str) -> Iterator[tuple[Path, str]]:
         for link in (self.folder / "fd").iterdir():
             with suppress(FileNotFoundError):  # closed meanwhile
                 name = os.readlink(link)
                 if name.endswith(ending) and link.lstat().st_mode & stat.S_IWUSR and link.is_file():
-                    yield self.folder / "root" / name.lstrip("/")
+                    yield link, name
 
     def _strings(self, name: str) -> list[str]:
         return os.fsdecode((self.folder / name).read_bytes()).split("\0")[:-1]

@@ -6,6 +6,7 @@ the threads of gRPC.
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import select
@@ -16,17 +17,35 @@ from typing import Final
 ORDER: Final = "KVORUM_SUCCESSOR"
 """The variable that says what to do. Every user could read an argument."""
 
+PIDFD_SEND_SIGNAL: Final = 424
+PIDFD_OPEN: Final = 434
+PIDFD_GETFD: Final = 438
+"""Source: Linux, include/uapi/asm-generic/unistd.h."""
+
+
+def system_call(*numbers: int) -> int:
+    """Call Linux by number. No Python has `pidfd_getfd`, and some lack all calls for pidfds.
+
+    Raises:
+        OSError
+    """
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, numbers))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
 
 def _main() -> None:
     order = json.loads(os.environ[ORDER])
-    os.chdir(order["folder"])
+    os.fchdir(order["folder"])
+    os.close(order["folder"])
     if os.geteuid() == 0:
         os.setgroups(order["Groups"])
         os.setgid(order["Gid"][0])
         os.setuid(order["Uid"][0])
     for pidfd in order["pidfds"]:
         with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(pidfd, signal.SIGTERM)
+            system_call(PIDFD_SEND_SIGNAL, pidfd, signal.SIGTERM, 0, 0)
         select.select([pidfd], [], [])
         os.close(pidfd)
     os.execvpe(order["words"][0], order["words"], order["variables"])

@@ -1,0 +1,97 @@
+"""Any user can start a process that looks like a member. Root must give it nothing."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvorum.ops.exchanging import Swap, Wanted, prepare
+from kvorum.ops.outcome import RefusedError
+from kvorum.ops.processes import process_of
+from kvorum.proto.etcdserver_pb2 import Metadata
+from kvorum.proto.versions import Version
+
+STRANGER = 77
+DEADLINE_S = 30
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root exchanges processes of other users"),
+    # A successor outlives the command that starts it.
+    pytest.mark.filterwarnings("ignore:subprocess .* is still running:ResourceWarning"),
+]
+
+
+def next_line(process: subprocess.Popen[bytes]) -> bytes:
+    assert process.stderr is not None
+    assert select.select([process.stderr], [], [], DEADLINE_S)[0]
+    return process.stderr.readline()
+
+
+@contextmanager
+def impostor(folder: Path, user: int) -> Iterator[subprocess.Popen[bytes]]:
+    """It writes a stranger's log. Its output is a file of root, which it may only read."""
+    home = folder / "home"
+    home.mkdir()
+    (home / "python").symlink_to("/bin/sh")
+    (home / "0.wal").write_bytes(Metadata(NodeID=1, ClusterID=os.getpid()).SerializeToString())
+    (home / "0.wal").chmod(0o600)
+    os.chown(home / "0.wal", STRANGER, STRANGER)
+    (folder / "passwd").touch()
+    become = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"]
+    script = "exec 3>>0.wal; echo intruder 2>/dev/null; echo $(id -u; ls *.wal) >&2; read line"
+    with (
+        (folder / "passwd").open() as output,
+        subprocess.Popen(
+            [*become, "./python", "-c", script],
+            cwd=home,
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=subprocess.PIPE,
+        ) as process,
+    ):
+        assert next_line(process) == b"%d 0.wal\n" % user
+        yield process
+
+
+def swap_in(folder: Path) -> Swap:
+    process = process_of(os.getpid(), 1)
+    assert process is not None
+    return prepare(process, Wanted(Version(3, 6, 0), "", "", folder / "no manifest"))
+
+
+def test_a_successor_cannot_write_what_the_process_could_only_read(tmp_path: Path) -> None:
+    with impostor(tmp_path, STRANGER) as process:
+        swap_in(tmp_path).forth()
+        assert next_line(process) == b"77 0.wal\n"
+    assert (tmp_path / "passwd").read_text() == ""
+
+
+def test_a_link_leads_a_successor_into_no_other_folder(tmp_path: Path) -> None:
+    with impostor(tmp_path, STRANGER) as process:
+        swap = swap_in(tmp_path)
+        (tmp_path / "home").rename(tmp_path / "moved")
+        (tmp_path / "home").symlink_to("/")
+        swap.forth()
+        assert next_line(process) == b"77 0.wal\n"
+
+
+def test_a_process_of_root_with_the_log_of_a_stranger_is_refused(tmp_path: Path) -> None:
+    """A stranger gets such a process from a setuid program, and chooses its words."""
+    with impostor(tmp_path, 0), pytest.raises(RefusedError, match="does not own its log"):
+        swap_in(tmp_path)
+
+
+def test_a_python_without_pidfds_exchanges_a_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    with impostor(tmp_path, STRANGER) as process:
+        swap_in(tmp_path).forth()
+        assert next_line(process) == b"77 0.wal\n"
+    assert process.returncode == -signal.SIGTERM
