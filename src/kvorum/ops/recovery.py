@@ -24,6 +24,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
 from kvorum.datadir.dump import dump_bucket, log_directory
@@ -191,13 +192,28 @@ async def make_alone(survivor: Survivor, say: Say) -> Path:
         _copy_whole(data_dir, copy)
     is_stock = is_bolt(copy / "member" / "snap" / "db")
     say("let the member forget the others (etcd --force-new-cluster)")
-    await _run_alone(survivor, is_stock=is_stock)
+    try:
+        with TemporaryDirectory() as sockets:
+            await _run_alone(survivor, sockets, is_stock=is_stock)
+    finally:
+        _give_to_owner(data_dir / "member", copy)
     if is_stock != is_bolt(data_dir / "member" / "snap" / "db"):
         raise OperationError(
             f"{data_dir} could not be given back to stock etcd. Put {copy} in its place, and start "
             "stock etcd on it as always, once with --force-new-cluster"
         )
     return _keep(survivor)
+
+
+def _give_to_owner(member: Path, copy: Path) -> None:
+    """Give what root has written to the user of the member, who could not open it otherwise."""
+    owner = member.stat()
+    if os.geteuid() != 0 or owner.st_uid == 0:
+        return
+    for top in (member, copy):
+        for _, _, files, fd in os.fwalk(top):  # it follows no link
+            for name in (*files, "."):
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
 
 
 def _keep(survivor: Survivor) -> Path:
@@ -225,13 +241,14 @@ def _copy_whole(source: Path, target: Path) -> None:
     fsync_directory(target.parent)
 
 
-async def _run_alone(survivor: Survivor, *, is_stock: bool) -> None:
+async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> None:
+    """All sockets are in the private folder `sockets`: the member runs without its TLS."""
     flags = [
         "--name=recovering",
         f"--data-dir={survivor.data_dir}",
-        f"--listen-client-urls={ANY_PORT}",
+        f"--listen-client-urls=unix://{sockets}/clients",
         f"--advertise-client-urls={ANY_PORT}",
-        f"--listen-peer-urls={ANY_PORT}",
+        f"--listen-peer-urls=unix://{sockets}/peers",
         f"--initial-advertise-peer-urls={ANY_PORT}",
         f"--initial-cluster=recovering={ANY_PORT}",
         f"--emulated-version={survivor.cluster_version}",
@@ -240,10 +257,10 @@ async def _run_alone(survivor: Survivor, *, is_stock: bool) -> None:
     ]
     log_path = survivor.data_dir.with_name(f"{survivor.data_dir.name}.recovering.log")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
-        name = f"kvorum-recovery-{os.getpid()}"
-        notices.bind(f"\0{name}")
+        name = f"{sockets}/notices"
+        notices.bind(name)
         notices.setblocking(False)
-        process = _start(flags, log_path, notify_socket=f"@{name}")
+        process = _start(flags, log_path, notify_socket=name)
         is_ready = False
         while not is_ready and process.poll() is None:
             await asyncio.sleep(POLL_S)
@@ -265,7 +282,7 @@ def _start(flags: Sequence[str], log_path: Path, notify_socket: str) -> subproce
     env = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
     with log_path.open("wb") as log:
         return subprocess.Popen(
-            [sys.executable, "-c", _PROGRAM, str(os.getpid()), *flags],
+            [sys.executable, "-P", "-c", _PROGRAM, str(os.getpid()), *flags],
             env=env | {"NOTIFY_SOCKET": notify_socket},
             stdin=subprocess.DEVNULL,
             stdout=log,

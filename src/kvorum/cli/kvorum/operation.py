@@ -163,8 +163,15 @@ def run_operation(call: Call, work: Work) -> None:
                 "the cluster did not answer in time: `kvorum doctor` tells whether it is well; "
                 "--command-timeout gives it longer"
             )
+            if call.text("user"):
+                text += (
+                    ". A login needs a majority. If that is lost for good, "
+                    "`kvorum recover-quorum --data-dir` needs no login"
+                )
             raise CommandError(Outcome.FAILED, text) from None
-        cure = next((text for kind, text in _CURES if isinstance(error, kind)), "")
+        # Before 3.6, some calls tell these errors with the code Unknown and another prefix.
+        told = error.message.replace("auth:", "etcdserver:")
+        cure = next((text for kind, text in _CURES if told == kind.text), "")
         raise CommandError(Outcome.FAILED, describe(error) + cure) from None
     except KvorumError as error:
         raise CommandError(Outcome.FAILED, str(error)) from None

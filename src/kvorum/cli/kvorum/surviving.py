@@ -2,6 +2,8 @@
 
 The one with the newest log counts. A copy of it is started as a cluster of one, so that what stands
 only in the log is applied too. The directories themselves are not changed.
+
+That member listens only in a private folder, and we ask it from inside, which needs no password.
 """
 
 from __future__ import annotations
@@ -10,16 +12,14 @@ import asyncio
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from kvorum.client import Client
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.embed import Config, Member
-from kvorum.ops.backup.taking import QUIET, receive
+from kvorum.ops.backup.taking import QUIET
 from kvorum.ops.outcome import Say
 from kvorum.ops.recovery import Survivor, newest
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
-
-ANY_PORT = ("http://127.0.0.1:0",)
 
 
 def snapshot_of_newest(data_dirs: Sequence[Path], folder: Path, say: Say) -> Path:
@@ -39,18 +39,26 @@ def snapshot_of_newest(data_dirs: Sequence[Path], folder: Path, say: Say) -> Pat
         shutil.copytree(chosen / "member", copy / "member")
     snapshot = folder / "survivor.db"
     version = max(DEFAULT_SERVER_VERSION, parse_version(newest(survivors).cluster_version))
-    asyncio.run(_save(copy, snapshot, version))
+    with TemporaryDirectory() as sockets:  # the path of `folder` may be too long for a socket
+        asyncio.run(_save(copy, snapshot, version, sockets))
     shutil.rmtree(copy)
     return snapshot
 
 
-async def _save(data_dir: Path, snapshot: Path, version: Version) -> None:
+async def _save(data_dir: Path, snapshot: Path, version: Version, sockets: str) -> None:
     config = Config(
         data_dir=str(data_dir),
         emulated_version=version.short,
         force_new_cluster=True,
-        listen_client_urls=ANY_PORT,
-        listen_peer_urls=ANY_PORT,
+        listen_client_urls=(f"unix://{sockets}/clients",),
+        listen_peer_urls=(f"unix://{sockets}/peers",),
     )
-    async with Member(config, QUIET) as member, Client(member.client_urls) as client:
-        await receive(client, snapshot)
+    async with Member(config, QUIET) as member:
+        source = await member.server.api.snapshot()
+        try:
+            with snapshot.open("xb") as file:
+                while piece := await source.read():
+                    file.write(piece)
+                file.write(source.digest)
+        finally:
+            await source.close()

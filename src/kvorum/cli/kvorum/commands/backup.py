@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import aclosing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -112,7 +113,10 @@ async def _preview(operation: Operation, stores: list[Store], plan: Plan | None 
     """Tell what the next full backup would do; `plan` is that of a service."""
     call, now = operation.call, datetime.fromtimestamp(unix_ms() / 1000, UTC)
     view = await look(operation.client)
-    member = choose_member(view).label
+    chosen = choose_member(view)
+    async with aclosing(operation.client.maintenance.snapshot(chosen.endpoint)) as parts:
+        await anext(parts)  # the member refuses a user who may take no backup
+    member = chosen.label
     lines = [f"would take a backup from {member}, which is near revision {view.revision}"]
     going = {}
     for store in stores:

@@ -150,6 +150,9 @@ def _source(call: Call, goal: Goal) -> Source:
     if data_dirs:
         if goal.time_ms is not None:
             raise ConfigError("a data directory has no times; use --to-revision, or a --store")
+        for one in data_dirs:  # its member may still run: --kubernetes stops it later
+            if not (one / "member").exists():
+                raise ConfigError(f"--from-data-dir: {one / 'member'}: no such file or directory")
 
         def survivor(folder: Path) -> tuple[Path, int, str]:
             snapshot = snapshot_of_newest(data_dirs, folder, _say)

@@ -1,0 +1,89 @@
+"""Backups and rescues where the cluster has users, and the machine has other users."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import start_cluster
+from tests.runbook.backing_up import keys_in
+from tests.runbook.commands import output_of, wait_until
+from tests.runbook.operating import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_upgrade_exchange import QUICK
+
+VERSION_ROW = b"clusterVersion3.5.0"
+ONLY_SOCKET_FILES = """\
+import sys
+def check(event, details):
+    assert event != "socket.bind" or details[1][0] == "/", details
+sys.addaudithook(check)
+"""
+OWNER = (77, 78)
+
+
+@pytest.mark.slow
+def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
+    with start_cluster(["kvorum3.5"], flags=["--bcrypt-cost=4"]) as cluster:
+        at, data_dir = f"--endpoints={cluster.endpoints[0]}", cluster.members[0].data_dir
+        for words in ("put k v", "user add root:pw", "user add alice:pw", "auth enable"):
+            output_of(at, *words.split())
+        done = kvorum("backup", at, f"--store={tmp_path}", "--dry-run", "--user=alice:pw")
+        assert (done.returncode, "with the role root" in done.stderr) == (FAILED, True)
+
+        output_of(at, "--user=root:pw", "member", "add", "lost", "--peer-urls=http://127.0.0.1:1")
+        done = kvorum("recover-quorum", at, "--user=root:pw", "--dial-timeout=1s")
+        assert "--data-dir` needs no login" in done.stderr
+        cluster.kill(0)
+        answer_of("restore", f"--from-data-dir={data_dir}", f"--save-snapshot={tmp_path / 'db'}")
+    assert len(keys_in(tmp_path / "db")) == 1
+
+
+def test_nobody_stops_kubernetes_for_a_directory_that_is_missing() -> None:
+    done = kvorum("restore", "--from-data-dir=missing", "--data-dir=x", "--kubernetes")
+    assert (done.returncode, "1/7" in done.stderr) == (WRONG_USE, False)
+
+
+@pytest.fixture
+def of_stock() -> Iterator[Path]:
+    """The directory of a stopped stock member."""
+    with start_cluster(["stock3.5"], flags=QUICK) as cluster:
+        database = cluster.members[0].data_dir / "member" / "snap" / "db"
+        wait_until(lambda: VERSION_ROW in database.read_bytes(), "the cluster has its version")
+        cluster.stop(0)
+        yield cluster.members[0].data_dir
+
+
+def test_a_directory_of_stock_37_is_refused_and_stays_as_it_is(of_stock: Path) -> None:
+    database = of_stock / "member" / "snap" / "db"
+    content = database.read_bytes().replace(VERSION_ROW, b"clusterVersion3.7.0")
+    database.write_bytes(content)
+    before = set(of_stock.parent.rglob("*"))
+    done = kvorum("recover-quorum", f"--data-dir={of_stock}")
+    assert (done.returncode, "once with --force-new-cluster" in done.stderr) == (REFUSED, True)
+    assert (set(of_stock.parent.rglob("*")), database.read_bytes()) == (before, content)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root works on the files of another user")
+def test_a_rescue_opens_no_port_and_leaves_the_files_to_their_owner(
+    of_stock: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for path in (of_stock, *of_stock.rglob("*")):
+        os.chown(path, *OWNER)
+    (hooks := tmp_path / "hooks").mkdir()
+    (hooks / "sitecustomize.py").write_text(ONLY_SOCKET_FILES)
+    (tmp_path / "ctypes.py").write_text("raise SystemExit('a stranger left this here')")
+    monkeypatch.setenv("PYTHONPATH", str(hooks), prepend=os.pathsep)
+    for words in (
+        ["restore", f"--from-data-dir={of_stock}", "--save-snapshot=db"],
+        ["recover-quorum", f"--data-dir={of_stock}"],
+    ):
+        program = [sys.executable, "-P", "-m", "kvorum.cli.kvorum"]
+        subprocess.run([*program, *words], cwd=tmp_path, timeout=DEADLINE_S, check=True)
+    found = map(os.stat, of_stock.parent.glob(f"{of_stock.name}*/**/*"))
+    assert {(one.st_uid, one.st_gid) for one in found} == {OWNER}
