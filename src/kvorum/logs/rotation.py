@@ -143,6 +143,8 @@ class RotatedFile:
         self._file.close()
         if self._tidying is not None:
             self._tidying.join()
+            with contextlib.suppress(OSError):
+                self._tidy_now()  # the thread has not seen what was rotated while it worked
 
     def _rotate(self) -> None:
         now = datetime.now(UTC)
