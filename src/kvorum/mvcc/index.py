@@ -276,6 +276,10 @@ class KeyIndex:
         bound, records = first_row(revision + 1), self.records
         keys, next_start = self.known_keys(start, end, count)
         self.wake(keys)
+        found = [records[key] for key in keys]
+        dead = next(self.dead.irange(start, next_start or end or None, (True, False)), None)
+        if dead is None and max(found, default=b"") < bound:  # all are as they were then
+            return [record[:PUT_ROW_BYTES] for record in found], next_start
         rows = [self._row_before(key, records[key], bound) for key in keys]
         return [row for row in rows if row is not None], next_start
 

@@ -14,6 +14,7 @@ from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
 from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.proto.wire import read_varint, varint
 
+_SERIALIZABLE: Final = b"\x38\x01"
 _BY_MOD: Final = b"\x10\x02\x1a"
 """How a compare begins that wants an equal mod revision: its target, and the tag of its key."""
 
@@ -41,9 +42,13 @@ def plain_put(raw: bytes) -> PlainPut | None:
 
 
 def plain_get(raw: bytes) -> PlainGet | None:
-    """What `raw` says, if that is a key of a usual size."""
-    if 2 < len(raw) < 0x82 and raw[0] == 0x0A and raw[1] == len(raw) - 2:
-        return PlainGet(raw[2:])
+    """What `raw` says, if that is a key of a usual size, and perhaps `serializable`."""
+    size = len(raw)
+    if 2 < size < 0x82 and raw[0] == 0x0A:
+        if raw[1] == size - 2:
+            return PlainGet(raw[2:], False)
+        if 0 < raw[1] == size - 4 and raw.endswith(_SERIALIZABLE):
+            return PlainGet(raw[2:-2], True)
     return None
 
 

@@ -25,19 +25,19 @@ class PlainPut:
 
 
 class PlainGet:
-    """A linearizable get of one key as it is."""
+    """A get of one key as it is."""
 
-    __slots__ = ("key",)
+    __slots__ = ("key", "serializable")
     __class__ = RangeRequest  # type: ignore[assignment]
     range_end = b""
-    serializable = False
 
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, serializable: bool) -> None:
         self.key = key
+        self.serializable = serializable
 
     def ListFields(self) -> Any:
         """As a message has it, for lines of the log."""
-        return RangeRequest(key=self.key).ListFields()
+        return RangeRequest(key=self.key, serializable=self.serializable).ListFields()
 
 
 class PlainTxn:

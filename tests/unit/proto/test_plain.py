@@ -50,11 +50,11 @@ def test_any_other_put_is_left_to_the_library(raw: bytes) -> None:
 
 
 def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
-    for size in (1, 127):
-        request = RangeRequest(key=b"k" * size)
+    for size, serializable in ((1, False), (127, False), (1, True), (125, True)):
+        request = RangeRequest(key=b"k" * size, serializable=serializable)
         get = plain_get(request.SerializeToString())
         assert type(get) is PlainGet
-        assert get.key == request.key
+        assert (get.key, get.serializable) == (request.key, serializable)
         assert isinstance(get, RangeRequest)
         assert compact(get) == compact(request)
 
@@ -65,7 +65,8 @@ def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
         {},
         {"key": b"k" * 128},
         {"key": b"a", "range_end": b"b"},
-        {"key": b"a", "serializable": True},
+        {"key": b"a", "serializable": True, "keys_only": True},
+        {"serializable": True},
         {"key": b"a", "revision": 1},
         {"range_end": b"b"},
     ],

@@ -79,7 +79,7 @@ class KeysApi:
 
     def range(self, request: RangeRequest, raw: bytes = b"") -> ReadResponse:
         if isinstance(request, PlainGet):
-            return self._read(False, self._get_now, request)
+            return self._read(request.serializable, self._get_now, request)
         checks.check_range(request, self._rules)
         return self._read(request.serializable, self._range_now, request)
 
@@ -98,7 +98,7 @@ class KeysApi:
         if not self._reads.is_new_enough():
             return []
         header = self._header_at(store.revision)
-        responses = [requests.get_alone(store, raw[2:], header) for raw in raws]
+        responses = [requests.get_alone(store, raw[2 : 2 + raw[1]], header) for raw in raws]
         count = len(raws)
         self._ranges_s.observe_all((monotonic_s() - begun_s) / count, count)
         return responses
