@@ -270,8 +270,11 @@ def steps(caller: int) -> list[Step]:
         cluster("", "MemberList", lambda r: len(r.members)),
         cluster("linearizable", "MemberList", lambda r: len(r.members), linearizable=True),
         cluster("without URL", "MemberAdd"),
+        # Stock 3.5.1 may drop a change that follows another at once. A write goes between.
         cluster("", "MemberRemove", ID=1),
+        lease("behind a removal", "LeaseRevoke", ID=9),
         cluster("", "MemberUpdate", ID=1, peerURLs=["http://127.0.0.1:1"]),
+        lease("behind an update", "LeaseRevoke", ID=9),
         cluster("", "MemberPromote", ID=1),
         # Maintenance.
         maintenance("get", "Alarm", lambda r: len(r.alarms)),

@@ -277,6 +277,9 @@ MEMBERS = Script(
     "members",
     (
         Post("/v3/cluster/member/remove", '{"ID":"5"}'),
+        # Stock 3.5.1 answers a change of members before its raft knows that the change is applied.
+        # It drops a change that comes meanwhile ("ignoring conf change"). A write waits that out.
+        PUT_A,
         # To an update of an unknown member stock gives no answer, and it takes URLs that are none;
         # ours refuses both.
         Post("/v3/cluster/member/promote", '{"ID":"5"}'),
@@ -411,5 +414,3 @@ FLAGS = (
 )
 SCRIPTS = (KEYS, TXN, LEASES, WATCHES, MAINTENANCE, PATHS, BAD_JSON, REFUSALS, USERS)
 LATER_SCRIPTS = (MEMBERS, OPERATIONS, AUTH, LOCKS)
-NOT_SERVED_YET = frozenset({AUTH.name})
-"""Of methods that Kvorum does not have yet: expected to fail for that reason, and no other."""

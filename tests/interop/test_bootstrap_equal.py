@@ -20,6 +20,7 @@ from tests.stock import require_stock_34, require_stock_35
 pytestmark = pytest.mark.slow
 
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
+MEMBER = re.compile(r"&\{ID:.*?\}\}")
 OURS = ["--emulated-version=3.5"]
 
 
@@ -65,8 +66,14 @@ def failure_of(server: Server) -> tuple[int, list[tuple[str, str]]]:
             continue
         if record.get("msg") in TOLD:
             text = re.sub(r"\b[0-9a-f]{14,16}\b", "<id>", record.get("error", ""))
-            told.append((record["msg"], text))
+            told.append((record["msg"], _members_sorted(text)))
     return code, told
+
+
+def _members_sorted(text: str) -> str:
+    """Stock prints members in the order of a Go map, which is random."""
+    members = iter(sorted(MEMBER.findall(text)))
+    return MEMBER.sub(lambda _: next(members), text)
 
 
 def compare(

@@ -12,7 +12,6 @@ from tests.interop.gateway_table import (
     FLAGS,
     LATER_SCRIPTS,
     NOT_34,
-    NOT_SERVED_YET,
     SCRIPTS,
     STOPS_36,
     FlagScript,
@@ -20,8 +19,6 @@ from tests.interop.gateway_table import (
 )
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
-
-UNIMPLEMENTED = 501
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
@@ -91,9 +88,6 @@ def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
 def test_methods_that_came_later_answer_as_stock_does(script: Script) -> None:
     require_stock_35()
     found = differences(script.steps, "stock")
-    missing = [text for text in found if f"kvorum ({UNIMPLEMENTED}," in text]
-    if missing and script.name in NOT_SERVED_YET:
-        pytest.xfail(f"Kvorum does not serve it yet: {len(missing)} methods are missing")
     assert not found, "\n".join(found)
 
 
