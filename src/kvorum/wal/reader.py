@@ -29,6 +29,7 @@ from kvorum.wal.records import (
     parse_record,
     read_canonical,
 )
+from kvorum.wal.runs import RUN_BYTES, Run, read_run
 from kvorum.wal.segments import Segment, all_segments, segments_from, written_bytes
 
 ADVICE: Final = (
@@ -39,6 +40,8 @@ UNEXPECTED_EOF: Final = "unexpected EOF"
 
 # Called with the type and the data of each record; raises DecodeError to refuse it.
 Take = Callable[[int, bytes], None]
+# Called with many records at once. False: it wants them one by one.
+TakeRun = Callable[[Run], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +135,19 @@ class ContentsCollector:
         elif kind != CRC:
             raise DecodeError(f"unexpected block type {kind}")
 
+    def take_run(self, run: Run) -> bool:
+        indexes = run.columns.indexes
+        if indexes[-1] < self._index_base:
+            self.take(ENTRY, run.last_entry)  # the snapshot has them: only the last leaves a trace
+        elif indexes[0] == self._index_base + len(self.contents.entries):
+            self.contents.entries += run.entries()
+            self.written_index = indexes[-1]
+        else:
+            return False
+        if run.last_state is not None:
+            self.take(STATE, run.last_state)
+        return True
+
     def _take_metadata(self, data: bytes) -> None:
         if self._metadata is not None and self._metadata != data:
             raise DecodeError("wal: conflicting metadata found")
@@ -204,7 +220,8 @@ Reading = tuple[ContentsCollector, LogEnd]
 def read_to_end(directory: Path, start: WalSnapshot) -> Reading:
     """As `read_wal`, for `Wal.open`."""
     collector = ContentsCollector(start)
-    end = read_segments(segments_from(directory, start.index, ADVICE), collector.take)
+    segments = segments_from(directory, start.index, ADVICE)
+    end = read_segments(segments, collector.take, collector.take_run)
     collector.check(directory)
     return collector, end
 
@@ -231,8 +248,10 @@ def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) ->
     return [one for one in collector.snapshots if one.index <= collector.commit]
 
 
-def read_segments(segments: Sequence[Segment], take: Take) -> LogEnd:
-    """Hand every record of `segments` to `take`.
+def read_segments(
+    segments: Sequence[Segment], take: Take, take_run: TakeRun | None = None
+) -> LogEnd:
+    """Hand every record of `segments` to `take`, or with its neighbours to `take_run`.
 
     Raises:
         CorruptionError: a record is damaged, or `take` refused it.
@@ -241,7 +260,7 @@ def read_segments(segments: Sequence[Segment], take: Take) -> LogEnd:
     for segment in segments:
         is_last = segment is segments[-1]
         with mapped(segment.path) as data:
-            end = _read_segment(segment, data, crc, take, is_last=is_last)
+            end = _read_segment(segment, data, crc, take, take_run, is_last=is_last)
             crc = end.crc
     return end
 
@@ -259,7 +278,13 @@ def mapped(path: Path) -> Iterator[tail.Data]:
 
 
 def _read_segment(
-    segment: Segment, data: tail.Data, crc: int, take: Take, *, is_last: bool
+    segment: Segment,
+    data: tail.Data,
+    crc: int,
+    take: Take,
+    take_run: TakeRun | None,
+    *,
+    is_last: bool,
 ) -> LogEnd:
     """Hand over the records of a segment; where it ends.
 
@@ -267,8 +292,16 @@ def _read_segment(
     """
     size, offset, torn = len(data), 0, None
     flushed = entries_end = 0
+    runs_from = RUN_BYTES  # a segment begins with other records
     try:
         while size - offset >= LENGTH_BYTES:
+            if offset >= runs_from and take_run is not None:
+                run = read_run(data, offset, crc)
+                if run is not None and take_run(run):
+                    flushed = run.flushed or (flushed if offset == entries_end else entries_end)
+                    offset, crc, entries_end = run.end, run.crc, run.entries_end
+                    continue
+                runs_from = offset + RUN_BYTES
             (field,) = LENGTH.unpack_from(data, offset)
             if field == 0:
                 break

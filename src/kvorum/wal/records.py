@@ -37,7 +37,7 @@ LENGTH: Final = Struct("<Q")
 
 _PADDING: Final = [bytes(n) for n in range(8)]
 # What is added to the length field for so many bytes of padding.
-_PADDING_FLAG: Final = [0] + [(0x80 | n) << 56 for n in range(1, 8)]
+PADDING_FLAG: Final = [0] + [(0x80 | n) << 56 for n in range(1, 8)]
 
 extend_crc: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
@@ -134,7 +134,7 @@ class Encoder:
             size = len(start) + len(body)
             padding = -size & 7
             pieces += (
-                LENGTH.pack(size | _PADDING_FLAG[padding]),
+                LENGTH.pack(size | PADDING_FLAG[padding]),
                 start,
                 body,
                 _PADDING[padding],
@@ -146,7 +146,7 @@ class Encoder:
 def frame(record: bytes) -> bytes:
     """A record with its length field and padding."""
     padding = -len(record) & 7
-    return LENGTH.pack(len(record) | _PADDING_FLAG[padding]) + record + _PADDING[padding]
+    return LENGTH.pack(len(record) | PADDING_FLAG[padding]) + record + _PADDING[padding]
 
 
 def crc_frame(crc: int) -> bytes:
@@ -162,7 +162,7 @@ def frame_sizes(field: int) -> tuple[int, int]:
     """
     length = field & LENGTH_MASK
     padding = -length & 7
-    if field - length != _PADDING_FLAG[padding]:
+    if field - length != PADDING_FLAG[padding]:
         raise DecodeError("a length field has the wrong padding")
     return length, padding
 
