@@ -2,18 +2,19 @@
 
 A key has a list of revisions, oldest first, cut into *generations*: a deletion (tombstone) ends a
 generation, the next put begins a new one. Here a key's list is one string of bytes (see `record`).
-There is no object for a generation or a revision: with 2.3 revisions a key takes some 230 bytes and
+There is no object for a generation or a revision: with 2.3 revisions a key takes some 140 bytes and
 those of its name, and an index of any size adds nothing to what the garbage collector follows.
 
 Keys alive now are in `live`, keys whose newest revision is a tombstone in `dead`. So a range at the
 newest revision is a slice of `live`, and its count two bisections.
 
-After a start from a saved index most records are still `asleep`. Who wants that of a key asks
-`record`; who wants many calls `wake` first, and then looks into `records`.
+A record is in the dictionary `records`, which is quick, or in `packed`, which is small. The
+dictionary takes new keys, and packed ones that are asked for, until it has `loose_max` keys. After
+a start from a saved index all are packed. Readers ask `record` or `records_of`.
 
 Invariants
-    I1  a key is in exactly one of `live` and `dead`, and either in `records` or asleep
-    I2  `records` has the canonical form of what is known of a key, so that an index that was read
+    I1  a key is in exactly one of `live` and `dead`, and either in `records` or in `packed`
+    I2  a record has the canonical form of what is known of a key, so that an index that was read
         back is equal to the one that was saved
     I3  `histories` has the older rows of those keys alone whose record says so
 
@@ -23,13 +24,15 @@ Source: docs/facts/disk.md, "Compaction".
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Final
 
 from sortedcontainers import SortedList
 
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.liveness import LivenessLog
+from kvorum.mvcc.packed import PackedRecords, Piece
 from kvorum.mvcc.record import (
     COPIED_BYTES_MAX,
     CREATE_AT,
@@ -48,11 +51,12 @@ from kvorum.mvcc.record import (
     without_older,
 )
 from kvorum.mvcc.revision import PUT_ROW_BYTES, TOMBSTONE_MARK, first_row, is_tombstone
-from kvorum.mvcc.sleeping import SleepingRecords
-from kvorum.proto.key_index_pb2 import IndexRecords
 
 Row = tuple[bytes, bytes]
 """A row key and what is stored there."""
+
+LOOSE_KEYS_MAX: Final = 170_000
+"""Records that are not packed: some 20 MiB. With a few more, a dictionary doubles its table."""
 
 # From so many keys on a deletion cuts the containers at once, not key by key.
 _BULK_DELETE_KEYS = 64
@@ -67,7 +71,7 @@ class KeyIndex:
     `end` of a range: None: `start` alone; b"": every key from `start` on.
     """
 
-    __slots__ = ("asleep", "dead", "histories", "live", "liveness", "records")
+    __slots__ = ("dead", "histories", "live", "liveness", "loose_max", "packed", "records")
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -75,37 +79,48 @@ class KeyIndex:
         self.live: SortedList[bytes] = SortedList()
         self.dead: SortedList[bytes] = SortedList()
         self.liveness = LivenessLog()
-        self.asleep = SleepingRecords()
+        self.packed = PackedRecords()
+        self.loose_max = LOOSE_KEYS_MAX
 
     # Records.
 
     def record(self, key: bytes) -> bytes | None:
         """What is known of a key (see the module `record`); None: there is no such key."""
         found = self.records.get(key)
-        if found is None and self.asleep:
-            place = self.asleep.place_of(key)
-            if place is not None:
-                self._wake(place)
-                found = self.records[key]
+        if found is None and self.packed.pieces:
+            found = self.packed.get(key)
+            if found is not None and len(self.records) < self.loose_max:
+                self._unpack(key)
         return found
 
-    def wake(self, keys: Iterable[bytes]) -> None:
-        """See to it that `records` has all of some keys that there are."""
-        if self.asleep:
-            for key in keys:
-                self.record(key)
+    def records_of(self, keys: list[bytes]) -> list[bytes]:
+        """The records of keys that are there. The keys are in their order."""
+        records = self.records
+        if not self.packed.pieces:
+            return [records[key] for key in keys]
+        others = [key for key in keys if key not in records]
+        found = self.packed.get_many(others)
+        if len(found) == len(keys):
+            return found
+        packed = iter(found)
+        return [records.get(key) or next(packed) for key in keys]
 
-    def wake_all(self) -> None:
-        """See to it that `records` has every key."""
-        while self.asleep:
-            self._wake()
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        """Every key with its record, in no order. Nothing may change meanwhile."""
+        return chain(
+            self.records.items(), chain.from_iterable(map(Piece.items, self.packed.pieces))
+        )
 
-    def _wake(self, place: int = -1) -> None:
-        keys, encoded = self.asleep.pop(place)
-        part = IndexRecords.FromString(encoded)
-        self.records.update(zip(keys, part.records, strict=True))
-        for key, rows in zip(part.long_keys, part.histories, strict=True):
-            self.histories[key] = bytearray(rows)
+    def _unpack(self, key: bytes) -> bytes:
+        """Move a packed key into the dictionary, with its neighbours. Returns its record."""
+        self.records.update(self.packed.pop(self.packed.place_of(key)).items())
+        return self.records[key]
+
+    def _replace(self, key: bytes, record: bytes) -> None:
+        if key in self.records:
+            self.records[key] = record
+        else:
+            self.packed.put(key, record)
 
     # Changes.
 
@@ -114,30 +129,31 @@ class KeyIndex:
         records = self.records
         record = records.get(key) or self.record(key)
         if record is None:
-            records[key] = row
+            if len(records) < self.loose_max:
+                records[key] = row
+            else:
+                self.packed.put(key, row)
             self.live.add(key)
             self.liveness.add(main, key, True)
             return main, 1
         if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, without the call
-            # One object is to stand for the key everywhere, and a dictionary keeps its old one.
-            del records[key]
-            self.dead.remove(key)
+            key = _take(self.dead, key)
             self.live.add(key)
             self.liveness.add(main, key, True)
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """As `put`, in `records` alone, of a key whose record was `record`."""
+        """As `put`, in the record alone, of a key whose record was `record`."""
         if len(record) == PUT_ROW_BYTES:
             create = int.from_bytes(record[:8], "big")
-            self.records[key] = put_head(row, create, 2) + record + PUT_PADDING
+            self._replace(key, put_head(row, create, 2) + record + PUT_PADDING)
             return create, 2
         numbers: tuple[int, int] = numbers_of(record)
         create, version = numbers
         if not create:  # a tombstone's
             create = main
         version += 1
-        self.records[key] = put_head(row, create, version) + self._with_older(key, record)
+        self._replace(key, put_head(row, create, version) + self._with_older(key, record))
         return create, version
 
     def _with_older(self, key: bytes, record: bytes) -> bytes:
@@ -152,7 +168,7 @@ class KeyIndex:
         self.histories[key] = bytearray(older)
         return ELSEWHERE
 
-    def delete(self, keys: Sequence[bytes], rows: Iterable[bytes], main: int) -> None:
+    def delete(self, keys: list[bytes], rows: Iterable[bytes], main: int) -> None:
         """Add a tombstone to each of `keys`.
 
         Args:
@@ -160,21 +176,20 @@ class KeyIndex:
             rows: the row keys of the tombstones, in the order of the keys.
             main: main revision of the deletion.
         """
-        self.wake(keys)
         if len(keys) >= _BULK_DELETE_KEYS:
             self._delete_many(keys, rows, main)
             return
-        for key, row in zip(keys, rows, strict=True):
-            self.bury(key, self.records.pop(key), row)
+        for name, record, row in zip(keys, self.records_of(keys), rows, strict=True):
+            key = _take(self.live, name)
+            self.bury(key, record, row)
             self.liveness.add(main, key, False)
-            self.live.remove(key)
             self.dead.add(key)
 
     def bury(self, key: bytes, record: bytes, row: bytes) -> None:
-        """Add a tombstone, in `records` alone, to a key whose record was `record`."""
-        self.records[key] = row + TOMBSTONE_NUMBERS + self._with_older(key, record)
+        """Add a tombstone, in the record alone, to a key whose record was `record`."""
+        self._replace(key, row + TOMBSTONE_NUMBERS + self._with_older(key, record))
 
-    def _delete_many(self, keys: Sequence[bytes], rows: Iterable[bytes], main: int) -> None:
+    def _delete_many(self, keys: list[bytes], rows: Iterable[bytes], main: int) -> None:
         """As `delete`, of keys that stand together in `live`.
 
         These may be all keys there are, and nothing else is done meanwhile. So what can be done for
@@ -182,7 +197,8 @@ class KeyIndex:
         """
         records, bury = self.records, self.bury
         for key, row in zip(keys, rows, strict=True):
-            record = records[key]
+            # Beyond `loose_max` too: this is quicker, and the next compaction removes them.
+            record = records.get(key) or self._unpack(key)
             if len(record) == PUT_ROW_BYTES:
                 records[key] = b"%b%b%b\0" % (row, TOMBSTONE_NUMBERS, record)
             else:
@@ -209,9 +225,8 @@ class KeyIndex:
 
     def newest_rows(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         """Row keys of the keys alive in a range, in the order of the keys."""
-        keys, records = self.live_keys(start, end, limit), self.records
-        self.wake(keys)
-        return [records[key][:PUT_ROW_BYTES] for key in keys]
+        records = self.records_of(self.live_keys(start, end, limit))
+        return [record[:PUT_ROW_BYTES] for record in records]
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Number of keys alive in a range. Cost: O(log n)."""
@@ -273,14 +288,13 @@ class KeyIndex:
             Row keys of those that were alive then, in the order of the keys; where the next step
             starts, None: this was the last one.
         """
-        bound, records = first_row(revision + 1), self.records
+        bound = first_row(revision + 1)
         keys, next_start = self.known_keys(start, end, count)
-        self.wake(keys)
-        found = [records[key] for key in keys]
+        found = self.records_of(keys)
         dead = next(self.dead.irange(start, next_start or end or None, (True, False)), None)
         if dead is None and max(found, default=b"") < bound:  # all are as they were then
             return [record[:PUT_ROW_BYTES] for record in found], next_start
-        rows = [self._row_before(key, records[key], bound) for key in keys]
+        rows = [self._row_before(key, one, bound) for key, one in zip(keys, found, strict=True)]
         return [row for row in rows if row is not None], next_start
 
     def known_keys(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], bytes | None]:
@@ -333,11 +347,11 @@ class KeyIndex:
         Returns:
             The row keys.
         """
-        self.wake_all()
         removed: list[bytes] = []
-        keys = [key for key, record in self.records.items() if len(record) > PUT_ROW_BYTES]
-        for key in keys:
-            record = self.records[key]
+        # Without older rows, only a tombstone can go.
+        for key, record in [
+            one for one in self.items() if len(one[1]) > OLDER_AT or not is_alive(one[1])
+        ]:
             if record < bound:
                 last: bytes | None = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
             else:
@@ -366,11 +380,12 @@ class KeyIndex:
         self.histories.pop(key, None)
         newest = head[:OLDER_BYTES]
         if newest.endswith(TOMBSTONE_MARK) and newest < bound:
-            del self.records[key]
+            if self.records.pop(key, None) is None:
+                self.packed.remove(key)
             self.dead.remove(key)
             rows.append(newest)
         elif count:
-            self.records[key] = without_older(head)
+            self._replace(key, without_older(head))
         return rows
 
     def _keep(self, key: bytes, head: bytes, older: bytes | bytearray, dropped: int) -> None:
@@ -381,4 +396,11 @@ class KeyIndex:
                 return
             del self.histories[key]
             dropped = 0
-        self.records[key] = head + older[dropped * OLDER_BYTES :]
+        self._replace(key, head + older[dropped * OLDER_BYTES :])
+
+
+def _take(keys: SortedList[bytes], name: bytes) -> bytes:
+    """Remove a key. Returns the list's own object: one is to stand for the key everywhere."""
+    key: bytes = next(keys.irange(name))
+    keys.remove(name)
+    return key

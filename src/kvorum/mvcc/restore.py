@@ -131,7 +131,7 @@ def _repeat(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> N
         if not is_tombstone(row):
             index.put(key, row, main_of(row))
         elif index.count(key, None):
-            index.delete((key,), (row,), main_of(row))
+            index.delete([key], (row,), main_of(row))
         else:
             raise UnfitIndexError("a key that the saved one does not have was deleted later")
         if lease:
@@ -208,8 +208,8 @@ def take_apart(index: KeyIndex) -> None:
     """
     index.live, index.dead = SortedList(), SortedList()
     index.histories.clear()
-    while index.asleep:
-        index.asleep.pop()
+    while index.packed.pieces:
+        index.packed.pop()
     records = index.records
     while records:
         for key in list(islice(records, 1000)):

@@ -32,6 +32,7 @@ from sortedcontainers import SortedList
 from kvorum.errors import KvorumError
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.packed import PIECE_KEYS_MAX, Piece
 from kvorum.mvcc.record import (
     ELSEWHERE,
     OLDER_AT,
@@ -44,16 +45,16 @@ from kvorum.mvcc.record import (
     row_of,
 )
 from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row, is_tombstone, main_of
-from kvorum.proto.key_index_pb2 import IndexHead, IndexKeys, IndexPiece, IndexRecords
+from kvorum.proto.key_index_pb2 import IndexHead, IndexKeys, IndexPiece
 
 if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 NAME: Final = "db.keys"
 """Of the file, beside the database."""
-FORMAT: Final = 2
+FORMAT: Final = 3
 MARK_BYTES: Final = 16
-STEP_KEYS: Final = 512
+STEP_KEYS: Final = PIECE_KEYS_MAX
 """In a piece: 1 to 2 ms; some 5 ms, and at most 12, if all keys change meanwhile."""
 PIECE_BYTES_MAX: Final = 1 << 30
 """What is longer is damage. A key that was put some 10^7 times makes the longest piece."""
@@ -106,6 +107,8 @@ class Saving:
         start: bytes | None = b""
         while start is not None:
             keys, start = self._index.known_keys(start, b"", STEP_KEYS)
+            if len(keys) > STEP_KEYS:  # of the living and of the dead
+                keys, start = keys[:STEP_KEYS], keys[STEP_KEYS]
             yield self._framed(IndexPiece(keys=self._keys(keys)))
         for changes in self._changes:
             yield self._framed(IndexPiece(changes=changes))
@@ -126,8 +129,7 @@ class Saving:
 
     def _keys(self, keys: list[bytes]) -> IndexKeys:
         index = self._index
-        index.wake(keys)
-        records = list(map(index.records.__getitem__, keys))
+        records = index.records_of(keys)
         histories: dict[bytes, bytes] = {}
         if index.histories:
             histories = {key: bytes(index.histories[key]) for key in keys if key in index.histories}
@@ -136,12 +138,12 @@ class Saving:
             leases = {key: leases[key] for key in keys if key in leases}
             keys, records = self._as_before(keys, records, histories, leases)
         self._rows += _count_rows(records) + sum(map(len, histories.values())) // OLDER_BYTES
-        encoded = IndexRecords(
-            records=records, long_keys=histories.keys(), histories=histories.values()
-        )
         return IndexKeys(
             keys=keys,
-            records=encoded.SerializeToString(),
+            records=b"".join(records),
+            sizes=bytes(map(len, records)),
+            long_keys=histories.keys(),
+            histories=histories.values(),
             leases=map(leases.get, keys, repeat(0)) if leases else (),
             dead=(place for place, record in enumerate(records) if not is_alive(record)),
         )
@@ -204,7 +206,7 @@ def _count_rows(records: list[bytes]) -> int:
 
 @dataclass(slots=True)
 class SavedIndex:
-    """What a file holds. The records of the index are asleep."""
+    """What a file holds. The records of the index are packed."""
 
     head: IndexHead
     index: KeyIndex
@@ -248,9 +250,10 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
         kind = piece.WhichOneof("piece")
         if kind == "keys":
             part = piece.keys
-            keys = list(part.keys)
+            keys = part.keys[:]
             if keys:
-                index.asleep.add(keys, part.records)
+                index.packed.append(Piece(keys, bytearray(part.sizes), bytearray(part.records)))
+            index.histories.update(zip(part.long_keys, map(bytearray, part.histories), strict=True))
             if part.dead:
                 gone = set(part.dead)
                 dead += [keys[place] for place in part.dead]

@@ -17,7 +17,7 @@ KEYS_MIN: Final = 20_000
 
 
 def untrack(index: KeyIndex) -> None:
-    """Hide the lists of keys that have come since the last call. Looks at one list for 500 keys."""
+    """Hide the lists of keys that have come since the last call. Looks at one list for 150 keys."""
     if len(index.live) + len(index.dead) < KEYS_MIN:
         return
     try:
@@ -25,6 +25,7 @@ def untrack(index: KeyIndex) -> None:
     except ImportError:
         return  # a Python without libffi keeps its pauses
     # A SortedList is a list of short lists, and has no public name for them.
-    lists = (*index.live._lists, *index.dead._lists, *index.liveness.key_lists())
+    lists = [*index.live._lists, *index.dead._lists, *index.liveness.key_lists()]
+    lists += [piece.keys for piece in index.packed.pieces]
     for keys in filter(gc.is_tracked, lists):
         pythonapi.PyObject_GC_UnTrack(py_object(keys))

@@ -24,26 +24,22 @@ class IndexHead(_message.Message):
     def __init__(self, format: _Optional[int] = ..., mark: _Optional[bytes] = ..., revision: _Optional[int] = ..., finished: _Optional[int] = ..., swept: _Optional[int] = ..., keeps_tombstone: _Optional[bool] = ...) -> None: ...
 
 class IndexKeys(_message.Message):
-    __slots__ = ("keys", "records", "leases", "dead")
+    __slots__ = ("keys", "records", "leases", "dead", "sizes", "long_keys", "histories")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
     DEAD_FIELD_NUMBER: _ClassVar[int]
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    LONG_KEYS_FIELD_NUMBER: _ClassVar[int]
+    HISTORIES_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     records: bytes
     leases: _containers.RepeatedScalarFieldContainer[int]
     dead: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., records: _Optional[bytes] = ..., leases: _Optional[_Iterable[int]] = ..., dead: _Optional[_Iterable[int]] = ...) -> None: ...
-
-class IndexRecords(_message.Message):
-    __slots__ = ("records", "long_keys", "histories")
-    RECORDS_FIELD_NUMBER: _ClassVar[int]
-    LONG_KEYS_FIELD_NUMBER: _ClassVar[int]
-    HISTORIES_FIELD_NUMBER: _ClassVar[int]
-    records: _containers.RepeatedScalarFieldContainer[bytes]
+    sizes: bytes
     long_keys: _containers.RepeatedScalarFieldContainer[bytes]
     histories: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, records: _Optional[_Iterable[bytes]] = ..., long_keys: _Optional[_Iterable[bytes]] = ..., histories: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., records: _Optional[bytes] = ..., leases: _Optional[_Iterable[int]] = ..., dead: _Optional[_Iterable[int]] = ..., sizes: _Optional[bytes] = ..., long_keys: _Optional[_Iterable[bytes]] = ..., histories: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class IndexChanges(_message.Message):
     __slots__ = ("revisions", "births", "keys")

@@ -68,7 +68,6 @@ async def _problem_of(config: Config, promised: Promised) -> str:
         while store.compactions:  # noqa: ASYNC110 - one that was broken off goes on
             await asyncio.sleep(0.01)
         store.backend.commit()
-        store.index.wake_all()
-        if store.index.records != build_index(store.backend).index.records:
+        if dict(store.index.items()) != build_index(store.backend).index.records:
             return f"the index, saved up to {store.saved_revision}, is not that of the rows"
     return ""

@@ -56,11 +56,11 @@ class Filled:
 def check_invariants(index: KeyIndex) -> None:
     live, dead = set(index.live), set(index.dead)
     assert live.isdisjoint(dead)
-    assert live | dead == set(index.records)
-    for key, record in index.records.items():
+    assert sorted(live | dead) == sorted(key for key, _ in index.items())
+    for key, record in index.items():
         assert is_alive(record) == (key in live)
         assert (record[OLDER_AT:] == ELSEWHERE) == (key in index.histories)
-    assert index.histories.keys() <= index.records.keys()
+    assert index.histories.keys() <= live | dead
 
 
 def test_versions_count_within_a_generation() -> None:
@@ -73,9 +73,11 @@ def test_versions_count_within_a_generation() -> None:
     check_invariants(filled.index)
 
 
+@pytest.mark.parametrize("loose_max", [0, 100, 1000])
 @pytest.mark.parametrize("seed", range(4))
-def test_reads_at_every_revision_find_what_was_newest_then(seed: int) -> None:
+def test_reads_at_every_revision_find_what_was_newest_then(seed: int, loose_max: int) -> None:
     random, filled = Random(seed), Filled()
+    filled.index.loose_max = loose_max
     names = [b"k%03d" % n for n in range(300)]
     for _ in range(1500):
         if random.random() < 0.8:

@@ -80,15 +80,14 @@ class Saver:
 
 
 def assert_equal(found: StoredIndex, wanted: StoredIndex) -> None:
-    found.index.wake_all()
-    assert found.index.records == wanted.index.records
+    assert dict(found.index.items()) == wanted.index.records
     assert found.index.histories == wanted.index.histories
     assert list(found.index.live) == list(wanted.index.live)
     assert list(found.index.dead) == list(wanted.index.dead)
     assert found.leases == wanted.leases
     assert (found.finished, found.scheduled) == (wanted.finished, wanted.scheduled)
-    if wanted.revision:  # else a compaction has removed the newest row, or there was none
-        assert found.revision == wanted.revision
+    least = max(wanted.finished, wanted.scheduled, 1)  # a compaction may remove the newest row
+    assert max(found.revision, least) == max(wanted.revision, least)
     for revision in range(max(wanted.finished, wanted.scheduled, 0), wanted.revision + 1):
         counts = [one.index.count_at(b"", b"", revision) for one in (found, wanted)]
         assert counts[0] == counts[1], revision
@@ -98,21 +97,22 @@ def assert_equal(found: StoredIndex, wanted: StoredIndex) -> None:
     max_examples=60,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
 )
-@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]))
+@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]), loose_max=st.sampled_from([0, 2, 99]))
 def test_whatever_happens_a_start_finds_what_all_rows_tell(
-    actions: list[tuple[Any, ...]], rules: Rules, monkeypatch: pytest.MonkeyPatch
+    actions: list[tuple[Any, ...]], rules: Rules, loose_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(saved_index, "STEP_KEYS", 2)
     with open_client(*LEASES, rules=rules) as client:
         model, saver = Model(rules), Saver(client)
         for action in [*actions, ("reopen",)]:
+            client.store.index.loose_max = loose_max
             if action[0] == "save":
                 saver.step(action[1])
             elif action[0] == "reopen":
                 stored = saver.reopen()
                 if not stored.removed:
                     assert_equal(stored, build_index(client.backend))
-                client.restart(saver.reopen())  # whose records are asleep
+                client.restart(saver.reopen())  # whose records are packed
             else:
                 do(client, model, *action)
         compare_all(client, model)

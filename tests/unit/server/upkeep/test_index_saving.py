@@ -34,8 +34,7 @@ def saved_file(folder: Path) -> Path:
 def is_equal_to_its_rows(server: EtcdServer) -> bool:
     server.state.backend.commit()
     store, built = server.state.store, build_index(server.state.backend)
-    store.index.wake_all()
-    return store.index.records == built.index.records and store.leases == built.leases
+    return dict(store.index.items()) == built.index.records and store.leases == built.leases
 
 
 async def test_a_stop_saves_it_and_the_next_start_uses_it(tmp_path: Path) -> None:

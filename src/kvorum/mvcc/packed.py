@@ -1,0 +1,140 @@
+"""Records of keys without an object for each: the way in which a large index keeps most of them.
+
+In a dictionary a record takes some 90 bytes more than its own, and a start needs a second to make a
+million of them. Here the records of some hundred neighbours stand in one array of bytes, as they do
+in the saved index. They are read and changed in place, for 1 to 2 µs each.
+
+Invariants
+    I1  no piece is empty; keys ascend within a piece, and from piece to piece
+    I2  `_firsts` has the first key of each piece
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from io import BytesIO
+from typing import Final
+from zlib import adler32
+
+from kvorum.mvcc.record import COPIED_BYTES_MAX, OLDER_AT
+
+PIECE_KEYS_MAX: Final = 360
+_RECORD_BYTES_MAX: Final = OLDER_AT + COPIED_BYTES_MAX
+assert _RECORD_BYTES_MAX < 256, "the size of a record is one byte"
+assert PIECE_KEYS_MAX * _RECORD_BYTES_MAX < 65521, "see `Piece.offset`"
+
+
+class Piece:
+    """Keys in their order, the size of each one's record, and the records one behind the other."""
+
+    __slots__ = ("keys", "records", "sizes")
+
+    def __init__(self, keys: list[bytes], sizes: bytearray, records: bytearray) -> None:
+        self.keys = keys
+        self.sizes = sizes
+        self.records = records
+
+    def offset(self, at: int) -> int:
+        """Where record number `at` begins."""
+        # The low half of Adler-32 is the sum of the bytes, below 65,521. `sum` is much slower.
+        return adler32(self.sizes[:at], 0) & 0xFFFF
+
+    def unpacked(self, low: int = 0, high: int = PIECE_KEYS_MAX) -> list[bytes]:
+        """The records of `keys[low:high]`."""
+        reader = BytesIO(self.records[self.offset(low) : self.offset(high)])
+        return list(map(reader.read, self.sizes[low:high]))
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        return zip(self.keys, self.unpacked(), strict=True)
+
+    def halves(self) -> tuple[Piece, Piece]:
+        at = len(self.keys) // 2
+        offset = self.offset(at)
+        return (
+            Piece(self.keys[:at], self.sizes[:at], self.records[:offset]),
+            Piece(self.keys[at:], self.sizes[at:], self.records[offset:]),
+        )
+
+
+class PackedRecords:
+    """A sorted map of keys to their records."""
+
+    __slots__ = ("_firsts", "pieces")
+
+    def __init__(self) -> None:
+        self._firsts: list[bytes] = []
+        self.pieces: list[Piece] = []
+
+    def append(self, piece: Piece) -> None:
+        """Add a piece. Its keys are behind those that are there."""
+        assert 0 < len(piece.keys) <= PIECE_KEYS_MAX
+        self._firsts.append(piece.keys[0])
+        self.pieces.append(piece)
+
+    def pop(self, place: int = -1) -> Piece:
+        """Take a piece out, the last one if no other is named."""
+        del self._firsts[place]
+        return self.pieces.pop(place)
+
+    def place_of(self, key: bytes) -> int:
+        """The place of the piece that has `key`, or would get it. There is a piece."""
+        return bisect_right(self._firsts, key, 1) - 1
+
+    def get(self, key: bytes) -> bytes | None:
+        """The record of a key; None: it is not here. There is a piece."""
+        piece = self.pieces[self.place_of(key)]
+        keys = piece.keys
+        at = bisect_left(keys, key)
+        if at == len(keys) or keys[at] != key:
+            return None
+        offset = piece.offset(at)
+        return bytes(piece.records[offset : offset + piece.sizes[at]])
+
+    def get_many(self, keys: list[bytes]) -> list[bytes]:
+        """The records of keys in their order, all of which are here. Cost: 0.1 µs a neighbour."""
+        found: list[bytes] = []
+        while (done := len(found)) < len(keys):
+            piece = self.pieces[self.place_of(keys[done])]
+            wanted = keys[done : bisect_right(keys, piece.keys[-1], done)]
+            low, high = bisect_left(piece.keys, wanted[0]), bisect_right(piece.keys, wanted[-1])
+            there, records = piece.keys[low:high], piece.unpacked(low, high)
+            if there == wanted:
+                found += records
+            else:
+                found += map(dict(zip(there, records, strict=True)).__getitem__, wanted)
+        return found
+
+    def put(self, key: bytes, record: bytes) -> None:
+        """Add or replace the record of a key."""
+        if not self.pieces:
+            self.append(Piece([key], bytearray((len(record),)), bytearray(record)))
+            return
+        place = self.place_of(key)
+        piece = self.pieces[place]
+        keys = piece.keys
+        at = bisect_left(keys, key)
+        if at == len(keys) or keys[at] != key:
+            keys.insert(at, key)
+            piece.sizes.insert(at, 0)
+            self._firsts[place] = keys[0]
+        offset = piece.offset(at)
+        piece.records[offset : offset + piece.sizes[at]] = record
+        piece.sizes[at] = len(record)
+        if len(keys) > PIECE_KEYS_MAX:
+            lower, upper = piece.halves()
+            self.pieces[place : place + 1] = lower, upper
+            self._firsts.insert(place + 1, upper.keys[0])
+
+    def remove(self, key: bytes) -> None:
+        """Forget a key that is here."""
+        place = self.place_of(key)
+        piece = self.pieces[place]
+        at = bisect_left(piece.keys, key)
+        assert piece.keys[at] == key
+        offset = piece.offset(at)
+        del piece.records[offset : offset + piece.sizes.pop(at)], piece.keys[at]
+        if piece.keys:
+            self._firsts[place] = piece.keys[0]
+        else:
+            self.pop(place)

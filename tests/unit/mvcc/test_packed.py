@@ -1,0 +1,45 @@
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvorum.mvcc.index import KeyIndex
+from kvorum.mvcc.packed import PackedRecords
+from kvorum.mvcc.record import COPIED_BYTES_MAX, OLDER_AT
+from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
+
+LONGEST = OLDER_AT + COPIED_BYTES_MAX
+
+
+@pytest.mark.parametrize("shortest", [PUT_ROW_BYTES, LONGEST])
+def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
+    random, packed, plain = Random(shortest), PackedRecords(), dict[bytes, bytes]()
+    names = [b"%d" % n for n in range(3000)]
+    for step in range(12_000):
+        key, other = random.sample(names, 2)
+        if key in plain and random.random() < 0.3:
+            packed.remove(key)
+            del plain[key]
+        else:
+            plain[key] = random.randbytes(random.randint(shortest, LONGEST))
+            packed.put(key, plain[key])
+        assert (packed.get(key), packed.get(other)) == (plain.get(key), plain.get(other))
+        if step % 100 == 0:
+            some = sorted(plain)[random.randrange(len(plain)) :: random.choice([1, 2, 500])]
+            assert packed.get_many(some) == [plain[one] for one in some]
+    assert len(packed.pieces) > 5
+    assert [item for piece in packed.pieces for item in piece.items()] == sorted(plain.items())
+    for key, record in plain.items():
+        assert packed.get(key) == record
+        packed.remove(key)
+    assert not packed.pieces
+
+
+def test_an_index_packs_the_keys_for_which_its_dictionary_has_no_room() -> None:
+    index = KeyIndex()
+    index.loose_max = 10
+    for main in range(1, 2001):
+        index.put(b"%04d" % (main % 1000), row_key(main), main)
+    assert len(index.records) == 10
+    assert index.newest_rows(b"0001", b"") == [row_key(main) for main in range(1001, 2000)]
