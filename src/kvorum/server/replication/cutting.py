@@ -24,11 +24,19 @@ from typing import Final, NamedTuple
 from kvorum.cluster.members import Cluster
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
+from kvorum.proto.versions import Version
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.disk import DiskJob
 from kvorum.server.replication.node import Node
 from kvorum.wal import WalSnapshot
+
+TRIMMED_SINCE: Final = Version(3, 6)
+"""From here on `--snapshot-count` is about the disk alone. Source: etcd (memorySnapshotCount)."""
+SPARE_ENTRIES: Final = 10_000
+"""Stay in memory beyond `--snapshot-catchup-entries`: what the default count leaves at most."""
+TRIM_ENTRIES: Final = 1_000
+"""So many go at a time."""
 
 
 class _Sealed(NamedTuple):
@@ -65,6 +73,7 @@ class Snapshotter:
         self._backend = opened.backend
         self._log = log
         self._holds_log = holds_log
+        self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > SPARE_ENTRIES
         self._wanted = False
         self._leaves_log = False
         self._sealed: _Sealed | None = None
@@ -77,6 +86,19 @@ class Snapshotter:
         # One that is sealed counts from its own index on, and not before it is down.
         if self._sealed is None and index - self._index > self._options.snapshot_count:
             self._wanted = True
+        if self._trims and self._sealed is None and not self._writing:
+            self._trim(index)
+
+    def _trim(self, index: int) -> None:
+        """Forget old entries in memory. A member that needs them is sent the database."""
+        storage = self._storage
+        keep_from = index - self._options.snapshot_catchup_entries - SPARE_ENTRIES
+        if keep_from - storage.first_index() < TRIM_ENTRIES or self._holds_log():
+            return
+        # Below `index`: the snapshot for the disk may come there, and must be the newer one.
+        if index - 1 > storage.snapshot().metadata.index:
+            storage.create_snapshot(index - 1, self.conf_state, None)
+        storage.compact(keep_from)
 
     def want(self, *, leave_log: bool = False) -> None:
         """Make one as soon as can be, whatever the count of entries.

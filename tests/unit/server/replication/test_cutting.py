@@ -11,6 +11,7 @@ import pytest
 from kvorum.logs.logger import NO_LOG
 from kvorum.server.member import EtcdServer
 from kvorum.server.opening import open_member
+from kvorum.server.replication import cutting
 from kvorum.wal import SnapshotFiles, Wal
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -150,3 +151,20 @@ async def test_segments_that_a_snapshot_covers_are_removed(
         before = rows(server)
     async with running(tmp_path, **SMALL) as server:
         assert rows(server) == before
+
+
+@pytest.mark.parametrize(("version", "is_trimmed"), [("3.5", False), ("3.6", True)])
+async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, is_trimmed: bool
+) -> None:
+    monkeypatch.setattr(cutting, "SPARE_ENTRIES", 20)
+    monkeypatch.setattr(cutting, "TRIM_ENTRIES", 5)
+    options = {**SMALL, "snapshot_count": 500, "emulated_version": version}
+    async with running(tmp_path, **options) as server:
+        await put_many(server, 200)
+        storage = server.node._storage
+        kept = storage.last_index() - storage.first_index() + 1
+        assert 30 <= kept <= 35 if is_trimmed else kept > 200
+        assert files_of(tmp_path) == []
+        await put_many(server, 400, b"more/")
+        await eventually(lambda: files_of(tmp_path))
