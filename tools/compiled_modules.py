@@ -33,6 +33,8 @@ class CompiledModules(BuildHookInterface[Any]):
         for one in extensions:
             # mypyc's own assertions take gcc long at -O0. Other compilers warn of other things.
             one.extra_compile_args += ["-DNDEBUG", "-Wno-error"]
+            # Functions that nobody outside can replace are called directly, or inlined.
+            one.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
         build = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
         build.build_lib, build.build_temp, build.parallel = "build/lib", "build/temp", 2
         build.ensure_finalized()

@@ -28,15 +28,16 @@ class Histogram:
         sum: of all values.
     """
 
-    __slots__ = ("bounds", "counts", "sum")
+    __slots__ = ("_lowest", "bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = tuple(bounds)
+        self._lowest = float(bounds[0])  # most requests are below it, and need no search
         self.counts = [0] * (len(bounds) + 1)
         self.sum = 0.0
 
     def observe(self, value: float) -> None:
-        self.counts[bisect_left(self.bounds, value)] += 1
+        self.counts[0 if value <= self._lowest else bisect_left(self.bounds, value)] += 1
         self.sum += value
 
     def observe_all(self, value: float, count: int) -> None:

@@ -43,6 +43,11 @@ SWITCH_INTERVAL_S: Final = 0.001
 """The log's and the committer's threads want the interpreter for short turns; at the default of
 5 ms a commit of 10,000 rows beside a busy loop takes 500 to 900 ms, at 1 ms 130 to 190."""
 
+REUSED_BYTES: Final = 4 << 20
+"""Once glibc has freed a block of this size, it keeps up to twice as much for the next use. Else it
+gives each long answer's memory back, and a list spends a tenth of its time on new pages. Source:
+mallopt(3), M_MMAP_THRESHOLD."""
+
 
 class Member:
     """One member. `start` and `stop`, or an `async with` block, run it on the current loop.
@@ -193,9 +198,10 @@ def _open_server(
     """Open the data, and keep the interpreter out of the way of requests from then on.
 
     What is read back stays: looking for garbage in it would double the time of a start. And what a
-    request makes dies by its reference count. A host program lives well with both settings.
+    request makes dies by its reference count. A host program lives well with these settings.
     """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    bytes(REUSED_BYTES)  # made to be freed
     gc.disable()
     try:
         opened = open_member(config, founding, log)

@@ -97,7 +97,7 @@ class KeyIndex:
         """The records of keys that are there. The keys are in their order."""
         records = self.records
         if not self.packed.pieces:
-            return [records[key] for key in keys]
+            return list(map(records.__getitem__, keys))
         others = [key for key in keys if key not in records]
         found = self.packed.get_many(others)
         if len(found) == len(keys):

@@ -55,13 +55,11 @@ Steps = Generator[int, None, Pieces]
 """A read in steps. Each gives by how many bytes the memory that it holds has grown; the last one
 returns the answer."""
 
-STEP_KEYS: Final = 256
-"""Keys looked at in one step: 0.1 to 0.5 ms."""
+STEP_KEYS: Final = 512
+"""Keys looked at in one step: 0.2 to 1 ms."""
 STEP_BYTES: Final = 1024 * 1024
-"""Values read in one step, and at most `READ_KEYS` more."""
-READ_KEYS: Final = 8
-"""Values read before their size is looked at."""
-RUN_KEYS: Final = 32 * STEP_KEYS
+"""Values read in one step, and at most one more."""
+RUN_KEYS: Final = 16 * STEP_KEYS
 """Keys sorted in one go; sorted runs are merged in steps."""
 SORTED_KEY_BYTES: Final = 150
 """What a key takes while it waits to be sorted."""
@@ -241,16 +239,14 @@ def _values(
 ) -> Iterator[tuple[Sequence[bytes], list[bytes]]]:
     """Lists of row keys with their stored values, cut where these are long."""
     for rows in lists:
-        values: list[bytes] = []
-        size = begun = 0
-        for at in range(0, len(rows), READ_KEYS):
-            some = store.values(rows[at : at + READ_KEYS])
-            values += some
-            size += sum(map(len, some))
-            if size >= STEP_BYTES:
-                yield rows[begun : at + READ_KEYS], values
-                values, size, begun = [], 0, at + READ_KEYS
-        yield rows[begun:], values
+        if not rows:
+            yield rows, []  # to pass dead keys is a step too
+        left = rows
+        while left:
+            # `value` tells of a row that is missing.
+            values = store.backend.revisions_within(left, STEP_BYTES) or [store.value(left[0])]
+            yield left[: len(values)], values
+            left = left[len(values) :]
 
 
 def _chosen(

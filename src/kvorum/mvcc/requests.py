@@ -15,7 +15,6 @@ bytes).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from kvorum.errors import (
@@ -231,8 +230,10 @@ def encoded_kvs(values: list[bytes], *, keys_only: bool) -> Iterable[bytes]:
     """Stored values as the field `kvs` of a response, in pieces."""
     if keys_only:
         values = [without_value(stored) for stored in values]
-    prefixes = map(_KVS.__getitem__, map(len, values))
-    return chain.from_iterable(zip(prefixes, values, strict=True))
+    pieces = [b""] * (2 * len(values))
+    pieces[::2] = map(_KVS.__getitem__, map(len, values))
+    pieces[1::2] = values
+    return pieces
 
 
 def range_tail(count: int, *, more: bool) -> bytes:

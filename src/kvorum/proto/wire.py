@@ -13,7 +13,7 @@ from typing import Final
 from kvorum.errors import DecodeError
 
 UINT64_MASK: Final = (1 << 64) - 1
-_ONE_BYTE = [bytes((n,)) for n in range(0x80)]
+_ONE_BYTE: Final = [bytes((n,)) for n in range(0x80)]
 _MORE_FOLLOW = [bytes((n | 0x80,)) for n in range(0x80)]
 # Put together and not made one by one, which takes 10 ms of each start.
 _TWO_BYTES = [low + high for high in _ONE_BYTE for low in _MORE_FOLLOW]

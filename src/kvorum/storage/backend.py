@@ -17,6 +17,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import repeat
 from pathlib import Path
 from typing import Final
 
@@ -186,6 +187,26 @@ class Backend:
                     value = rows.get(key, _MISSING)
                     if value is not _MISSING:
                         values[place] = value  # type: ignore[call-overload]
+        return values
+
+    def revisions_within(self, keys: Sequence[bytes], room_bytes: int) -> list[bytes]:
+        """Values of the bucket `key`, until they have `room_bytes` or a row is missing."""
+        batches = self._rows[KEY.index], self._sealed.rows[KEY.index]
+        is_written = all(not rows or rows.keys().isdisjoint(keys) for rows in batches)
+        found = (
+            self._environment.revisions(keys) if is_written else map(self.get, repeat(KEY), keys)
+        )
+        values = []
+        try:
+            for value in found:
+                if value is None:
+                    break
+                values.append(value)
+                room_bytes -= len(value)
+                if room_bytes <= 0:
+                    break
+        except lmdb.Error as error:
+            raise self._environment.damaged(error) from error
         return values
 
     def range(self, bucket: Bucket, start: bytes, end: bytes | None, limit: int = 0) -> list[Row]:

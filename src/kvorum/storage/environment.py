@@ -34,7 +34,7 @@ from __future__ import annotations
 
 import os
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from itertools import islice
 from operator import itemgetter
@@ -210,6 +210,10 @@ class Environment:
             return [self.get(bucket, key) for key in keys]
         except lmdb.Error as error:
             raise self.damaged(error) from error
+
+    def revisions(self, keys: Sequence[bytes]) -> Iterator[bytes | None]:
+        """As `get_many` of the bucket `key`, each read when it is taken. Raises `lmdb.Error`."""
+        return map(self._txn.get, keys)
 
     def chunk(
         self, bucket: Bucket, start: bytes, end: bytes | None, rows_max: int

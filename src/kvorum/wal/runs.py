@@ -27,7 +27,7 @@ RUN_BYTES: Final = 64 * 1024
 
 _HALVES: Final = Struct("<II")
 _HIGH_HALF: Final = [flag >> 32 for flag in PADDING_FLAG]
-_IS_ENTRY: Final = bytes(kind == ENTRY for kind in range(256))
+_IS_ENTRY: Final = bytes([kind == ENTRY for kind in range(256)])
 
 
 @dataclass(slots=True)

@@ -133,7 +133,7 @@ def test_a_step_reads_few_keys_and_few_bytes(client: Client) -> None:
     steps = long_range(client.store, RangeRequest(**ALL))
     grown = list(steps)
     assert len(grown) > 3000 / long_reads.STEP_KEYS
-    assert max(grown) <= long_reads.STEP_BYTES + long_reads.READ_KEYS * 400_100
+    assert max(grown) <= long_reads.STEP_BYTES + 400_100
 
 
 def test_what_would_take_long_is_not_read_in_one_go(client: Client) -> None:

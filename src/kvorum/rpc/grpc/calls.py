@@ -246,7 +246,8 @@ class StreamCall:
         figures = self._figures
         figures.sent += 1
         figures.sent_bytes += len(frames) - HEAD_BYTES
-        self.start()
+        if not self._started:
+            self.start()
         return self._stream.send(frames)
 
     def has_room(self, unsent_bytes_max: int) -> bool:
@@ -295,6 +296,9 @@ class StreamCall:
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._over:
             return
+        if not (ended or self._stream.refused) and self._reader.is_whole(chunk):
+            self._hand_over(chunk[HEAD_BYTES:])  # the usual case needs no buffer
+            return
         self._reader.feed(chunk)
         self._ended = ended
         self._read()
@@ -302,15 +306,25 @@ class StreamCall:
     def cancelled(self) -> None:
         self._close(Code.CANCELLED)
 
+    def _hand_over(self, message: bytes) -> None:
+        figures = self._figures
+        figures.received += 1
+        figures.received_bytes += len(message)
+        assert self._handler is not None
+        try:
+            self._handler.message(_parsed(self._kind, message))
+        except Exception as error:
+            self._break_off(error)
+
+    def _break_off(self, error: Exception) -> None:
+        self.finish(error if isinstance(error, WireError) else self._server.failed(error))
+
     def _read(self) -> None:
         reader, handler, stream = self._reader, self._handler, self._stream
-        figures = self._figures
         assert handler is not None
         try:
             while not stream.refused and (message := reader.take()) is not None:
-                figures.received += 1
-                figures.received_bytes += len(message)
-                handler.message(_parsed(self._kind, message))
+                self._hand_over(message)
                 if self._over:
                     return
             if not stream.hold(reader.size):
@@ -319,10 +333,8 @@ class StreamCall:
                 if reader.size:
                     raise StatusError(Code.INTERNAL, "unexpected EOF")
                 handler.half_closed()
-        except WireError as error:
-            self.finish(error)
-        except Exception as failure:
-            self.finish(self._server.failed(failure))
+        except Exception as error:
+            self._break_off(error)
 
     def _writable(self) -> None:
         if self._over:

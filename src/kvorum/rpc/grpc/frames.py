@@ -39,6 +39,15 @@ class FrameReader:
         self._size_max = size_max
         self._encoding = encoding
 
+    def is_whole(self, chunk: bytes) -> bool:
+        """Whether `chunk` is the next message, whole, alone, uncompressed and within the limit."""
+        size = len(chunk) - HEAD_BYTES
+        return (
+            not self._buffer
+            and 0 <= size <= self._size_max
+            and chunk[:HEAD_BYTES] == size.to_bytes(HEAD_BYTES, "big")
+        )
+
     def feed(self, chunk: bytes) -> None:
         self._buffer += chunk
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from kvorum.errors import WireError, status_of
 from kvorum.rpc.grpc.frames import HEAD_BYTES
-from kvorum.rpc.http2.frames import END_HEADERS, END_STREAM, FRAME_BYTES_MAX, HEADERS
+from kvorum.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, HEADERS
 from kvorum.rpc.http2.hpack import indexed_literal, literal
 from kvorum.rpc.http2.streams import Stream
 
@@ -64,6 +64,16 @@ def ok_block(stream: Stream) -> bytes:
 _FIRST_FRAME: Final = bytes((0, 0, 2, HEADERS, END_HEADERS))
 _LAST_FRAME: Final = bytes((0, 0, 1, HEADERS, END_HEADERS | END_STREAM))
 """Heads of the frames around a whole response, without the stream's id."""
+_SHORTEST_OK: Final = _OK[_TABLE_FULL]
+_AROUND: Final[dict[int, tuple[bytes, bytes]]] = {}
+"""What `_around` has made. At most `FRAME_BYTES_MAX` of them: 3 MB."""
+
+
+def _around(length: int) -> tuple[bytes, bytes]:
+    """What stands before and behind the id in the data frame of a response of `length` bytes."""
+    head = (length + HEAD_BYTES).to_bytes(3, "big") + bytes((DATA, 0))
+    made = _AROUND[length] = (_START[_TABLE_FULL] + head, length.to_bytes(HEAD_BYTES, "big"))
+    return made
 
 
 def send_ok(stream: Stream, response: bytes) -> bool:
@@ -87,24 +97,10 @@ def send_ok(stream: Stream, response: bytes) -> bool:
     stream_id = stream.id
     connection.window -= size
     connection.sent_since_ping = True
-    # Put together from pieces: to pack and to format them takes twice as long.
-    on_stream = stream_id.to_bytes(4, "big")
-    connection.emit(
-        b"".join(
-            (
-                _FIRST_FRAME,
-                on_stream,
-                _START[_TABLE_FULL],
-                (size << 16).to_bytes(5, "big"),  # of the data frame: size, type 0, no flags
-                on_stream,
-                length.to_bytes(HEAD_BYTES, "big"),  # of the message: no flag, size
-                response,
-                _LAST_FRAME,
-                on_stream,
-                _OK[_TABLE_FULL],
-            )
-        )
-    )
+    # The stream's id stands between four pieces: to pack or format them takes twice as long.
+    middle, prefix = _AROUND.get(length) or _around(length)
+    pieces = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
+    connection.emit(stream_id.to_bytes(4, "big").join(pieces))
     if stream.half_closed and not stream.held:
         del connection.streams[stream_id]  # all that `ended` would find to do
     else:

@@ -66,7 +66,7 @@ class UnaryCall:
             return  # answered already; more of the client's data changes nothing
         size = len(chunk) - HEAD_BYTES
         # One chunk that is exactly one plain message is by far the usual case.
-        is_whole = size >= 0 and chunk.startswith(size.to_bytes(HEAD_BYTES, "big"))
+        is_whole = size >= 0 and chunk[:HEAD_BYTES] == size.to_bytes(HEAD_BYTES, "big")
         if is_whole and self._reader is None:
             if size > self._server.size_max:
                 self._refuse(too_large(size, self._server.size_max))
@@ -210,10 +210,10 @@ class UnaryCall:
             self._tell(took_s, Code.OK, response)
         self._begun_s = 0.0
         self._stream = None
-        if isinstance(response, LongAnswer):
+        if not isinstance(response, bytes):
             send_long(response, stream, self._server.deadlines)
-            return
-        send_response(stream, response)
+        elif not send_ok(stream, response):
+            _send_in_frames(stream, response)
 
     def _refuse(self, error: WireError) -> None:
         stream = self._stream
@@ -242,8 +242,11 @@ class UnaryCall:
 
 def send_response(stream: Stream, response: bytes) -> None:
     """Send a whole good response, and end the stream."""
-    if send_ok(stream, response):
-        return
+    if not send_ok(stream, response):
+        _send_in_frames(stream, response)
+
+
+def _send_in_frames(stream: Stream, response: bytes) -> None:
     connection = stream.connection
     if connection.unsent_bytes > connection.limits.unsent_bytes:
         stream.send_headers(refusal_block(too_much_unsent()), end=True)

@@ -74,22 +74,25 @@ class KeepAlives:
     comes meanwhile waits here.
     """
 
-    __slots__ = ("_call", "_server", "_task", "_waiting")
+    __slots__ = ("_call", "_response", "_server", "_task", "_waiting")
 
     def __init__(self, server: Renewing, call: Call) -> None:
         self._server = server
         self._call = call
+        self._response = LeaseKeepAliveResponse()
+        """Filled anew for each answer, which is quicker than to make one."""
         self._waiting: dict[int, None] = {}
         """Leases to renew, in the order in which they came; a set with an order."""
         self._task: asyncio.Task[None] | None = None
 
     def message(self, request: LeaseKeepAliveRequest) -> None:
         if self._task is None:
-            ttl_s = self._server.lease_renew(request.ID)
+            lease_id = request.ID
+            ttl_s = self._server.lease_renew(lease_id)
             if isinstance(ttl_s, int):
-                self._answer(request.ID, ttl_s)
+                self._answer(lease_id, ttl_s)
             else:
-                self._task = asyncio.ensure_future(self._forward(request.ID, ttl_s))
+                self._task = asyncio.ensure_future(self._forward(lease_id, ttl_s))
             return
         if len(self._waiting) >= WAITING_MAX and request.ID not in self._waiting:
             raise TooManyRequestsError
@@ -106,7 +109,8 @@ class KeepAlives:
             self._task.cancel()
 
     def _answer(self, lease_id: int, ttl_s: int) -> None:
-        response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
+        response = self._response
+        response.ID, response.TTL = lease_id, ttl_s
         self._call.send(frame(self._server.header() + response.SerializeToString()))
 
     async def _forward(self, lease_id: int, renewal: Awaitable[int]) -> None:

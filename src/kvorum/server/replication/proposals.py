@@ -53,17 +53,19 @@ def _plain_timeout(_: float) -> WireError:
 class PendingTable:
     """Proposals by the bytes of their entries, oldest first."""
 
-    __slots__ = ("_by_data", "add", "failed", "pop")
+    __slots__ = ("_by_data", "failed", "pop")
 
     def __init__(self) -> None:
         self._by_data: dict[bytes, Proposal] = {}
         self.failed = 0
         """Proposals that were refused or given up; not those of a member that stops."""
-        self.add: Callable[[bytes, Proposal], None] = self._by_data.__setitem__
         self.pop = self._by_data.pop
 
     def __len__(self) -> int:
         return len(self._by_data)
+
+    def add(self, data: bytes, proposal: Proposal) -> None:
+        self._by_data[data] = proposal
 
     def is_awaited(self, data: bytes) -> bool:
         """Whether anybody still waits for `data`: it has not been given up or cancelled."""
