@@ -100,6 +100,7 @@ class LocalMember:
         secured = Certificates(self.folder).member_flags() if self.is_secured else []
         return [
             sys.executable,
+            "-P",  # no module of the working directory is imported
             "-m",
             "kvorum.cli.etcd",
             f"--name={self.name}",
