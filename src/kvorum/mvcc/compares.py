@@ -54,10 +54,10 @@ def holds(store: Store, compare: Compare) -> bool:
                 return is_so(store.leases.get(key, 0), wanted)
             return is_so(_reader(store, target)(record), wanted)
     elif index.count(key, end):
-        keys = index.live_range(key, end)
         if target == BY_LEASE:
+            keys = index.live_range(key, end)
             return all(map(is_so, map(store.leases.get, keys, repeat(0)), repeat(wanted)))
-        records = (index.record(key) or b"" for key in keys)
+        records = index.live_records(key, end)
         return all(map(is_so, map(_reader(store, target), records), repeat(wanted)))
     return holds_for_none(compare)
 

@@ -116,6 +116,11 @@ class KeyIndex:
         self.records.update(self.packed.pop(self.packed.place_of(key)).items())
         return self.records[key]
 
+    def _rename(self, key: bytes) -> None:
+        """One object is to stand for a key everywhere, and a dictionary keeps its old one."""
+        if key in self.records:
+            self.records[key] = self.records.pop(key)
+
     def _replace(self, key: bytes, record: bytes) -> None:
         if key in self.records:
             self.records[key] = record
@@ -137,7 +142,8 @@ class KeyIndex:
             self.liveness.add(main, key, True)
             return main, 1
         if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, without the call
-            key = _take(self.dead, key)
+            self._rename(key)
+            self.dead.remove(key)
             self.live.add(key)
             self.liveness.add(main, key, True)
         return self.follow(key, record, row, main)
@@ -179,8 +185,11 @@ class KeyIndex:
         if len(keys) >= _BULK_DELETE_KEYS:
             self._delete_many(keys, rows, main)
             return
-        for name, record, row in zip(keys, self.records_of(keys), rows, strict=True):
-            key = _take(self.live, name)
+        for key, row in zip(keys, rows, strict=True):
+            record = self.record(key)
+            assert record is not None
+            self.live.remove(key)
+            self._rename(key)
             self.bury(key, record, row)
             self.liveness.add(main, key, False)
             self.dead.add(key)
@@ -214,6 +223,13 @@ class KeyIndex:
         """Keys alive in a range, in order. Nothing may change before the last one is taken."""
         keys: Iterator[bytes] = self.live.irange(start, end or None, (True, False))
         return keys
+
+    def live_records(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        """As `live_range`, the records of these keys. It reads at most twice what is taken."""
+        keys, count = self.live_range(start, end), 1
+        while some := list(islice(keys, count)):
+            yield from self.records_of(some)
+            count = min(2 * count, _WALK_KEYS)
 
     def live_keys(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         """Keys alive in a range, in order; at most `limit`, 0: all."""
@@ -347,11 +363,21 @@ class KeyIndex:
         Returns:
             The row keys.
         """
+        removed = self._sweep_loose(bound, buried)
+        # Each piece is the dictionary for a moment: that is twice as quick as changes in place.
+        loose, pieces, self.packed = self.records, self.packed.pieces[::-1], PackedRecords()
+        while pieces:
+            self.records = dict(pieces.pop().items())
+            removed += self._sweep_loose(bound, buried)
+            if left := self.records.values():
+                sizes = bytearray(map(len, left))
+                self.packed.append(Piece(list(self.records), sizes, bytearray().join(left)))
+        self.records = loose
+        return removed
+
+    def _sweep_loose(self, bound: bytes, buried: bytes) -> list[bytes]:
         removed: list[bytes] = []
-        # Without older rows, only a tombstone can go.
-        for key, record in [
-            one for one in self.items() if len(one[1]) > OLDER_AT or not is_alive(one[1])
-        ]:
+        for key, record in [one for one in self.records.items() if len(one[1]) > PUT_ROW_BYTES]:
             if record < bound:
                 last: bytes | None = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
             else:
@@ -397,10 +423,3 @@ class KeyIndex:
             del self.histories[key]
             dropped = 0
         self._replace(key, head + older[dropped * OLDER_BYTES :])
-
-
-def _take(keys: SortedList[bytes], name: bytes) -> bytes:
-    """Remove a key. Returns the list's own object: one is to stand for the key everywhere."""
-    key: bytes = next(keys.irange(name))
-    keys.remove(name)
-    return key

@@ -7,6 +7,7 @@ in the saved index. They are read and changed in place, for 1 to 2 µs each.
 Invariants
     I1  no piece is empty; keys ascend within a piece, and from piece to piece
     I2  `_firsts` has the first key of each piece
+    I3  whatever changes or moves a record clears `_found_key`
 """
 
 from __future__ import annotations
@@ -60,11 +61,16 @@ class Piece:
 class PackedRecords:
     """A sorted map of keys to their records."""
 
-    __slots__ = ("_firsts", "pieces")
+    __slots__ = ("_firsts", "_found", "_found_at", "_found_key", "pieces")
 
     def __init__(self) -> None:
         self._firsts: list[bytes] = []
         self.pieces: list[Piece] = []
+        # What `get` found last: the same key is mostly asked for again, and then changed.
+        self._found_key: bytes | None = None
+        self._found = b""
+        self._found_at = (0, 0, 0)
+        """The place of its piece, its number there, and its offset."""
 
     def append(self, piece: Piece) -> None:
         """Add a piece. Its keys are behind those that are there."""
@@ -74,6 +80,7 @@ class PackedRecords:
 
     def pop(self, place: int = -1) -> Piece:
         """Take a piece out, the last one if no other is named."""
+        self._found_key = None
         del self._firsts[place]
         return self.pieces.pop(place)
 
@@ -83,13 +90,18 @@ class PackedRecords:
 
     def get(self, key: bytes) -> bytes | None:
         """The record of a key; None: it is not here. There is a piece."""
-        piece = self.pieces[self.place_of(key)]
+        if key == self._found_key:
+            return self._found
+        place = self.place_of(key)
+        piece = self.pieces[place]
         keys = piece.keys
         at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
             return None
         offset = piece.offset(at)
-        return bytes(piece.records[offset : offset + piece.sizes[at]])
+        self._found_key, self._found_at = key, (place, at, offset)
+        self._found = bytes(piece.records[offset : offset + piece.sizes[at]])
+        return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
         """The records of keys in their order, all of which are here. Cost: 0.1 µs a neighbour."""
@@ -110,15 +122,13 @@ class PackedRecords:
         if not self.pieces:
             self.append(Piece([key], bytearray((len(record),)), bytearray(record)))
             return
-        place = self.place_of(key)
+        place, at, offset = self._where_to_change(key)
         piece = self.pieces[place]
         keys = piece.keys
-        at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
             keys.insert(at, key)
             piece.sizes.insert(at, 0)
             self._firsts[place] = keys[0]
-        offset = piece.offset(at)
         piece.records[offset : offset + piece.sizes[at]] = record
         piece.sizes[at] = len(record)
         if len(keys) > PIECE_KEYS_MAX:
@@ -128,13 +138,20 @@ class PackedRecords:
 
     def remove(self, key: bytes) -> None:
         """Forget a key that is here."""
-        place = self.place_of(key)
+        place, at, offset = self._where_to_change(key)
         piece = self.pieces[place]
-        at = bisect_left(piece.keys, key)
         assert piece.keys[at] == key
-        offset = piece.offset(at)
         del piece.records[offset : offset + piece.sizes.pop(at)], piece.keys[at]
         if piece.keys:
             self._firsts[place] = piece.keys[0]
         else:
             self.pop(place)
+
+    def _where_to_change(self, key: bytes) -> tuple[int, int, int]:
+        """Where a key is, or would be, in the form of `_found_at`."""
+        found_key, self._found_key = self._found_key, None
+        if key == found_key:
+            return self._found_at
+        place = self.place_of(key)
+        at = bisect_left(self.pieces[place].keys, key)
+        return place, at, self.pieces[place].offset(at)

@@ -59,6 +59,8 @@ class StoredIndex:
     """Rows that the compaction at `scheduled` has still to remove, and the index has forgotten."""
     saved: int = 0
     """Up to here there is a saved index."""
+    made_up_rows: int = 0
+    """Rows that came, or went, after the index was saved."""
 
 
 def compact_revisions(get: Callable[[bytes], bytes | None]) -> tuple[int, int]:
@@ -106,6 +108,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
         keeps = rules.keep_tombstone_at_compact
         removed = index.sweep(bound, first_row(compacted) if keeps else bound)
     index.liveness.forget(compacted)
+    made_up_rows = rows - saved.rows + len(removed)
     rows -= len(removed)
     pending = removed if scheduled > finished else []
     if not rows <= backend.count(KEY) <= rows + len(pending):
@@ -119,6 +122,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
         swept=head.swept,
         removed=pending,
         saved=head.revision,
+        made_up_rows=made_up_rows,
     )
 
 

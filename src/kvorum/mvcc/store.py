@@ -96,6 +96,7 @@ class Store:
         on_compacted: called with each compaction when its last row is gone.
         swept_revision: up to here finished compactions have left nothing that should have gone.
         saved_revision: up to here the saved index goes; 0: there is none.
+        made_up_rows: how many rows the start had to add to the saved index, or take from it.
         reloads: how often the store was read anew.
         writer: the write transaction that is open.
         counters: for the metrics. The number of keys is `len(store.index.live)`.
@@ -155,6 +156,7 @@ class Store:
         self.revision = max(FIRST_REVISION, stored.revision, self.compact_revision)
         self.swept_revision = stored.swept
         self.saved_revision = stored.saved
+        self.made_up_rows = stored.made_up_rows
         for key, lease in self.leases.items():
             if self.lessor.exists(lease):
                 self.lessor.attach(lease, key)

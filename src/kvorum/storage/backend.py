@@ -27,7 +27,7 @@ from kvorum.durable import fsync_directory
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.storage.batch import EMPTY, Batch, Rows
 from kvorum.storage.buckets import KEY, Bucket
-from kvorum.storage.bulk import BulkWriter
+from kvorum.storage.bulk import make_database
 from kvorum.storage.committer import Committer
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
@@ -142,7 +142,7 @@ class Backend:
         lock = FileLock(path, wait_s=lock_wait_s)
         try:
             if fsync and path.stat().st_size == 0:
-                lock = _make_database(path, lock)
+                lock = make_database(path, lock)
             return cls(
                 path,
                 lambda path: Environment(path, fsync=fsync, map_bytes=map_bytes),
@@ -580,24 +580,3 @@ class Backend:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _make_database(path: Path, lock: FileLock) -> FileLock:
-    """Let a new database take the place of the empty file `path`; its lock, `lock` is released.
-
-    It is made beside, and renamed when it is durable: power loss leaves an empty file, which is
-    taken for new again, or a whole database.
-    """
-    beside = path.with_name(f"{path.name}.tmp.new")
-    beside.unlink(missing_ok=True)
-    with BulkWriter(beside) as writer:
-        writer.finish()
-    new = FileLock(beside, wait_s=0)
-    try:
-        os.replace(beside, path)
-        fsync_directory(path.parent)
-    except BaseException:
-        new.release()
-        raise
-    lock.release()
-    return new

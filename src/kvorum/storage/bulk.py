@@ -20,6 +20,7 @@ import lmdb
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.storage.buckets import BUCKETS, MARKS, TABLES, Bucket
+from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
     GIB,
     KEY_BYTES_MAX,
@@ -237,3 +238,24 @@ def copy_database(
                 writer.add(MARKS, rows)
         writer.finish()
     meter.end()
+
+
+def make_database(path: Path, lock: FileLock) -> FileLock:
+    """Let a new database take the place of the empty file `path`; its lock, `lock` is released.
+
+    It is made beside, and renamed when it is durable: power loss leaves an empty file, which is
+    taken for new again, or a whole database.
+    """
+    beside = path.with_name(f"{path.name}.tmp.new")
+    beside.unlink(missing_ok=True)
+    with BulkWriter(beside) as writer:
+        writer.finish()
+    new = FileLock(beside, wait_s=0)
+    try:
+        os.replace(beside, path)
+        fsync_directory(path.parent)
+    except BaseException:
+        new.release()
+        raise
+    lock.release()
+    return new

@@ -18,6 +18,8 @@ def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
     names = [b"%d" % n for n in range(3000)]
     for step in range(12_000):
         key, other = random.sample(names, 2)
+        if step % 2:
+            assert packed.get(key) == plain.get(key)
         if key in plain and random.random() < 0.3:
             packed.remove(key)
             del plain[key]

@@ -73,6 +73,7 @@ class Snapshotter:
         self._backend = opened.backend
         self._log = log
         self._holds_log = holds_log
+        self._applied_index = 0
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > SPARE_ENTRIES
         self._wanted = False
         self._leaves_log = False
@@ -86,13 +87,14 @@ class Snapshotter:
         # One that is sealed counts from its own index on, and not before it is down.
         if self._sealed is None and index - self._index > self._options.snapshot_count:
             self._wanted = True
-        if self._trims and self._sealed is None and not self._writing:
-            self._trim(index)
+        self._applied_index = index
 
-    def _trim(self, index: int) -> None:
-        """Forget old entries in memory. A member that needs them is sent the database."""
-        storage = self._storage
+    def _trim(self, node: Node) -> None:
+        """Forget old entries in memory, between two snapshots."""
+        storage, index = self._storage, self._applied_index
         keep_from = index - self._options.snapshot_catchup_entries - SPARE_ENTRIES
+        if node.leads():  # or a slow member would be sent the database again and again
+            keep_from = min([keep_from, *node.matched().values()])
         if keep_from - storage.first_index() < TRIM_ENTRIES or self._holds_log():
             return
         # Below `index`: the snapshot for the disk may come there, and must be the newer one.
@@ -128,6 +130,8 @@ class Snapshotter:
     def go_on(self, node: Node) -> None:
         """Take the next step, if its time has come. Called every round of the committer."""
         sealed = self._sealed
+        if self._trims and sealed is None and not self._writing:
+            self._trim(node)
         if sealed is None or self._backend.settled_count < sealed.batch:
             return
         self._sealed = None

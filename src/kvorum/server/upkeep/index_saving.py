@@ -72,8 +72,8 @@ class IndexSaver:
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._rests_until_s = 0.0
-        self._old_rows = store.backend.count(KEY)
-        """Rows of the database at the start or at the last save; fewer after a compaction."""
+        self._old_rows = store.backend.count(KEY) - store.made_up_rows
+        """Rows of the database at the last save; fewer after a compaction."""
 
     def round(self) -> None:
         """Begin to save the index if it is due."""

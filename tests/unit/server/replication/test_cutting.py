@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from kvorum.logs.logger import NO_LOG
+from kvorum.proto.raftpb import ConfChange, ConfChangeType
 from kvorum.server.member import EtcdServer
 from kvorum.server.opening import open_member
 from kvorum.server.replication import cutting
@@ -153,15 +155,26 @@ async def test_segments_that_a_snapshot_covers_are_removed(
         assert rows(server) == before
 
 
-@pytest.mark.parametrize(("version", "is_trimmed"), [("3.5", False), ("3.6", True)])
+@pytest.mark.parametrize(
+    ("version", "has_learner", "is_trimmed"),
+    [("3.5", False, False), ("3.6", False, True), ("3.6", True, False)],
+)
 async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, is_trimmed: bool
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    version: str,
+    has_learner: bool,
+    is_trimmed: bool,
 ) -> None:
     monkeypatch.setattr(cutting, "SPARE_ENTRIES", 20)
     monkeypatch.setattr(cutting, "TRIM_ENTRIES", 5)
     options = {**SMALL, "snapshot_count": 500, "emulated_version": version}
     async with running(tmp_path, **options) as server:
+        if has_learner:  # which has none of the entries
+            server.node.transport = SimpleNamespace(send=lambda _: None)
+            server.node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
         await put_many(server, 200)
+        server._snapshotter.go_on(server.node)
         storage = server.node._storage
         kept = storage.last_index() - storage.first_index() + 1
         assert 30 <= kept <= 35 if is_trimmed else kept > 200

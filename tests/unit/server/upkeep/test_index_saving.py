@@ -59,6 +59,20 @@ async def test_few_revisions_with_many_keys_count_too(tmp_path: Path) -> None:
     assert saved_file(tmp_path).exists()
 
 
+async def test_rows_from_before_a_crash_count_too(tmp_path: Path) -> None:
+    folder = tmp_path / "data"
+    async with running(folder) as server:
+        await put_many(server, 200)
+    async with running(folder) as server:
+        request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
+        await server.api.txn(request, request.SerializeToString())
+        server.state.backend.commit()
+        copy = crashed_copy(folder, tmp_path / "copy")
+    for behind in (1, 0):
+        async with running(copy) as server:
+            assert server.state.store.revision - server.state.store.saved_revision == behind
+
+
 async def test_a_killed_member_starts_from_the_newest_one(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     async with running(folder) as server:
