@@ -66,7 +66,8 @@ static int has_fault(const char *fault, const char *path) {
     ssize_t length = read(fd, part, sizeof part - 1);
     close(fd);
     part[length < 0 ? 0 : length] = 0;
-    return strstr(inner(path), part) != NULL;
+    snprintf(file, sizeof file, "%s$", inner(path));
+    return strstr(file, part) != NULL;
 }
 
 /* As has_fault, for one call only: whoever removes the file has it. */

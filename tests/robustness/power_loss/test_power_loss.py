@@ -122,7 +122,7 @@ def test_what_was_acknowledged_survives_power_loss(
     [
         ("dies", ""),
         ("flush-fails-once", "/wal/"),
-        ("flush-fails-once", "/snap/db"),
+        ("flush-fails-once", "/snap/db$"),  # not the saved index: a member goes on without it
         ("full", ""),
         pytest.param("flush-fails", "", marks=pytest.mark.soak),
     ],

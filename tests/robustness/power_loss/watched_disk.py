@@ -80,7 +80,7 @@ class WatchedDisk:
         return self.log.stat().st_size
 
     def begin(self, fault: str, path_part: str = "") -> None:
-        """Let a fault be there, for the files with `path_part` in their path."""
+        """Let a fault be there, for the files with `path_part` in their path; `$` is its end."""
         complete = self.base / "fault"
         complete.write_text(path_part)
         complete.rename(self._faults / fault)
