@@ -36,7 +36,7 @@ from kvorum.server.member import EtcdServer
 from kvorum.server.opening import open_member
 from kvorum.server.ports.long_reads import LongRead, answered
 from kvorum.server.ports.proposal import Proposal
-from kvorum.storage import CommitFailedError
+from kvorum.storage import Backend, CommitFailedError
 from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -135,7 +135,13 @@ async def test_nothing_is_read_for_an_answer_that_nobody_here_waits_for(
         read += len(rows)
         return read_values(store, rows)
 
-    read_values = Store.values
+    def within(backend: Backend, rows: Sequence[bytes], room_bytes: int) -> list[bytes]:
+        nonlocal read
+        read += len(rows)
+        return read_within(backend, rows, room_bytes)
+
+    read_values, read_within = Store.values, Backend.revisions_within
+    monkeypatch.setattr(Backend, "revisions_within", within)
     monkeypatch.setattr(Store, "values", values)
     everything = range_op(b"k", b"l")
     request = TxnRequest(
