@@ -44,6 +44,7 @@ def read(server: EtcdServer, **fields: Any) -> LongRead:
 def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads of 1,500 keys are of few, those of all are not."""
     monkeypatch.setattr(long_reads, "FEW_KEYS", FEW)
+    monkeypatch.setattr(long_reads, "TURN_S", 0)  # one step a turn, however quick the machine is
 
 
 def budget(server: EtcdServer, bytes_max: int) -> LongReads:
@@ -174,7 +175,8 @@ async def test_a_read_that_was_given_up_holds_no_compaction_up(server: EtcdServe
 async def test_a_read_that_nobody_waits_for_ends(server: EtcdServer) -> None:
     future = read(server).start("a")
     await asyncio.sleep(0)
-    future.cancel()
+    assert server.reads.long.held_bytes > 0
+    assert future.cancel()
     await eventually(
         lambda: server.reads.long.held_bytes == 0 and not server.state.store.revisions_read
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from base64 import b64decode
 from pathlib import Path
@@ -118,14 +119,15 @@ def test_what_stands_before_the_damage_is_shown(data_dir: Path) -> None:
 
 
 def test_a_reader_may_go_away(snapshot: Path) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)  # before the program starts: all its output fits into a pipe
     with subprocess.Popen(
         [*COMMAND, "inspect", "bucket", str(snapshot), "key"],
-        stdout=subprocess.PIPE,
+        stdout=writer,
         stderr=subprocess.PIPE,
         env=server_environment(),
     ) as process:
-        assert process.stdout is not None
+        os.close(writer)
         assert process.stderr is not None
-        process.stdout.close()
         assert process.stderr.read() == b""
         assert process.wait(30) == -13
