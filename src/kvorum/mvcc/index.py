@@ -369,9 +369,8 @@ class KeyIndex:
         while pieces:
             self.records = dict(pieces.pop().items())
             removed += self._sweep_loose(bound, buried)
-            if left := self.records.values():
-                sizes = bytearray(map(len, left))
-                self.packed.append(Piece(list(self.records), sizes, bytearray().join(left)))
+            if self.records:
+                self.packed.append(Piece.of(list(self.records), self.records.values()))
         self.records = loose
         return removed
 

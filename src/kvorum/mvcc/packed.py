@@ -2,7 +2,8 @@
 
 In a dictionary a record takes some 90 bytes more than its own, and a start needs a second to make a
 million of them. Here the records of some hundred neighbours stand in one array of bytes, as they do
-in the saved index. They are read and changed in place, for 1 to 2 µs each.
+in the saved index. They are read and changed in place, for 1 to 2 µs each. Most bytes of a record
+are zeros, so it is squeezed here to about half its size.
 
 Invariants
     I1  no piece is empty; keys ascend within a piece, and from piece to piece
@@ -13,7 +14,7 @@ Invariants
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from io import BytesIO
 from typing import Final
 from zlib import adler32
@@ -25,9 +26,24 @@ _RECORD_BYTES_MAX: Final = OLDER_AT + COPIED_BYTES_MAX
 assert _RECORD_BYTES_MAX < 256, "the size of a record is one byte"
 assert PIECE_KEYS_MAX * _RECORD_BYTES_MAX < 65521, "see `Piece.offset`"
 
+_ZEROS: Final = bytes(4)
+_FOR_ZEROS: Final = b"\xff"
+"""No record begins with it: a revision is not negative."""
+
+
+def _squeezed(record: bytes) -> bytes:
+    """A record with one byte for four zeros, which it then begins with; or the record as it is."""
+    if 0xFF in record or not record.startswith(_ZEROS):
+        return record
+    return record.replace(_ZEROS, _FOR_ZEROS)
+
+
+def _expanded(kept: bytes) -> bytes:
+    return kept.replace(_FOR_ZEROS, _ZEROS) if kept[0] == 0xFF else kept
+
 
 class Piece:
-    """Keys in their order, the size of each one's record, and the records one behind the other."""
+    """Keys in their order, their squeezed records one behind the other, and the size of each."""
 
     __slots__ = ("keys", "records", "sizes")
 
@@ -35,6 +51,11 @@ class Piece:
         self.keys = keys
         self.sizes = sizes
         self.records = records
+
+    @classmethod
+    def of(cls, keys: list[bytes], records: Iterable[bytes]) -> Piece:
+        kept = [_squeezed(record) for record in records]
+        return cls(keys, bytearray(map(len, kept)), bytearray().join(kept))
 
     def offset(self, at: int) -> int:
         """Where record number `at` begins."""
@@ -44,7 +65,7 @@ class Piece:
     def unpacked(self, low: int = 0, high: int = PIECE_KEYS_MAX) -> list[bytes]:
         """The records of `keys[low:high]`."""
         reader = BytesIO(self.records[self.offset(low) : self.offset(high)])
-        return list(map(reader.read, self.sizes[low:high]))
+        return [_expanded(kept) for kept in map(reader.read, self.sizes[low:high])]
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         return zip(self.keys, self.unpacked(), strict=True)
@@ -100,11 +121,11 @@ class PackedRecords:
             return None
         offset = piece.offset(at)
         self._found_key, self._found_at = key, (place, at, offset)
-        self._found = bytes(piece.records[offset : offset + piece.sizes[at]])
+        self._found = _expanded(bytes(piece.records[offset : offset + piece.sizes[at]]))
         return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
-        """The records of keys in their order, all of which are here. Cost: 0.1 µs a neighbour."""
+        """The records of keys in their order, all of which are here. Cost: 0.3 µs a neighbour."""
         found: list[bytes] = []
         while (done := len(found)) < len(keys):
             piece = self.pieces[self.place_of(keys[done])]
@@ -120,7 +141,7 @@ class PackedRecords:
     def put(self, key: bytes, record: bytes) -> None:
         """Add or replace the record of a key."""
         if not self.pieces:
-            self.append(Piece([key], bytearray((len(record),)), bytearray(record)))
+            self.append(Piece.of([key], [record]))
             return
         place, at, offset = self._where_to_change(key)
         piece = self.pieces[place]
@@ -129,8 +150,9 @@ class PackedRecords:
             keys.insert(at, key)
             piece.sizes.insert(at, 0)
             self._firsts[place] = keys[0]
-        piece.records[offset : offset + piece.sizes[at]] = record
-        piece.sizes[at] = len(record)
+        kept = _squeezed(record)
+        piece.records[offset : offset + piece.sizes[at]] = kept
+        piece.sizes[at] = len(kept)
         if len(keys) > PIECE_KEYS_MAX:
             lower, upper = piece.halves()
             self.pieces[place : place + 1] = lower, upper

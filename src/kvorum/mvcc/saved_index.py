@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
 NAME: Final = "db.keys"
 """Of the file, beside the database."""
-FORMAT: Final = 3
+FORMAT: Final = 4
 MARK_BYTES: Final = 16
 STEP_KEYS: Final = PIECE_KEYS_MAX
 """In a piece: 1 to 2 ms; some 5 ms, and at most 12, if all keys change meanwhile."""
@@ -138,10 +138,11 @@ class Saving:
             leases = {key: leases[key] for key in keys if key in leases}
             keys, records = self._as_before(keys, records, histories, leases)
         self._rows += _count_rows(records) + sum(map(len, histories.values())) // OLDER_BYTES
+        piece = Piece.of(keys, records)
         return IndexKeys(
             keys=keys,
-            records=b"".join(records),
-            sizes=bytes(map(len, records)),
+            records=bytes(piece.records),
+            sizes=bytes(piece.sizes),
             long_keys=histories.keys(),
             histories=histories.values(),
             leases=map(leases.get, keys, repeat(0)) if leases else (),

@@ -12,6 +12,12 @@ from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
 LONGEST = OLDER_AT + COPIED_BYTES_MAX
 
 
+def some_record(random: Random, size: int) -> bytes:
+    """With many zeros or few, with the byte that stands for zeros or without."""
+    values = random.choice([range(256), [0, 0, 0, 1], [*bytes(size), 0xFF]])
+    return bytes([random.choice([0, 0, 0x7F]), *random.choices(values, k=size - 1)])
+
+
 @pytest.mark.parametrize("shortest", [PUT_ROW_BYTES, LONGEST])
 def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
     random, packed, plain = Random(shortest), PackedRecords(), dict[bytes, bytes]()
@@ -24,7 +30,7 @@ def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
             packed.remove(key)
             del plain[key]
         else:
-            plain[key] = random.randbytes(random.randint(shortest, LONGEST))
+            plain[key] = some_record(random, random.randint(shortest, LONGEST))
             packed.put(key, plain[key])
         assert (packed.get(key), packed.get(other)) == (plain.get(key), plain.get(other))
         if step % 100 == 0:
@@ -44,4 +50,5 @@ def test_an_index_packs_the_keys_for_which_its_dictionary_has_no_room() -> None:
     for main in range(1, 2001):
         index.put(b"%04d" % (main % 1000), row_key(main), main)
     assert len(index.records) == 10
+    assert sum(len(piece.records) for piece in index.packed.pieces) < 1000 * 30  # of 52
     assert index.newest_rows(b"0001", b"") == [row_key(main) for main in range(1001, 2000)]
