@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import shutil
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -42,15 +43,16 @@ FLAGS = ("--quota-backend-bytes=8589934592", "--snapshot-count=100000")
 def measure_batch(
     batch: Sequence[Job],
     side: str,
+    kind: str,
     program: Path,
     sizes: Sizes,
     results: Results,
     round_number: int,
     sides: Sides,
 ) -> str:
-    """Run the jobs of one batch on one fresh server; returns the server's version."""
+    """Run the jobs of one batch on one fresh server of `kind`; returns its version."""
     with start_server(
-        side,
+        kind,
         client_schemes=sides.schemes,
         extra_flags=[*FLAGS, *sides.server_flags],
         deadline_s=READY_DEADLINE_S,
@@ -66,17 +68,17 @@ def measure_batch(
 
 
 def measure(
-    names: list[str], rounds: int, program: Path, sizes: Sizes, sides: Sides
+    names: list[str], rounds: int, program: Path, sizes: Sizes, sides: Sides, stock: str
 ) -> tuple[Results, dict[str, str]]:
     """All rounds of all jobs, A B A B. A side that fails is reported and the run goes on."""
     results = Results()
     versions: dict[str, str] = {}
     for batch in batches(names):
         for round_number in range(1, rounds + 1):
-            for side in (STOCK, KVORUM):
+            for side, kind in ((STOCK, stock), (KVORUM, KVORUM)):
                 try:
                     version = measure_batch(
-                        batch, side, program, sizes, results, round_number, sides
+                        batch, side, kind, program, sizes, results, round_number, sides
                     )
                     versions[side] = version
                 except (LoadError, ServerError) as error:
@@ -103,6 +105,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--tls", action="store_true", help="both servers and all clients with certificates"
     )
+    parser.add_argument("--rsa", action="store_true", help="as --tls, with keys of RSA 2048")
+    parser.add_argument("--stock", default=STOCK, metavar="ETCD", help="another etcd than 3.5.1")
     parser.add_argument(
         "--profile",
         action="store_true",
@@ -114,6 +118,9 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         help="the servers' own time per request under h2load (nghttp2-client), and a large store",
     )
     chosen = parser.parse_args(arguments)
+    chosen.tls |= chosen.rsa
+    if chosen.stock != STOCK and not shutil.which(chosen.stock):
+        parser.error(f"--stock: {chosen.stock} is no program; `make stock36` builds one")
     if chosen.server and chosen.tls:
         parser.error("--server and --tls exclude each other: that load has no certificate")
     usual = [
@@ -140,7 +147,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             h2load.check_installed()
         if not all(posted):
             program = build()
-        server_command(STOCK)
+        server_command(chosen.stock)
         if chosen.profile:
             for batch in batches(chosen.names):
                 profile_job(batch, program, sizes, FLAGS)
@@ -149,8 +156,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return 2
     facts = machine_facts()
-    with secured() if chosen.tls else nullcontext(Sides()) as sides:
-        results, versions = measure(chosen.names, chosen.rounds, program, sizes, sides)
+    with secured(with_rsa=chosen.rsa) if chosen.tls else nullcontext(Sides()) as sides:
+        results, versions = measure(
+            chosen.names, chosen.rounds, program, sizes, sides, chosen.stock
+        )
     facts |= {f"{side} presents itself as": version for side, version in versions.items()}
     facts |= {"rounds": str(chosen.rounds), "flags of both": " ".join(FLAGS)}
     print("\n" + plain_table(results.rows()))
@@ -158,6 +167,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         stem = (
             facts["date"][:10]
             + "-tls" * chosen.tls
+            + "-rsa" * chosen.rsa
+            + "-other-stock" * (chosen.stock != STOCK)
             + "-server" * chosen.server
             + "-compiled" * IS_COMPILED
             + "-quick" * chosen.quick

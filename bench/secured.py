@@ -5,10 +5,15 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import patch
 
+from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.certificates import Certificates
+
+from kvorum.tls.signing import new_key
 
 
 class Sides(NamedTuple):
@@ -20,9 +25,13 @@ class Sides(NamedTuple):
 
 
 @contextmanager
-def secured() -> Iterator[Sides]:
-    """Nobody gets in without a certificate. All are of ECDSA P-256, as `kvorum pki` makes them."""
-    with tempfile.TemporaryDirectory() as folder:
+def secured(*, with_rsa: bool = False) -> Iterator[Sides]:
+    """Nobody gets in without a certificate.
+
+    All keys are of ECDSA P-256, as `kvorum pki` makes them; or of RSA 2048, as kubeadm does.
+    """
+    make_key = partial(rsa.generate_private_key, 65537, 2048) if with_rsa else new_key
+    with tempfile.TemporaryDirectory() as folder, patch("kvorum.tls.authority.new_key", make_key):
         made = Certificates(Path(folder))
         yield Sides(
             ("http", "https"),  # the helpers of the tests ask by plain HTTP whether it is ready
