@@ -16,3 +16,7 @@ def since_boot_s() -> float:
 def unix_ms() -> int:
     """Milliseconds since 1970, UTC."""
     return time.time_ns() // 1_000_000
+
+
+def let_threads_run() -> None:
+    """For long loops of compiled modules: threads take turns only where Python code is run."""

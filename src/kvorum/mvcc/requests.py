@@ -39,9 +39,9 @@ from kvorum.storage.buckets import KEY
 SORT_NONE, SORT_ASCEND, SORT_DESCEND = 0, 1, 2
 SORT_BY_KEY, SORT_BY_VERSION, SORT_BY_CREATE, SORT_BY_MOD, SORT_BY_VALUE = range(5)
 
-_MORE = b"\x18\x01"
-_SUCCEEDED = b"\x10\x01"
-_RESPONSES = b"\x1a"
+_MORE: Final = b"\x18\x01"
+_SUCCEEDED: Final = b"\x10\x01"
+_RESPONSES: Final = b"\x1a"
 
 KEYS_AT_ONCE_MAX: Final = 1000
 """Keys that a range may look at in one go: 2 to 3 ms. `long_reads` reads more, in steps."""
@@ -74,7 +74,7 @@ class _FieldPrefixes(dict[int, bytes]):
 
 
 _KVS: Final = _FieldPrefixes(b"\x12")  # RangeResponse.kvs and PutResponse.prev_kv are both field 2
-_PREV_KVS = _FieldPrefixes(b"\x1a")  # DeleteRangeResponse.prev_kvs
+_PREV_KVS: Final = _FieldPrefixes(b"\x1a")  # DeleteRangeResponse.prev_kvs
 
 
 def range_bound(range_end: bytes) -> bytes | None:

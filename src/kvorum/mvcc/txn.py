@@ -14,7 +14,7 @@ headers inside of a response as stock 3.5.1 and 3.4.23 answer.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from kvorum.errors import AnswerTooLargeError, KeyNotFoundError, LeaseNotFoundError
 from kvorum.mvcc.compares import Held, all_hold
@@ -44,9 +44,9 @@ _DELETE_RANGE, _TXN = "request_delete_range", "request_txn"
 Step = tuple[str | None, Any]
 """Kind and request of an operation; the request of a nested transaction is its plan."""
 
-_NO_RESPONSE = b"\x1a\0"
+_NO_RESPONSE: Final = b"\x1a\0"
 # A nested transaction's response has a header with nothing in it.
-_EMPTY_HEADER = b"\x0a\x00"
+_EMPTY_HEADER: Final = b"\x0a\x00"
 
 
 def apply_txn(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from kvorum.clock import let_threads_run
 from kvorum.mvcc.events import Event
 from kvorum.mvcc.keyvalue import encode_put, encode_tombstones, mod_field
 from kvorum.mvcc.revision import sub_suffix, tombstone_rows
@@ -86,9 +87,9 @@ class WriteTxn:
         rows = tombstone_rows(self._main_bytes, first, len(keys))
         store.index.delete(keys, rows, self._main)
         tombstones = encode_tombstones(keys)
-        put = store.backend.put
         for row, tombstone in zip(rows, tombstones, strict=True):
-            put(KEY, row, tombstone)
+            store.backend.put(KEY, row, tombstone)
+            let_threads_run()  # heartbeats go out meanwhile
         if store.leases:
             for key in keys:
                 store.attach(key, 0)

@@ -158,13 +158,18 @@ def _any_entry(data: bytes) -> Entry:
     return entry
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, init=False)
 class HardState:
     """What a member must not forget: its term, its vote in it, and what it knows committed."""
 
-    term: int = 0
-    vote: int = 0
-    commit: int = 0
+    term: int
+    vote: int
+    commit: int
+
+    def __init__(self, term: int = 0, vote: int = 0, commit: int = 0) -> None:
+        self.term = term
+        self.vote = vote
+        self.commit = commit
 
     def encode(self) -> bytes:
         return b"\x08%b\x10%b\x18%b" % (varint(self.term), varint(self.vote), varint(self.commit))

@@ -18,7 +18,7 @@ Source: Raft paper, figure 2; Raft thesis 9.6 (pre-vote), 6.2 (check-quorum), 3.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from kvorum.proto.raftpb import (
     ConfState,
@@ -42,23 +42,25 @@ from kvorum.raft.trace import TraceEvent, TraceKind
 from kvorum.raft.tracker import Tracker
 
 # Their term is the election's, not always this member's; whoever makes one sets it.
-_VOTE_TYPES = frozenset(
+_VOTE_TYPES: Final = frozenset(
     {MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP}
 )
 # A proposal or read is sent on to whoever leads, in whatever term.
-_TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
+_TERMLESS_TYPES: Final = frozenset({MessageType.PROP, MessageType.READ_INDEX})
 # A promise: what was appended, or voted, is stored. A vote before an election is one, too: it must
 # not be given twice in the term that this member still has to store.
-_PROMISES = frozenset({MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP})
+_PROMISES: Final = frozenset(
+    {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
+)
 
-_HUP = MessageType.HUP
-_APP_RESP = MessageType.APP_RESP
-_VOTE = MessageType.VOTE
-_PRE_VOTE = MessageType.PRE_VOTE
-_STORAGE_APPEND_RESP = MessageType.STORAGE_APPEND_RESP
-_STORAGE_APPLY_RESP = MessageType.STORAGE_APPLY_RESP
+_HUP: Final[int] = MessageType.HUP
+_APP_RESP: Final[int] = MessageType.APP_RESP
+_VOTE: Final[int] = MessageType.VOTE
+_PRE_VOTE: Final[int] = MessageType.PRE_VOTE
+_STORAGE_APPEND_RESP: Final[int] = MessageType.STORAGE_APPEND_RESP
+_STORAGE_APPLY_RESP: Final[int] = MessageType.STORAGE_APPLY_RESP
 
-_STEP_OF_ROLE = {
+_STEP_OF_ROLE: Final = {
     StateRole.FOLLOWER: follower.step,
     StateRole.PRE_CANDIDATE: candidate.step,
     StateRole.CANDIDATE: candidate.step,
@@ -314,7 +316,7 @@ class Raft:
             self._stored(message)
         elif kind == _STORAGE_APPLY_RESP:
             self._applied(message)
-        elif kind in {_VOTE, _PRE_VOTE}:
+        elif kind in (_VOTE, _PRE_VOTE):
             election.answer(self, message)
         elif kind == _HUP:
             election.start(self, election.first_campaign(self))

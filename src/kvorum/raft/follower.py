@@ -6,7 +6,7 @@ Source: Raft paper 5.3, figure 2 (AppendEntries), figure 13 (InstallSnapshot).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.raft import election
@@ -24,7 +24,7 @@ from kvorum.raft.trace import TraceKind
 if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
-FROM_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
+FROM_LEADER: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 """Messages that only the leader of the term sends."""
 
 

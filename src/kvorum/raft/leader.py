@@ -7,7 +7,7 @@ Source: Raft paper 5.3, 5.4.2; Raft thesis 3.10 (transfer), 4 (membership), 6.2 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.errors import DecodeError
 from kvorum.proto.raftpb import ConfChangeV2, Entry, EntryType, Message, MessageType
@@ -25,8 +25,8 @@ from kvorum.raft.trace import TraceKind
 if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
-_NORMAL = EntryType.NORMAL
-_KNOWN_TYPES = frozenset(EntryType)
+_NORMAL: Final[int] = EntryType.NORMAL
+_KNOWN_TYPES: Final = frozenset(EntryType)
 
 
 def tick(raft: Raft) -> None:
@@ -83,9 +83,10 @@ def propose_data(raft: Raft, batch: list[bytes]) -> None:
         ProposalDroppedError: nothing of the batch was taken.
     """
     _check_open(raft)
-    _reserve(raft, sum(map(len, batch)))
     term, first = raft.term, raft.log.last_index + 1
-    append(raft, [Entry(0, term, index, data) for index, data in enumerate(batch, first)])
+    entries = [Entry(0, term, first + place, data) for place, data in enumerate(batch)]
+    _reserve(raft, payload_bytes(entries))
+    append(raft, entries)
     replication.broadcast_append(raft)
 
 

@@ -5,6 +5,8 @@ Not thread-safe: one thread, or one event loop, drives a node. See `ready` for w
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvorum.proto.raftpb import (
     ConfChange,
     ConfChangeV2,
@@ -23,9 +25,9 @@ from kvorum.raft.errors import LocalMessageError, PeerNotFoundError
 from kvorum.raft.ready import Ready, SoftState, StateRole
 from kvorum.raft.status import Status
 
-_THREADS = frozenset({APPEND_THREAD, APPLY_THREAD})
-_STORAGE_TYPES = frozenset({MessageType.STORAGE_APPEND_RESP, MessageType.STORAGE_APPLY_RESP})
-_LOCAL_TYPES = _STORAGE_TYPES | {
+_THREADS: Final = frozenset({APPEND_THREAD, APPLY_THREAD})
+_STORAGE_TYPES: Final = frozenset({MessageType.STORAGE_APPEND_RESP, MessageType.STORAGE_APPLY_RESP})
+_LOCAL_TYPES: Final = _STORAGE_TYPES | {
     MessageType.HUP,
     MessageType.BEAT,
     MessageType.UNREACHABLE,
@@ -35,7 +37,7 @@ _LOCAL_TYPES = _STORAGE_TYPES | {
     MessageType.STORAGE_APPLY,
     MessageType.FORGET_LEADER,
 }
-_ANSWER_TYPES = frozenset(
+_ANSWER_TYPES: Final = frozenset(
     {
         MessageType.APP_RESP,
         MessageType.VOTE_RESP,
@@ -400,4 +402,4 @@ class RawNode:
         return Message(MessageType.STORAGE_APPLY_RESP, self.raft.id, APPLY_THREAD, entries=entries)
 
 
-_NO_HARD_STATE = HardState()
+_NO_HARD_STATE: Final = HardState()

@@ -80,7 +80,7 @@ class ReadState:
     context: bytes
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, init=False)
 class Ready:
     """Things to do, in one piece. See the module for the order.
 
@@ -103,3 +103,23 @@ class Ready:
     committed_entries: list[Entry]
     messages: list[Message]
     must_sync: bool
+
+    def __init__(
+        self,
+        soft_state: SoftState | None,
+        hard_state: HardState | None,
+        read_states: list[ReadState],
+        entries: list[Entry],
+        snapshot: Snapshot | None,
+        committed_entries: list[Entry],
+        messages: list[Message],
+        must_sync: bool,
+    ) -> None:
+        self.soft_state = soft_state
+        self.hard_state = hard_state
+        self.read_states = read_states
+        self.entries = entries
+        self.snapshot = snapshot
+        self.committed_entries = committed_entries
+        self.messages = messages
+        self.must_sync = must_sync

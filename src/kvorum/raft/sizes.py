@@ -24,7 +24,11 @@ ENTRY_OVERHEAD_BYTES: Final = 24
 
 def payload_bytes(entries: list[Entry]) -> int:
     """Sum of the lengths of the data."""
-    return sum([len(entry.data) for entry in entries if entry.data])
+    total = 0
+    for entry in entries:
+        if entry.data is not None:
+            total += len(entry.data)
+    return total
 
 
 def encoded_bytes(entries: list[Entry]) -> int:

@@ -5,7 +5,7 @@ Source: Raft paper, figure 2 (rules for all servers); Raft thesis 4.2.3 and 9.6.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.raft import election
@@ -17,10 +17,14 @@ if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
 # A peer cannot say these without having reached a term.
-_TERM_REQUIRED = FROM_LEADER | {MessageType.TIMEOUT_NOW, MessageType.VOTE, MessageType.PRE_VOTE}
-_VOTE = MessageType.VOTE
-_PRE_VOTE = MessageType.PRE_VOTE
-_PRE_VOTE_RESP = MessageType.PRE_VOTE_RESP
+_TERM_REQUIRED: Final = FROM_LEADER | {
+    MessageType.TIMEOUT_NOW,
+    MessageType.VOTE,
+    MessageType.PRE_VOTE,
+}
+_VOTE: Final[int] = MessageType.VOTE
+_PRE_VOTE: Final[int] = MessageType.PRE_VOTE
+_PRE_VOTE_RESP: Final[int] = MessageType.PRE_VOTE_RESP
 
 
 def settle(raft: Raft, message: Message) -> bool:

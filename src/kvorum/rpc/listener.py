@@ -4,9 +4,9 @@ gRPC and plain HTTP share a port, as etcd's do: the first bytes of a connection 
 preface) from HTTP/1.1; on HTTP/2 the content type tells gRPC from plain requests.
 
 Back-pressure: what is answered collects in one buffer a connection and leaves in one write at the
-end of the event loop's turn. While the socket does not take it, the connection is not read from
-and its responses wait in their streams (`http2.sending`), so a client that does not read cannot
-make the member's memory grow.
+end of the event loop's turn; the answer to its only request leaves at once. While the socket does
+not take it, the connection is not read from and its responses wait in their streams
+(`http2.sending`), so a client that does not read cannot make the member's memory grow.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ from kvorum.errors import ConfigError, StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.accepting import BACKLOG, Acceptor
 from kvorum.rpc.grpc.frames import HEAD_BYTES
-from kvorum.rpc.grpc.metadata import head_of
-from kvorum.rpc.grpc.routing import GrpcApp, refused_plain
+from kvorum.rpc.grpc.routing import CallsFirst, GrpcApp, refused_plain
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.http.front import Front, PathService
 from kvorum.rpc.http.http1 import Http1Connection
@@ -33,7 +32,7 @@ from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import PREFACE, Limits
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.pings import PROBE_ANSWER_S, KeepAlive, PingPolicy
-from kvorum.rpc.http2.streams import Receiver, Stream
+from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
@@ -333,7 +332,8 @@ class ClientConnection(asyncio.Protocol):
         return None if front is None else Http1Connection(front, self._transport)
 
     def _begin_http2(self) -> None:
-        self._http2 = Connection(self, self._wake, self._listener.limits, self._pings)
+        self._http2 = Connection(self._handler(), self._wake, self._listener.limits, self._pings)
+        self._http2.hurry = self._flush
         self._http2.remote = remote_address(self._transport)
         self._http2.common_name = self._transport.get_extra_info(COMMON_NAME, "").encode()
         interval_s = self._listener.keep_alive.interval_s
@@ -342,10 +342,12 @@ class ClientConnection(asyncio.Protocol):
 
     # Requests (http2.connection.RequestHandler).
 
+    def _handler(self) -> RequestHandler:
+        grpc = self._listener.grpc
+        return self if grpc is None else CallsFirst(grpc, self)
+
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        head, grpc = headers.reading or head_of(headers), self._listener.grpc
-        if head.is_grpc and grpc is not None:
-            return grpc.open(stream, headers)
+        """Begin a request that is no call."""
         if self._listener.front is None:
             return refused_plain(stream, headers)
         is_secure = self._transport.get_extra_info(SSL_OBJECT) is not None
@@ -364,7 +366,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._flushing = False
-        if self._over:
+        if self._over or self._transport.is_closing():
             return
         http2 = self._http2
         assert http2 is not None

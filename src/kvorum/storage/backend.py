@@ -50,8 +50,6 @@ BACKLOG_FACTOR: Final = 4
 LOCK_WAIT_S: Final = 10.0
 SCAN_CHUNK_ROWS: Final = 4096
 
-_MISSING: Final = object()
-
 
 class CommitFigures:
     """How long commits took since the file was opened, for the metrics."""
@@ -169,12 +167,12 @@ class Backend:
     def get(self, bucket: Bucket, key: bytes) -> bytes | None:
         """The newest value of a row, committed or not."""
         index = bucket.index
-        value = self._rows[index].get(key, _MISSING)
-        if value is _MISSING:
-            value = self._sealed.rows[index].get(key, _MISSING)
-            if value is _MISSING:
+        rows = self._rows[index]
+        if key not in rows:
+            rows = self._sealed.rows[index]
+            if key not in rows:
                 return self._environment.get(bucket, key)
-        return value  # type: ignore[return-value]
+        return rows[key]
 
     def get_many(self, bucket: Bucket, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `get` for each of `keys`, in their order."""
@@ -184,9 +182,8 @@ class Backend:
         for rows in (sealed, pending):
             if rows and not rows.keys().isdisjoint(keys):
                 for place, key in enumerate(keys):
-                    value = rows.get(key, _MISSING)
-                    if value is not _MISSING:
-                        values[place] = value  # type: ignore[call-overload]
+                    if key in rows:
+                        values[place] = rows[key]
         return values
 
     def revisions_within(self, keys: Sequence[bytes], room_bytes: int) -> list[bytes]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -51,12 +51,11 @@ async def cluster_of_three(folder: Path, **more: Any) -> AsyncIterator[list[Memb
 
 def slow_down(member: Member, sync_s: float) -> None:
     """Let every sync of a member's log take so much longer."""
-    wal = member.server._disk._wal
-    save: Callable[..., None] = wal.save
+    save = member.server._disk._save
 
     def slowly(state: HardState | None, entries: Sequence[Entry], *, must_sync: bool) -> None:
         save(state, entries, must_sync=must_sync)
         if must_sync:
             time.sleep(sync_s)  # on the log's thread
 
-    wal.save = slowly  # type: ignore[method-assign]
+    member.server._disk._save = slowly

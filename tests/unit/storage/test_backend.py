@@ -59,10 +59,10 @@ class Gate:
     """Holds the committer before it writes a batch."""
 
     def __init__(self, backend: Backend) -> None:
-        self._write = backend._environment.write
+        self._write = backend._committer._write
         self._open = threading.Event()
         self.batches: list[int] = []
-        backend._environment.write = self._wait_and_write  # type: ignore[method-assign]
+        backend._committer._write = self._wait_and_write
 
     def _wait_and_write(self, batch: Batch) -> None:
         assert self._open.wait(DEADLINE_S)
@@ -340,7 +340,7 @@ def test_the_consistent_index_goes_into_the_same_transaction(path: Path) -> None
 
         backend.before_commit = put_index
         seen: list[tuple[int, int]] = []
-        write = backend._environment.write
+        write = backend._committer._write
 
         def watch(batch: Batch) -> None:
             value = batch.rows[META.index][CONSISTENT_INDEX]
@@ -350,7 +350,7 @@ def test_the_consistent_index_goes_into_the_same_transaction(path: Path) -> None
                 seen.append((decode_u64(value), int.from_bytes(newest[:8], "big")))
             write(batch)
 
-        backend._environment.write = watch  # type: ignore[method-assign]
+        backend._committer._write = watch
         for index in range(1, 200):
             backend.put(KEY, revision_key(index, 0), b"v")
             backend.put(KEY, revision_key(index, 1), b"v")
@@ -387,6 +387,7 @@ def settle(backend: Backend) -> None:
     wait_until(settled)
 
 
+@pytest.mark.pure
 def test_a_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> None:
     """By the committer: neither the owner nor the log waits for it."""
     flushed: list[tuple[str, int]] = []
@@ -404,6 +405,7 @@ def test_a_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) ->
     assert flushed == [("commit db", 1)]
 
 
+@pytest.mark.pure
 def test_a_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
     def fail() -> None:
         raise lmdb.DiskError("flush")

@@ -94,17 +94,12 @@ def send_ok(stream: Stream, response: bytes) -> bool:
         or not connection.table_allowed
     ):
         return False
-    stream_id = stream.id
     connection.window -= size
     connection.sent_since_ping = True
     # The stream's id stands between four pieces: to pack or format them takes twice as long.
     middle, prefix = _AROUND.get(length) or _around(length)
     pieces = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
-    connection.emit(stream_id.to_bytes(4, "big").join(pieces))
-    if stream.half_closed and not stream.held:
-        del connection.streams[stream_id]  # all that `ended` would find to do
-    else:
-        connection.ended(stream)
+    connection.emit_whole(stream, stream.id.to_bytes(4, "big").join(pieces))
     return True
 
 

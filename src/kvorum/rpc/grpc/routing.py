@@ -21,13 +21,13 @@ from kvorum.rpc.grpc.calls import (
 )
 from kvorum.rpc.grpc.counted import counted_stream, counted_unary
 from kvorum.rpc.grpc.learners import LearnerGuard
-from kvorum.rpc.grpc.metadata import Metadata, head_of
+from kvorum.rpc.grpc.metadata import CallHead, Metadata, head_of
 from kvorum.rpc.grpc.responses import refusal_block, status_block
 from kvorum.rpc.grpc.tracing import TracedStreamCall, TracedUnaryCall, Tracer, traced_unary
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.http2.hpack import literal
-from kvorum.rpc.http2.streams import Receiver, Stream
+from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.ports.clients import UsersPort
@@ -99,7 +99,8 @@ class GrpcApp(CallServer):
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
         """Begin a call; what it returns gets the request's data."""
-        path = (headers.reading or head_of(headers)).path
+        head: CallHead = headers.reading or head_of(headers)
+        path = head.path
         unary, tracer = self.unary_methods.get(path), self._tracer
         if unary is not None:
             kind, answer, figures = unary
@@ -195,6 +196,20 @@ class GrpcApp(CallServer):
         else:
             text = f"unknown service {parts[1]}"
         return StatusError(Code.UNIMPLEMENTED, text)
+
+
+class CallsFirst:
+    """Gives the calls on a connection to `grpc`, and all other requests to `plain`."""
+
+    def __init__(self, grpc: GrpcApp, plain: RequestHandler) -> None:
+        self._grpc = grpc
+        self._plain = plain
+
+    def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
+        head: CallHead = headers.reading or head_of(headers)
+        if head.is_grpc:
+            return self._grpc.open(stream, headers)
+        return self._plain.open(stream, headers)
 
 
 def refused_plain(stream: Stream, headers: Headers) -> Receiver:

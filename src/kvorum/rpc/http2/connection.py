@@ -132,13 +132,14 @@ class Connection(Sender):
                 return
             self._preface_seen = True
             offset = len(PREFACE)
-        # With these types compiled code reckons in machine words.
-        unpack: Callable[[bytes, int], tuple[int, int, int, int, int]] = FRAME_HEAD.unpack_from
         head_bytes = FRAME_HEAD_BYTES
         while end - offset >= head_bytes and not self.closing:
-            high, low, kind, flags, stream_id = unpack(data, offset)
-            size = high << 8 | low
-            if size > FRAME_BYTES_MAX:
+            # 4.1. Byte by byte: compiled code makes no object for that.
+            size = data[offset + 1] * 256 + data[offset + 2]
+            kind, flags = data[offset + 3], data[offset + 4]
+            high = (data[offset + 5] & 0x7F) * 256 + data[offset + 6]
+            stream_id = (high * 256 + data[offset + 7]) * 256 + data[offset + 8]
+            if size > FRAME_BYTES_MAX or data[offset]:
                 raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "frame too large")
             start = offset + head_bytes
             offset = start + size
@@ -146,14 +147,14 @@ class Connection(Sender):
                 offset = start - head_bytes
                 break
             if kind == DATA and self._block is None:
-                self._on_data(flags, stream_id & 0x7FFFFFFF, data[start:offset])
+                self._on_data(flags, stream_id, data[start:offset])
             elif kind == HEADERS and self._block is None:
                 if flags == END_HEADERS:  # as clients of gRPC send it
-                    self._open(flags, stream_id & 0x7FFFFFFF, data[start:offset])
+                    self._open(flags, stream_id, data[start:offset])
                 else:
-                    self._on_headers(flags, stream_id & 0x7FFFFFFF, data[start:offset])
+                    self._on_headers(flags, stream_id, data[start:offset])
             else:
-                self._on_other(kind, flags, stream_id & 0x7FFFFFFF, data[start:offset])
+                self._on_other(kind, flags, stream_id, data[start:offset])
         self._buffer = data[offset:]
 
     def _is_preface(self, data: bytes) -> bool:

@@ -64,6 +64,8 @@ class Sender:
         """What the client's header table knows of our responses; see `rpc.grpc.responses`."""
         self.table_allowed = True
         """The client's header table has its default size, so that we may count on it."""
+        self.hurry = wake
+        """Called in place of `wake` when no request is left whose answer could join the output."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
         self._receiving = False
@@ -77,6 +79,17 @@ class Sender:
         self.output.append(data)
         if not self._receiving and len(self.output) == 1:
             self._wake()
+
+    def emit_whole(self, stream: Stream, frames: bytes) -> None:
+        """Send all of a response, and end the stream. Hot."""
+        if stream.held or not stream.half_closed:
+            self.emit(frames)
+            self.ended(stream)
+            return
+        del self.streams[stream.id]  # all that `ended` would find to do
+        self.output.append(frames)
+        if not self._receiving and len(self.output) == 1:
+            (self._wake if self.streams else self.hurry)()
 
     def take_output(self) -> list[bytes | memoryview]:
         """What is to be sent, in pieces. Call `refill` when the socket takes more."""

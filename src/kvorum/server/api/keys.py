@@ -6,17 +6,12 @@ A write is checked here, before anything is proposed: what is refused here never
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import AsyncIterator, Callable, Sequence
 
-from kvorum.clock import monotonic_s
-from kvorum.errors import AnswerTooLargeError, WireError
-from kvorum.mvcc import checks, requests
+from kvorum.mvcc import checks
 from kvorum.mvcc import txn as transactions
-from kvorum.mvcc.long_reads import Steps, is_long_txn, long_range, long_txn, range_keys
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.reach import check_reach
-from kvorum.mvcc.store import Store
 from kvorum.proto import entries
 from kvorum.proto.plain import plain_put
 from kvorum.proto.rpc_pb2 import (
@@ -27,13 +22,13 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
+from kvorum.server.api.reading import Reading
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.options import ServerOptions
 from kvorum.server.ports.clients import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.ports.proposal import Proposal
 from kvorum.server.replication.proposals import Ask, Proposals, Propose
 from kvorum.server.replication.reads import Reads
@@ -71,9 +66,10 @@ class KeysApi:
         self._ask_all = proposals.ask_all
         self._reads = reads
         self._read = reads.read
-        self._slow = slow
-        self._counters = counters
-        self._ranges_s = counters.ranges_s
+        self._reading = Reading(state, reads, slow, counters)
+        self._get_now = self._reading.get
+        self.get_all = self._reading.get_all
+        self._put_alone = state.applier.put_alone
         self._is_stopping = is_stopping
         self.wait_linearizable = reads.wait_linearizable
 
@@ -81,42 +77,7 @@ class KeysApi:
         if isinstance(request, PlainGet):
             return self._read(request.serializable, self._get_now, request)
         checks.check_range(request, self._rules)
-        return self._read(request.serializable, self._range_now, request)
-
-    def _get_now(self, request: RangeRequest) -> bytes:
-        """As `_range_now`, of a request for one key as it is. Hot."""
-        store, begun_s = self._store, monotonic_s()
-        response = requests.get_alone(store, request.key, self._header_at(store.revision))
-        took_s = monotonic_s() - begun_s
-        self._ranges_s.observe(took_s)
-        if took_s > self._slow.limit_s:
-            self._slow.read(took_s, request, response)
-        return response
-
-    def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        store, begun_s = self._store, monotonic_s()
-        if not self._reads.is_new_enough():
-            return []
-        header = self._header_at(store.revision)
-        responses = [requests.get_alone(store, raw[2 : 2 + raw[1]], header) for raw in raws]
-        count = len(raws)
-        self._ranges_s.observe_all((monotonic_s() - begun_s) / count, count)
-        return responses
-
-    def _range_now(self, request: RangeRequest) -> bytes | LongRead:
-        store, begun_s = self._store, monotonic_s()
-        try:
-            response = requests.range_briefly(store, request, self._header_at(store.revision))
-        except WireError:
-            self._counters.ranges_failed_s.observe(monotonic_s() - begun_s)
-            raise
-        if response is None:
-            return self._long_read(request, (request,), long_range)
-        took_s = monotonic_s() - begun_s
-        self._ranges_s.observe(took_s)
-        if took_s > self._slow.limit_s:
-            self._slow.read(took_s, request, response)
-        return response
+        return self._read(request.serializable, self._reading.range, request)
 
     async def range_stream(self, request: RangeRequest) -> AsyncIterator[bytes]:
         check_range_stream(request, self._rules)
@@ -128,7 +89,7 @@ class KeysApi:
 
     def put(self, request: PutRequest, raw: bytes) -> Response:
         if isinstance(request, PlainPut) and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
-            return self._ask_canonical(entries.PUT, raw, self._applier.put_alone, request)
+            return self._ask_canonical(entries.PUT, raw, self._put_alone, request)
         checks.check_put(request)
         # First what it may cost at most, which is known without a look into it.
         if not (self._has_room(PUT_OVERHEAD_BYTES + len(raw)) or self._has_room(put_cost(request))):
@@ -138,7 +99,7 @@ class KeysApi:
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
         if not self._has_room(sum(map(len, raws)) + PUT_OVERHEAD_BYTES * len(raws)):
             return []
-        return self._ask_all(entries.PUT, raws, self._applier.put_alone, plain_put)
+        return self._ask_all(entries.PUT, raws, self._put_alone, plain_put)
 
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response:
         checks.check_delete_range(request)
@@ -153,7 +114,7 @@ class KeysApi:
         does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
         if not does:
             serializable = transactions.is_serializable(request)
-            return self._read(serializable, self._read_txn_now, request)
+            return self._read(serializable, self._reading.txn, request)
         if looks:
             self._check_reach(request, looks)
         # First what the largest one may cost at most: no look into it.
@@ -176,33 +137,6 @@ class KeysApi:
         await self.wait_linearizable()
         transactions.planned(self._store, request).check(self._store)
         return await self._propose(entries.TXN, raw, self._applier.txn, request)
-
-    def _long_read(
-        self, request: Any, ranges: Iterable[RangeRequest], read: Callable[[Store, Any], Steps]
-    ) -> LongRead:
-        """What tells the client's connection that this read is for `LongReads`."""
-        store = self._store
-        return LongRead(
-            self._reads.long,
-            request,
-            sum(range_keys(store, one) for one in ranges),
-            lambda: (self._header_at(store.revision), read(store, request)),
-        )
-
-    def _read_txn_now(self, request: TxnRequest) -> bytes | LongRead:
-        begun_s = monotonic_s()
-        try:
-            if is_long_txn(self._store, request):
-                raise AnswerTooLargeError
-            response = self._applier.read_txn(request)
-        except AnswerTooLargeError:
-            operations = (*request.success, *request.failure)
-            ranges = (operation.request_range for operation in operations)
-            return self._long_read(request, ranges, long_txn)
-        took_s = monotonic_s() - begun_s
-        if took_s > self._slow.limit_s:
-            self._slow.read(took_s, request, response)
-        return response
 
     def compact(self, request: CompactionRequest, raw: bytes) -> Response:
         if not request.physical:

@@ -11,7 +11,7 @@ from kvorum.proto.wire import CONTINUED, delimited, varint
 class Headers:
     """Makes the headers of one member. `term` is set when the raft term changes."""
 
-    __slots__ = ("_end", "_head", "_high", "_start", "_tail")
+    __slots__ = ("_end", "_head", "_high", "_made", "_revision", "_start", "_tail")
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._head = b"\x08%b\x10%b" % (varint(cluster_id), varint(member_id))
@@ -19,11 +19,15 @@ class Headers:
 
     def set_term(self, term: int) -> None:
         self._tail = b"\x20" + varint(term) if term else b""
+        self._revision, self._made = -1, b""
         self._high = 0
         """The revision without its low 14 bits, for which `_start` and `_end` are made; 0: none."""
 
     def at(self, revision: int) -> bytes:
         """Field 1 of a response: tag, length, header. Hot: it is put together around two bytes."""
+        if revision == self._revision:
+            return self._made
+        self._revision = revision
         high = revision >> 14
         if high != self._high:
             self._high = high
@@ -32,9 +36,10 @@ class Headers:
             self._start = b"\x0a%c%b\x18" % (size, self._head)
             self._end = last
         if high:
-            return self._start + CONTINUED[revision & 0x3FFF] + self._end
-        body = b"%b\x18%b%b" % (self._head, varint(revision), self._tail)
-        return b"\x0a%c%b" % (len(body), body)
+            self._made = self._start + CONTINUED[revision & 0x3FFF] + self._end
+        else:
+            self._made = delimited(b"\x0a", self._head + b"\x18" + varint(revision) + self._tail)
+        return self._made
 
     def without_revision(self) -> bytes:
         """The header of answers that have to do with no revision (the member list)."""

@@ -25,7 +25,7 @@ from kvorum.server.replication.proposals import Proposals
 from kvorum.storage import Backend, CommitFailedError
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META, TERM
 
-_NORMAL: Final = EntryType.NORMAL
+_NORMAL: Final[int] = EntryType.NORMAL
 
 
 class ApplyLoop:
@@ -80,9 +80,11 @@ class ApplyLoop:
         assert last.index - first.index == len(batch) - 1, (first, last, len(batch))
         assert last.term >= self._term, (last, self._term)
         self._in_batch = True
-        # Whoever waits is told on a turn of its own, even when a later entry breaks this off.
         answered: list[Proposal] = []
-        self._loop.call_soon(end_all, answered)
+        if first is not last:
+            # On a turn of its own: messages to other members leave first, and whoever waits is
+            # told even when a later entry breaks this off.
+            self._loop.call_soon(end_all, answered)
         now_s = monotonic_s()  # the end of one entry is the beginning of the next
         for entry in proposals.applying(batch):
             data = entry.data
@@ -112,6 +114,8 @@ class ApplyLoop:
             self._begin_term(last.term)
         proposals.note_applied(last.index)
         self._in_batch = False
+        if first is last:
+            end_all(answered)
         # Before the commit: the transaction that covers this batch is then the snapshot's.
         self._snapshotter.applied(last.index)
         self._backend.maybe_commit_nowait()

@@ -18,6 +18,7 @@ from kvorum.logs.logger import Level, Logger
 from kvorum.proto import entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from kvorum.proto.stand_ins import PlainGet
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.request_text import compact, entry_text, txn_text
 from kvorum.server.ports.long_reads import LongAnswer
@@ -46,17 +47,20 @@ class SlowRequests:
     def read(
         self,
         took_s: float,
-        request: RangeRequest | TxnRequest,
+        request: RangeRequest | PlainGet | TxnRequest,
         response: bytes | LongAnswer | BaseException,
     ) -> None:
         """A range, or a transaction that only reads, took too long. Waiting counts."""
-        if isinstance(request, RangeRequest):
+        if isinstance(request, RangeRequest | PlainGet):
             self._tell(took_s, READ_RANGE, lambda: compact(request), response, range_response_text)
         else:
             self._tell(took_s, READ_TXN, lambda: txn_text(request), response, txn_response_text)
 
     def long_read(
-        self, took_s: float, request: RangeRequest | TxnRequest, answer: LongAnswer | WireError
+        self,
+        took_s: float,
+        request: RangeRequest | TxnRequest,
+        answer: LongAnswer | WireError,
     ) -> None:
         """A read in steps has ended: count it, and tell of it if it was slow."""
         failed = isinstance(answer, WireError)

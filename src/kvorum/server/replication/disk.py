@@ -84,6 +84,7 @@ class DiskWriter:
         failed: Callable[[BaseException], None],
     ) -> None:
         self._wal = wal
+        self._save: Callable[..., None] = wal.save  # tests put a slow disk here
         self._loop = loop
         self._failed = failed
         self._queue: SimpleQueue[AppendJob | DiskJob | None] = SimpleQueue()
@@ -95,8 +96,8 @@ class DiskWriter:
         self._write_s = 2 * LONE_SYNC_S  # by the thread until the disk has shown itself quick
         self._begun_s = 0.0
         """When the work under way on the disk began; 0: there is none."""
-        self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
-        self._thread.start()
+        self._writer = threading.Thread(target=self._run, name="wal", daemon=True)
+        self._writer.start()
 
     def submit(self, job: AppendJob | DiskJob) -> None:
         """Hand a job over. Its `done` runs on the loop."""
@@ -145,7 +146,7 @@ class DiskWriter:
         self, hard_state: HardState | None, entries: Sequence[Entry], must_sync: bool
     ) -> None:
         begun_s = self._begun_s = monotonic_s()
-        self._wal.save(hard_state, entries, must_sync=must_sync)
+        self._save(hard_state, entries, must_sync=must_sync)
         took_s = monotonic_s() - begun_s
         self._begun_s = 0.0
         if took_s > _SLOW_FACTOR * QUICK_SYNC_S:
@@ -158,7 +159,7 @@ class DiskWriter:
         if last_state is not None:
             self.submit(AppendJob((), last_state, False, nothing))
         self._queue.put(None)
-        await asyncio.to_thread(self._thread.join)
+        await asyncio.to_thread(self._writer.join)
 
     def _run(self) -> None:
         try:

@@ -49,8 +49,8 @@ from kvorum.server.ports.peers import NoPeers
 from kvorum.server.replication.disk import AppendJob, DiskJob, DiskWriter, nothing
 from kvorum.server.replication.proposals import Proposals
 
-LOCAL_APPEND: Final = MessageType.STORAGE_APPEND
-LOCAL_APPLY: Final = MessageType.STORAGE_APPLY
+LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
+LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
 
 READ_RETRY_S: Final = 0.5
 """How long an answer about a read may take before it is asked for again. Source: etcd

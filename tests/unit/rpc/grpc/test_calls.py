@@ -51,6 +51,19 @@ async def test_an_answer_may_come_later() -> None:
     assert messages_in(client.responses[stream].body) == [b"late"]
 
 
+async def test_only_an_answer_that_no_other_can_join_is_hurried() -> None:
+    client, hurried = H2Client(), list[None]()
+    client.server.connection.hurry = lambda: hurried.append(None)
+    calls = [await later(client) for _ in range(3)]
+    for stream, future in calls:
+        assert not hurried
+        future.set_result(b"late")
+        await settle()
+        client.exchange()
+        assert messages_in(client.responses[stream].body) == [b"late"]
+    assert len(hurried) == 1
+
+
 async def test_an_error_may_come_later() -> None:
     client = H2Client()
     stream, future = await later(client)

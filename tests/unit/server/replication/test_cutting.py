@@ -137,6 +137,7 @@ async def test_a_crash_after_any_snapshot_is_started_from(tmp_path: Path) -> Non
                 assert rows(again) == before
 
 
+@pytest.mark.pure
 async def test_segments_that_a_snapshot_covers_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -24,30 +24,22 @@ from kvorum.wal import Wal, WalContents, WalSnapshot
 from tests.unit.server.members import DEADLINE_S, eventually
 
 
-class CountingWal(Wal):
-    """A real log that notes what each write held."""
-
-    saved: list[list[int]]
-
-    def save(
-        self, hard_state: HardState | None, entries: Sequence[Entry], *, must_sync: bool
-    ) -> None:
-        self.saved.append([entry.index for entry in entries])
-        super().save(hard_state, entries, must_sync=must_sync)
-
-
 class Bench:
     """A writer, and what it told."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder / "wal"
-        wal = CountingWal.create(self.folder, b"", fsync=False)
-        assert isinstance(wal, CountingWal)
-        wal.saved = []
-        self.wal = wal
+        self.wal = Wal.create(self.folder, b"", fsync=False)
+        self.saved: list[list[int]] = []
+        """What each write held."""
         self.done: list[object] = []
         self.failures: list[BaseException] = []
-        self.writer = DiskWriter(wal, asyncio.get_running_loop(), self.failures.append)
+        self.writer = DiskWriter(self.wal, asyncio.get_running_loop(), self.failures.append)
+        self.writer._save = self._save
+
+    def _save(self, state: HardState | None, entries: Sequence[Entry], *, must_sync: bool) -> None:
+        self.saved.append([entry.index for entry in entries])
+        self.wal.save(state, entries, must_sync=must_sync)
 
     def submit(self, *indexes: int, state: HardState | None = None) -> None:
         entries = [Entry(0, 1, index, b"data") for index in indexes]
@@ -83,7 +75,7 @@ async def test_what_waits_is_written_together_and_finished_in_order(bench: Bench
     go_on.set()
     await eventually(lambda: len(bench.done) == 51)
     assert bench.done == ["held", *((index,) for index in range(1, 51))]
-    assert bench.wal.saved == [list(range(1, 51))]
+    assert bench.saved == [list(range(1, 51))]
     await bench.writer.stop(None)
     assert [entry.index for entry in bench.read_back().entries] == list(range(1, 51))
 
@@ -93,7 +85,7 @@ async def test_other_work_keeps_its_place_between_appends(bench: Bench) -> None:
     seen: list[int] = []
     bench.submit(1)
     bench.writer.submit(
-        DiskJob(lambda: seen.append(len(bench.wal.saved)), lambda: bench.done.append("work"))
+        DiskJob(lambda: seen.append(len(bench.saved)), lambda: bench.done.append("work"))
     )
     bench.submit(2)
     go_on.set()
@@ -131,7 +123,7 @@ async def test_a_lone_entry_is_written_at_once_only_when_the_disk_is_quick_and_f
     )  # nothing is known of the disk yet
     bench.writer._write_s = QUICK_SYNC_S / 2
     assert bench.writer.write_now(entry, None, is_alone=True)
-    assert bench.wal.saved == [[1]]
+    assert bench.saved == [[1]]
     go_on = bench.hold()
     assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
     go_on.set()
@@ -173,7 +165,7 @@ async def test_a_disk_that_the_loop_waits_for_is_stuck_at_once(
         seen.append(bench.writer.is_stuck(DEADLINE_S))
         save(*args, **more)
 
-    monkeypatch.setattr(bench.wal, "save", look_and_save)
+    monkeypatch.setattr(bench.writer, "_save", look_and_save)
     bench.writer._write_s = QUICK_SYNC_S / 2
     assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
     bench.submit(2)

@@ -51,18 +51,16 @@ class Waiter:
 
 async def test_proposals_of_one_turn_share_a_write(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
-        wal, counts = server._disk._wal, []
-        save = wal.save
+        save, counts = server._disk._save, []
 
         def counted(state, entries, *, must_sync):  # type: ignore[no-untyped-def]
             counts.append(len(entries))
             save(state, entries, must_sync=must_sync)
 
-        wal.save = counted  # type: ignore[method-assign]
+        server._disk._save = counted
         await put_many(server, 300)
         assert max(counts) == 300
         assert len(rows(server)) == 300
-        del wal.save
 
 
 async def test_at_the_count_limit_a_proposal_is_refused_and_the_others_go_on(
