@@ -100,8 +100,10 @@ async def waste(client: Client, members: Sequence[Member]) -> None:
     """Leave much room free in the files."""
     for _ in range(60):
         newest = (await client.kv.put(b"k", VALUE)).header.revision
-    await client.kv.compact(newest)
     databases = [one.server.state.backend for one in members]
+    # What is compacted in the batch that put it never takes room.
+    await until(lambda: all(one.size_in_use() > 60 * len(VALUE) for one in databases))
+    await client.kv.compact(newest)
     await until(lambda: all(one.size() - one.size_in_use() > 500_000 for one in databases))
 
 
