@@ -19,7 +19,7 @@ from json.encoder import encode_basestring as _quoted
 from typing import Any, Final
 
 from kvorum.errors import Code
-from kvorum.proto.rpc_pb2 import ResponseHeader
+from kvorum.proto.rpc_pb2 import AlarmRequest, ResponseHeader
 from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
@@ -28,6 +28,7 @@ from kvorum.server.ports.long_reads import LongAnswer
 
 KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"
+ALARM: Final = "Maintenance/Alarm"
 TOUCHES_MAX: Final = 128
 """Ranges of keys in a line: a transaction may have thousands."""
 _REFUSALS: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
@@ -67,6 +68,8 @@ class AuditLog:
         request = call.kind.FromString(call.message)
         touches = list(touched(request))
         if method == TXN and not changes_keys(touches) and not self._takes_read(call):
+            return
+        if method == ALARM and request.action == AlarmRequest.GET and not self._takes_read(call):
             return
         if touches and not self._is_watched(touches):
             return

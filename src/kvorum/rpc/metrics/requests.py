@@ -28,6 +28,7 @@ READS: Final = frozenset(
         "Election/Observe",
         "Health/Check",
         "Health/Watch",
+        "Insight/Busiest",
     }
 )
 """Methods that change nothing. A snapshot changes nothing either, but who takes one has it all."""
@@ -55,6 +56,7 @@ _TOLD: Final = frozenset(
 
 
 _IDS: Final = frozenset({"ID", "lease", "memberID", "targetID"})
+_PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 KEY_BYTES_MAX: Final = 1024
 LISTED_MAX: Final = 16
 """URLs of a member. Also who is nobody can send a request full of them."""
@@ -112,11 +114,14 @@ def changes_keys(touches: Iterable[Touch]) -> bool:
 
 def told_fields(request: Any) -> dict[str, object]:
     """Names and numbers of a request that is not about keys."""
-    return {
+    told = {
         field.name: _told(field.name, value)
         for field, value in request.ListFields()
         if field.name in _TOLD
     }
+    if type(request).__name__ == "AuthRoleGrantPermissionRequest":
+        told["permission"] = _PERMISSIONS.get(request.perm.permType, request.perm.permType)
+    return told
 
 
 def text_of(key: bytes) -> str:

@@ -81,6 +81,21 @@ def test_of_reads_a_share_is_told_and_every_refused_one() -> None:
     assert 800 < len(some.lines) < 1200
 
 
+def test_a_list_of_alarms_is_a_read() -> None:
+    told = Lines()
+    for action in (rpc_pb2.AlarmRequest.GET, rpc_pb2.AlarmRequest.DEACTIVATE):
+        told.tell("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest(action=action))
+    assert [line["request"] for line in told.lines] == [{"action": 2}]
+
+
+@pytest.mark.parametrize(("kind", "shown"), [(0, "read"), (2, "readwrite"), (9, 9)])
+def test_a_grant_tells_what_it_permits(kind: int, shown: object) -> None:
+    told = Lines()
+    grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="app", perm={"permType": kind, "key": b"a"})
+    told.tell("/etcdserverpb.Auth/RoleGrantPermission", grant)
+    assert told.lines[0]["request"] == {"name": "app", "permission": shown}
+
+
 def test_with_prefixes_only_keys_with_them_are_told_and_what_is_not_about_keys() -> None:
     told = Lines(prefixes=(b"/registry/secrets/", b"/b/"))
     told.tell(PUT, PutRequest(key=b"/registry/pods/x"))
