@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -117,18 +118,31 @@ def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) ->
     (machines.folder / "etc" / "etcd").symlink_to(machines.folder / "pki")
     with machines.cluster(starting):
         assert machines.run(asking).count("is healthy") == 3
-        nobody = re.sub(r"--cert=\S+ --key=\S+", "--command-timeout=2s", asking)
+        nobody = re.sub(r"ETCDCTL_CERT=.*", "ETCDCTL_COMMAND_TIMEOUT=2s", asking)
         assert "unhealthy" in machines.run(nobody, code=1)
         machines.run("kvorum pki issue client laptop")
         laptop = asking.replace("root", "laptop").replace("endpoint health", "put k v")
         assert machines.run(laptop).endswith("OK\n")
         showing, renewing, revoking = commands_under("Certificates")
-        machines.run(showing)
+        machines.run(asking + showing)
         machines.run(renewing)
-        machines.run(revoking.replace("root", "laptop"))
+        machines.run(revoking)
         refused = laptop.replace("put", "--command-timeout=2s put")
         assert "OK" not in machines.run(refused, code=1)
         assert machines.run(asking).count("is healthy") == 3
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path) -> None:
+    machines = Machines(tmp_path, server_command())
+    making, starting, asking = commands_under("A secured cluster in five commands")
+    machines.run(making)
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc" / "etcd").symlink_to(tmp_path / "pki")
+    text = "".join(commands_under("Users and roles")[:3]).replace("…", "secret")
+    without_prompts = re.sub(r"(user add |--user=)\w+", r"\g<0>:secret", text)
+    with machines.cluster(starting):
+        assert '"Ymx1ZQ=="' in machines.run(asking + without_prompts)  # blue
 
 
 def test_T8_the_ca_is_replaced_and_kubeadms_files_are_made_as_the_page_says(

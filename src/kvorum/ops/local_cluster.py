@@ -100,7 +100,7 @@ class LocalCluster:
             _check_same("peer", peer_ports, [one.peer_port for one in self.members], folder)
             if secured and not self.is_secured:
                 raise LocalClusterError(
-                    f"{folder} holds a cluster without TLS; use another folder for one with it"
+                    f"{folder} holds a cluster without TLS; for one with it, name another --folder"
                 )
             for member in self.members:
                 member.extra_flags = tuple(extra_flags)

@@ -88,7 +88,7 @@ def renew(call: Call) -> None:
                 key=key_path_of(path) if call.on("new-key") else None,
                 days=call.number("days") or None,
             )
-        show_files(call, paths)
+        show_files(call, paths, "Next: copy what was renewed to its place." if paths else "")
 
 
 @command(
