@@ -30,6 +30,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from kvorum.clock import let_threads_run
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.liveness import LivenessLog
 from kvorum.mvcc.packed import PackedRecords, Piece
@@ -201,7 +202,7 @@ class KeyIndex:
     def _delete_many(self, keys: list[bytes], rows: Iterable[bytes], main: int) -> None:
         """As `delete`, of keys that stand together in `live`.
 
-        These may be all keys there are, and nothing else is done meanwhile. So what can be done for
+        These may be all keys there are, and no request is served meanwhile. So what can be done for
         all of them in one call is.
         """
         records, bury = self.records, self.bury
@@ -212,6 +213,7 @@ class KeyIndex:
                 records[key] = b"%b%b%b\0" % (row, TOMBSTONE_NUMBERS, record)
             else:
                 bury(key, record, row)
+            let_threads_run()
         self.liveness.add_deaths(main, keys)
         low = self.live.bisect_left(keys[0])
         del self.live[low : low + len(keys)]
@@ -229,6 +231,7 @@ class KeyIndex:
         keys, count = self.live_range(start, end), 1
         while some := list(islice(keys, count)):
             yield from self.records_of(some)
+            let_threads_run()
             count = min(2 * count, _WALK_KEYS)
 
     def live_keys(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:

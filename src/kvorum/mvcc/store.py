@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Protocol
 
+from kvorum.clock import let_threads_run
 from kvorum.errors import CompactedError, CorruptionError, FutureRevisionError
 from kvorum.histogram import Histogram, doubling
 from kvorum.mvcc.compaction import Compaction
@@ -205,6 +206,7 @@ class Store:
         Raises:
             CorruptionError: the bucket does not have the row.
         """
+        let_threads_run()  # one transaction may ask for a large value 100,000 times
         stored = self.backend.get(KEY, row)
         if stored is None:
             raise _lost_row(row)

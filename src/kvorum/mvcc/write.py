@@ -53,6 +53,7 @@ class WriteTxn:
         """
         store, main, changes = self._store, self._main, self._changes
         self._changes = changes + 1
+        let_threads_run()
         row = self._main_bytes + sub_suffix(changes)
         create, version = store.index.put(key, row, main)
         stored = encode_put(key, create, self._mod_field, version, value, lease)

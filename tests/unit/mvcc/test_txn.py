@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -144,6 +145,27 @@ def test_the_first_key_that_is_not_as_a_compare_says_ends_it(
     compare = Compare(key=b"k", range_end=b"l", target=VERSION, version=1)
     assert not client.txn(compare=[compare]).succeeded
     assert looked_at == [b"k0", b"k1", b"k2"]
+
+
+@pytest.mark.parametrize(
+    "txn",
+    [
+        TxnRequest(compare=[Compare(key=b"k0", target=VALUE, result=NOT_EQUAL, value=b"?")] * 100),
+        TxnRequest(success=[put_op(b"k%d" % number) for number in range(100)]),
+        TxnRequest(success=[{"request_delete_range": {"key": b"k", "range_end": b"l"}}]),
+    ],
+    ids=["compares", "puts", "deletion"],
+)
+def test_other_threads_get_turns_during_a_transaction(client: Client, txn: TxnRequest) -> None:
+    """Or no heartbeat goes out, and a long one costs a compiled member the lead."""
+    client.txn(*(put_op(b"k%d" % number) for number in range(100)))
+    called: list[tuple[str, str]] = []
+    sys.setprofile(lambda frame, event, _: called.append((event, frame.f_code.co_name)))
+    try:
+        apply_txn(client.store, txn)
+    finally:
+        sys.setprofile(None)
+    assert called.count(("call", "let_threads_run")) >= 100
 
 
 def test_all_compares_must_hold(client: Client) -> None:
