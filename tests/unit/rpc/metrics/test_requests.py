@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvorum.client.calls.methods import BUSIEST
 from kvorum.proto import election_pb2, lock_pb2, raft_auth_pb2, rpc_pb2
 from kvorum.proto.ranges import from_key_range, prefix_range
 from kvorum.proto.rpc_pb2 import (
@@ -115,7 +116,7 @@ def test_names_and_numbers_are_told_as_etcdctl_shows_them() -> None:
 
 
 def test_methods_that_only_read_are_methods() -> None:
-    names = {path.rpartition(".")[2] for path in known_methods()}
+    names = {path.rpartition(".")[2] for path in (*known_methods(), BUSIEST.path)}
     assert names >= READS
 
 
