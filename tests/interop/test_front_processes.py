@@ -62,6 +62,8 @@ def server(certificates: Certificates) -> Iterator[Server]:
     with start_server(
         extra_flags=flags, client_schemes=("http", "https"), client_port=free_port()
     ) as server:
+        # One front answers before the other is there, and its death then would fail the start.
+        wait_for(lambda: "ready to serve" in server.log_text() or None, DEADLINE_S, "no start")
         assert len(fronts_of(server.pid)) == 2
         yield server
 
