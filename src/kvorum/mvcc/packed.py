@@ -125,7 +125,7 @@ class PackedRecords:
         return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
-        """The records of keys in their order, all of which are here. Cost: 0.3 µs a neighbour."""
+        """The records of keys in their order, all of which are here. Cost: 0.6 µs a neighbour."""
         found: list[bytes] = []
         while (done := len(found)) < len(keys):
             piece = self.pieces[self.place_of(keys[done])]
