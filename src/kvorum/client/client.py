@@ -13,10 +13,12 @@ from collections.abc import Callable, Sequence
 from typing import Self
 
 from kvorum.client.auth import Auth
+from kvorum.client.background import stop
 from kvorum.client.calls.endpoint import EndpointRing
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Failure, Transport
 from kvorum.client.cluster import Cluster
+from kvorum.client.concurrency.claims import ClaimRegistry
 from kvorum.client.concurrency.session import TTL_S, Session
 from kvorum.client.kv import KV
 from kvorum.client.lease import Leases
@@ -24,7 +26,7 @@ from kvorum.client.maintenance import Maintenance
 from kvorum.client.options import ClientOptions, WatchLimits
 from kvorum.client.watch_stream import WatchStream
 from kvorum.client.watcher import Watcher
-from kvorum.errors import WireError
+from kvorum.errors import KvorumError
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:2379",)
@@ -94,6 +96,8 @@ class Client:
         self.cluster = Cluster(self._transport)
         self.maintenance = Maintenance(self._transport)
         self.auth = Auth(self._transport)
+        self.claims = ClaimRegistry(self)
+        """Shared by this client's sessions, locks and elections; not for applications."""
         self._sync_interval_s = options.auto_sync_interval_s
         self._syncing: asyncio.Task[None] | None = None
 
@@ -107,10 +111,8 @@ class Client:
 
     async def close(self) -> None:
         """End everything: watches and kept leases end with ClientClosedError, calls too."""
-        if self._syncing is not None:
-            self._syncing.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._syncing
+        await stop(self._syncing)
+        await self.claims.close()
         for stream in self._watches.values():
             await stream.close()
         await self.leases.close()
@@ -138,7 +140,7 @@ class Client:
         assert self._sync_interval_s is not None
         while True:
             await asyncio.sleep(self._sync_interval_s)
-            with contextlib.suppress(WireError):  # the endpoints that are known will do
+            with contextlib.suppress(KvorumError):  # the endpoints that are known will do
                 await self.cluster.sync()
 
     def session(self, *, ttl_s: int = TTL_S) -> Session:

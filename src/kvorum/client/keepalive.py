@@ -1,9 +1,11 @@
 """Keeping leases alive: one stream for all leases of a client.
 
-Each lease is asked for again when a third of its time is over. When the next third goes by without
-an answer the member is taken to hang, and the next endpoint is asked. A lease is over for its owner
-when the member says so (its time to live is 0), or when its whole time went by without an answer:
-then the member has let it go, or will, and nobody here can know better.
+A lease is renewed when a third of its TTL has passed. If the next third passes without a response,
+the member is taken to hang and the next endpoint is used. A lease is over for its owner when the
+member says so (TTL 0), or a TTL after the last request that was answered: the member restarted the
+TTL at some time between that request and its response.
+
+Each lease has one timer of the event loop, so a renewal costs O(log n) in the number of leases.
 
 Source: etcd client/v3 lease.go (the third, the wait for the first answer, the buffer of 16).
 """
@@ -11,11 +13,12 @@ Source: etcd client/v3 lease.go (the third, the wait for the first answer, the b
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections import deque
+from collections import OrderedDict, deque
+from collections.abc import Callable
 from time import monotonic
 from typing import Self
 
+from kvorum.client.background import spawn, stop
 from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.transport import Transport
@@ -31,7 +34,14 @@ from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 UNREAD_RESPONSES_MAX = 16
 FIRST_ANSWER_EXTRA_S = 1.0
-"""Added to the dial timeout: how long a lease may wait for its first answer."""
+"""Added to the dial timeout: the least time that a lease waits for its first response."""
+MAX_TIMER_DELAY_S = 0.5
+"""A timer that fires later than this shows that the event loop was blocked."""
+MAX_KNOWN_TTLS = 65_536
+
+_Stream = Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]
+_SendTimes = dict[int, deque[float]]
+"""When the unanswered requests of one stream were sent, by lease, oldest first."""
 
 
 class KeepAlive:
@@ -43,12 +53,15 @@ class KeepAlive:
     __slots__ = (
         "_arrived",
         "_error",
+        "_first_answer_s",
         "_keeper",
         "_responses",
+        "_timer",
         "ends_s",
         "interval_s",
         "lease_id",
         "next_s",
+        "on_end",
         "unanswered",
     )
 
@@ -57,6 +70,11 @@ class KeepAlive:
         self._responses: deque[LeaseKeepAliveResponse] = deque(maxlen=UNREAD_RESPONSES_MAX)
         self._arrived = asyncio.Event()
         self._error: WireError | None = None
+        self._first_answer_s = first_answer_s
+        """0 once the first response has arrived."""
+        self._timer: asyncio.TimerHandle | None = None
+        self.on_end: set[Callable[[], None]] = set()
+        """Called when it ends."""
         self.lease_id = lease_id
         self.next_s = monotonic()
         """When to ask for it next (time.monotonic)."""
@@ -90,6 +108,13 @@ class KeepAlive:
             await self._arrived.wait()
         return self._responses.popleft()
 
+    @property
+    def is_over(self) -> bool:
+        """Whether it has ended. Reads the clock: after a pause the timer has not fired yet."""
+        if not self._first_answer_s and monotonic() >= self.ends_s:
+            self.failed(LeaseNotFoundError())
+        return self._error is not None
+
     async def wait_over(self) -> WireError:
         """Return the reason when the lease is not kept alive any more."""
         while self._error is None:
@@ -100,24 +125,57 @@ class KeepAlive:
 
     def cancel(self) -> None:
         """Stop keeping it alive. The lease itself lives until its time is over."""
-        self._keeper.remove(self)
         self.failed(ClientClosedError())
 
-    def answered(self, response: LeaseKeepAliveResponse) -> None:
-        """Take an answer of the member."""
-        now_s = monotonic()
-        self.interval_s = response.TTL / 3
-        self.next_s = now_s + self.interval_s
+    def requested(self) -> None:
+        """Note that a renewal is being sent."""
+        self.unanswered = True
+        self.next_s = monotonic() + self.interval_s
+        self.schedule()
+
+    def answered(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
+        """Take the response to the request that was sent at `sent_s` (default: now)."""
+        sent_s = monotonic() if sent_s is None else sent_s
+        self._first_answer_s = 0.0
         self.unanswered = False
-        self.ends_s = now_s + response.TTL
+        self.interval_s = response.TTL / 3
+        self.next_s = sent_s + self.interval_s
+        self.ends_s = sent_s + response.TTL
         self._responses.append(response)
         self._arrived.set()
+        self.schedule()
 
     def failed(self, error: WireError) -> None:
         """It is over."""
-        if self._error is None:
-            self._error = error
+        if self._error is not None:
+            return
+        self._error = error
+        self._keeper.remove(self)
+        if self._timer is not None:
+            self._timer.cancel()
         self._arrived.set()
+        for callback in tuple(self.on_end):
+            callback()
+
+    def schedule(self) -> None:
+        """Set the timer to the next renewal or the deadline, whichever comes first."""
+        if self._timer is not None:
+            self._timer.cancel()
+        delay_s = min(self.next_s, self.ends_s) - monotonic()
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        now_s = monotonic()
+        if self._first_answer_s and now_s > min(self.next_s, self.ends_s) + MAX_TIMER_DELAY_S:
+            # The member had no chance to answer.
+            self.ends_s = max(self.ends_s, now_s + self._first_answer_s)
+        if now_s >= self.ends_s:
+            self.failed(LeaseNotFoundError())
+            return
+        if now_s >= self.next_s:
+            self.next_s = now_s + self.interval_s
+            self._keeper.renew(self.lease_id)
+        self.schedule()
 
 
 class LeaseKeeper:
@@ -126,19 +184,30 @@ class LeaseKeeper:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._leases: dict[int, list[KeepAlive]] = {}
-        self._changed = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._known_ttls: OrderedDict[int, tuple[int, float]] = OrderedDict()
+        """The TTL of recently granted or renewed leases, and the time from which it counts."""
+        self._due: OrderedDict[int, None] = OrderedDict()
+        self._has_due = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    def record_ttl(self, lease_id: int, ttl_s: int, sent_s: float) -> None:
+        """Remember that the lease lives for at least `ttl_s` from `sent_s`."""
+        self._known_ttls[lease_id] = ttl_s, sent_s
+        self._known_ttls.move_to_end(lease_id)
+        if len(self._known_ttls) > MAX_KNOWN_TTLS:
+            self._known_ttls.popitem(last=False)
 
     def add(self, lease_id: int) -> KeepAlive:
         first_answer_s = self._transport.options.dial_timeout_s + FIRST_ANSWER_EXTRA_S
         keep_alive = KeepAlive(self, lease_id, first_answer_s)
+        ttl_s, sent_s = self._known_ttls.get(lease_id, (0, 0.0))
+        if ttl_s > 0 and sent_s + ttl_s > keep_alive.ends_s:
+            keep_alive.ends_s = sent_s + ttl_s
+            keep_alive.interval_s = (keep_alive.ends_s - monotonic()) / 3
+        keep_alive.schedule()
         self._leases.setdefault(lease_id, []).append(keep_alive)
-        self._changed.set()
-        if not self._tasks or any(task.done() for task in self._tasks):
-            self._tasks = [
-                asyncio.create_task(self._run(), name="kvorum-keep-alive"),
-                asyncio.create_task(self._watch_ends(), name="kvorum-keep-alive-ends"),
-            ]
+        if self._task is None or self._task.done():
+            self._task = spawn(self._run(), "kvorum-keep-alive", self._fail_all)
         return keep_alive
 
     def remove(self, keep_alive: KeepAlive) -> None:
@@ -147,27 +216,20 @@ class LeaseKeeper:
             kept.remove(keep_alive)
         if not kept:
             self._leases.pop(keep_alive.lease_id, None)
-        self._changed.set()
+            self._due.pop(keep_alive.lease_id, None)
+
+    def renew(self, lease_id: int) -> None:
+        """Queue a renewal."""
+        self._due[lease_id] = None
+        self._has_due.set()
 
     async def close(self) -> None:
         """Stop everything; the leases live on until their time is over."""
-        await self._stop_tasks()
+        await stop(self._task)
         self._fail_all(ClientClosedError())
 
-    async def _stop_tasks(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        for task in self._tasks:
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
-        self._tasks = []
-
-    def _all(self) -> list[KeepAlive]:
-        return [keep_alive for kept in self._leases.values() for keep_alive in kept]
-
     def _fail_all(self, error: WireError) -> None:
-        leases, self._leases = self._all(), {}
-        for keep_alive in leases:
+        for keep_alive in [keep_alive for kept in self._leases.values() for keep_alive in kept]:
             keep_alive.failed(error)
 
     async def _run(self) -> None:
@@ -182,81 +244,60 @@ class LeaseKeeper:
                     raise
             except WireError as error:
                 if not (_may_resume(error) or self._transport.renews_token(error)):
-                    self._fail_all(error)
-                    return
+                    raise
                 await asyncio.sleep(backoff.next_delay_s())
 
-    async def _serve(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
-        """Ask and listen until either ends, and tell why."""
-        tasks = (
-            asyncio.create_task(self._listen(stream), name="kvorum-keep-alive-reader"),
-            asyncio.create_task(self._ask(stream), name="kvorum-keep-alive-writer"),
-        )
+    async def _serve(self, stream: _Stream) -> None:
+        """Write and read until either fails, and raise the reason."""
+        for lease_id, kept in self._leases.items():
+            self.renew(lease_id)  # a request on an earlier stream may have been lost
+            for keep_alive in kept:
+                keep_alive.unanswered = False
+        sent: _SendTimes = {}
+        reader = asyncio.create_task(self._read(stream, sent), name="kvorum-keep-alive-reader")
+        writer = asyncio.create_task(self._write(stream, sent), name="kvorum-keep-alive-writer")
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
             # The reader knows better why, when both have ended.
-            await (tasks[0] if tasks[0] in done else tasks[1])
+            await (reader if reader.done() else writer)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await stop(reader, writer)
             stream.cancel()
 
-    async def _listen(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
+    async def _read(self, stream: _Stream, sent: _SendTimes) -> None:
         while True:
-            self._dispatch(await stream.receive())
+            response = await stream.receive()
+            times = sent.get(response.ID)
+            if times is None:
+                continue
+            sent_s = times.popleft()
+            if not times:
+                del sent[response.ID]
+            self.record_ttl(response.ID, response.TTL, sent_s)
+            for keep_alive in tuple(self._leases.get(response.ID, ())):
+                if response.TTL > 0:
+                    keep_alive.answered(response, sent_s)
+                else:
+                    keep_alive.failed(LeaseNotFoundError())
 
-    def _dispatch(self, response: LeaseKeepAliveResponse) -> None:
-        if response.TTL <= 0:
-            for keep_alive in self._leases.pop(response.ID, []):
-                keep_alive.failed(LeaseNotFoundError())
-            return
-        for keep_alive in self._leases.get(response.ID, []):
-            keep_alive.answered(response)
-        self._changed.set()
-
-    async def _ask(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
-        """Ask for every lease whose turn has come, again and again.
+    async def _write(self, stream: _Stream, sent: _SendTimes) -> None:
+        """Send the renewals that are due.
 
         Raises:
-            ConnectionLostError: an answer is overdue, and there are other endpoints.
+            ConnectionLostError: a response is overdue, and there are other endpoints.
         """
-        has_others = len(self._transport.ring) > 1
-        for keep_alive in self._all():
-            keep_alive.next_s = 0.0  # what was asked on an earlier stream may have been lost
-            keep_alive.unanswered = False
         while True:
-            self._changed.clear()
-            now_s = monotonic()
-            for lease_id, kept in list(self._leases.items()):
-                if min(keep_alive.next_s for keep_alive in kept) <= now_s:
-                    if has_others and all(keep_alive.unanswered for keep_alive in kept):
-                        raise ConnectionLostError(
-                            "no answer to a keep-alive request", stream.endpoint.text
-                        )
-                    for keep_alive in kept:
-                        keep_alive.next_s = now_s + keep_alive.interval_s
-                        keep_alive.unanswered = True
-                    await stream.send(LeaseKeepAliveRequest(ID=lease_id))
-            await self._sleep_until(min((k.next_s for k in self._all()), default=None))
-
-    async def _watch_ends(self) -> None:
-        """End the leases whose time went by without an answer."""
-        while True:
-            self._changed.clear()
-            now_s = monotonic()
-            for keep_alive in self._all():
-                if keep_alive.ends_s <= now_s:
-                    self.remove(keep_alive)
-                    keep_alive.failed(LeaseNotFoundError())
-            await self._sleep_until(min((k.ends_s for k in self._all()), default=None))
-
-    async def _sleep_until(self, moment_s: float | None) -> None:
-        """Wait until `moment_s`, or until the leases change."""
-        timeout_s = None if moment_s is None else max(0.0, moment_s - monotonic())
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._changed.wait()
+            while not self._due:
+                self._has_due.clear()
+                await self._has_due.wait()
+            lease_id, _ = self._due.popitem(last=False)
+            kept = self._leases[lease_id]
+            if len(self._transport.ring) > 1 and all(keep_alive.unanswered for keep_alive in kept):
+                raise ConnectionLostError("no answer to a keep-alive request", stream.endpoint.text)
+            sent.setdefault(lease_id, deque()).append(monotonic())
+            for keep_alive in kept:
+                keep_alive.requested()
+            await stream.send(LeaseKeepAliveRequest(ID=lease_id))
 
 
 def _may_resume(error: WireError) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from time import monotonic
 
 from kvorum.client.calls.call import DEFAULT, Service, Timeout
 from kvorum.client.calls.methods import (
@@ -60,7 +61,10 @@ class Leases(Service):
             LeaseTtlTooLargeError: the time is too long.
         """
         request = LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
-        return await self._call(LEASE_GRANT, request, timeout_s)
+        sent_s = monotonic()
+        response = await self._call(LEASE_GRANT, request, timeout_s)
+        self._keeper.record_ttl(response.ID, response.TTL, sent_s)
+        return response
 
     async def revoke(self, lease_id: int, *, timeout_s: Timeout = DEFAULT) -> LeaseRevokeResponse:
         """End a lease and delete its keys.

@@ -15,9 +15,9 @@ A watcher is in exactly one of these places:
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import deque
 
+from kvorum.client.background import spawn, stop
 from kvorum.client.calls.methods import WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
@@ -72,7 +72,7 @@ class WatchStream:
         watcher = Watcher(self, request)
         self._create(watcher)
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run(), name="kvorum-watch")
+            self._task = spawn(self._run(), "kvorum-watch", self._fail_all)
         return watcher
 
     def forget(self, watcher: Watcher) -> None:
@@ -93,10 +93,7 @@ class WatchStream:
 
     async def close(self) -> None:
         """End the stream; every watcher ends with ClientClosedError."""
-        if self._task is not None:
-            self._task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._task
+        await stop(self._task)
         self._fail_all(ClientClosedError())
 
     # Connections, one after the other
@@ -163,7 +160,15 @@ class WatchStream:
 
     async def _serve(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
         """Read and write `stream` until no watch needs it any more."""
-        writer = asyncio.create_task(self._write(stream), name="kvorum-watch-writer")
+        is_reading = True
+
+        def on_writer_failure(error: WireError) -> None:
+            # If the connection broke, the reader learns why and the watches resume.
+            if is_reading and not isinstance(error, TransportError):
+                self._fail_all(error)
+                stream.cancel()
+
+        writer = spawn(self._write(stream), "kvorum-watch-writer", on_writer_failure)
         try:
             while self._needed:
                 response = await stream.receive()
@@ -171,9 +176,8 @@ class WatchStream:
                     await self._check_token(stream, response)
                 self._dispatch(response)
         finally:
-            writer.cancel()
-            with contextlib.suppress(asyncio.CancelledError, TransportError):
-                await writer
+            is_reading = False
+            await stop(writer)
             stream.cancel()
 
     async def _check_token(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import AsyncIterator
 from itertools import pairwise
@@ -10,11 +11,17 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, ClientClosedError, ClientOptions, DeadlineExceededError
-from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
+from kvorum.client import Client, ClientClosedError, ClientOptions, DeadlineExceededError, keepalive
+from kvorum.client.calls.methods import LEASE_GRANT, LEASE_KEEP_ALIVE
+from kvorum.client.calls.stream import Stream
 from kvorum.client.keepalive import UNREAD_RESPONSES_MAX
 from kvorum.errors import Code, LeaseNotFoundError, NoLeaderError, StatusError
-from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from kvorum.proto.rpc_pb2 import (
+    LeaseGrantRequest,
+    LeaseGrantResponse,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+)
 from tests.unit.client.fakes import FakeMember, Proxy, fail, serving, until
 
 QUICK = ClientOptions(dial_timeout_s=0.1)
@@ -29,6 +36,11 @@ class LeasingMember(FakeMember):
         self.asked: list[tuple[int, float]] = []
         self.silent = False
         self.streams[LEASE_KEEP_ALIVE.path] = self.keep_alive
+        self.unary[LEASE_GRANT.path] = self.grant
+
+    async def grant(self, request: LeaseGrantRequest, context: object) -> LeaseGrantResponse:
+        self.ttls[request.ID] = request.TTL
+        return LeaseGrantResponse(ID=request.ID, TTL=request.TTL)
 
     async def keep_alive(
         self, requests: AsyncIterator[LeaseKeepAliveRequest], context: object
@@ -192,3 +204,97 @@ async def test_a_member_without_leases_ends_them() -> None:
         with pytest.raises(StatusError) as caught:
             await anext(client.leases.keep_alive(1))
         assert caught.value.status is Code.UNIMPLEMENTED
+
+
+async def test_a_granted_lease_waits_its_whole_ttl_for_the_first_response() -> None:
+    member = LeasingMember()
+    member.silent = True
+    async with serving(member), Client([member.endpoint], options=QUICK) as client:
+        await client.leases.grant(60, lease_id=1)
+        granted, unknown = client.leases.keep_alive(1), client.leases.keep_alive(2)
+        over = asyncio.ensure_future(granted.wait_over())
+        await unknown.wait_over()
+        assert not over.done()
+        granted.cancel()
+        await over
+
+
+async def test_a_blocked_loop_does_not_use_up_the_wait_for_the_first_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    member = LeasingMember(l1=60)
+    async with serving(member), Client([member.endpoint]) as client:
+        kept = client.leases.keep_alive(1)
+        monkeypatch.setattr(keepalive, "monotonic", lambda: time.monotonic() + 10)
+        assert (await anext(kept)).TTL == 60
+
+
+async def test_the_end_of_a_lease_counts_from_the_request() -> None:
+    member = LeasingMember(l1=60)
+    async with serving(member), Client([member.endpoint]) as client:
+        kept = client.leases.keep_alive(1)
+        await anext(kept)
+        assert kept.ends_s <= member.times(1)[0] + 60
+
+
+async def test_cancelling_a_lease_during_a_round_of_renewals_leaves_the_others_alive() -> None:
+    member = LeasingMember(**{f"l{number}": 60 for number in range(1, 21)})
+    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(10):
+        kept = [client.leases.keep_alive(number) for number in range(1, 21)]
+        while not kept[0].unanswered:  # noqa: ASYNC110 - the moment lasts one turn of the loop
+            await asyncio.sleep(0)
+        kept.pop(10).cancel()
+        for keep_alive in kept:
+            assert (await anext(keep_alive)).TTL == 60
+
+
+@pytest.mark.parametrize("method", ["send", "receive"])
+@pytest.mark.parametrize("owner", ["lease", "watch"])
+async def test_a_background_task_that_dies_fails_its_owners(
+    owner: str, method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def crash(*_: object) -> None:
+        raise ZeroDivisionError
+
+    member = LeasingMember(l1=60)
+    member.silent = True
+    member.streams["/etcdserverpb.Watch/Watch"] = never_answer
+    monkeypatch.setattr(Stream, method, crash)
+    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(10):
+        responses = client.leases.keep_alive(1) if owner == "lease" else client.watch(b"k")
+        with pytest.raises(StatusError) as caught:
+            await anext(responses)
+        assert isinstance(caught.value.__cause__, ZeroDivisionError)
+
+
+async def never_answer(requests: AsyncIterator[Any], context: object) -> AsyncIterator[Any]:
+    await asyncio.Event().wait()
+    yield None
+
+
+async def test_the_work_of_a_renewal_does_not_grow_with_the_number_of_leases() -> None:
+    async def count_lines(lease_id: int) -> int:
+        lines = 0
+
+        def trace(frame: Any, event: str, _: object) -> Any:
+            nonlocal lines
+            if frame.f_code.co_filename != keepalive.__file__:
+                return None
+            lines += 1
+            return trace
+
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            await anext(client.leases.keep_alive(lease_id))
+        finally:
+            sys.settrace(previous)
+        return lines
+
+    member = LeasingMember(**{f"l{number}": 3600 for number in range(1, 304)})
+    async with serving(member), Client([member.endpoint]) as client:
+        await anext(client.leases.keep_alive(301))
+        alone = await count_lines(302)
+        for number in range(1, 301):
+            await anext(client.leases.keep_alive(number))
+        assert await count_lines(303) < 2 * alone

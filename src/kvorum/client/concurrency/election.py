@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from kvorum.client.concurrency.queueing import first_in, folder_of, key_of, wait_for_turn
-from kvorum.client.txn import compare_create, op_delete, op_get, op_put
-from kvorum.errors import NotElectionLeaderError, WireError
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
+from kvorum.client.concurrency.queueing import first_in, folder_of, key_of
+from kvorum.client.errors import DeadlineExceededError
+from kvorum.client.txn import compare_create, op_put
+from kvorum.errors import NotElectionLeaderError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
@@ -18,16 +19,17 @@ from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
 if TYPE_CHECKING:
     from kvorum.client.client import Client
 
-CLEAN_UP_TIMEOUT_S: Final = 5.0
+__all__ = ["CLEAN_UP_TIMEOUT_S", "Election"]
 
 
 class Election:
-    """Made by `Session.election`."""
+    """Made by `Session.election`. Tasks that share a session lead one after the other."""
 
     def __init__(self, client: Client, lease_id: int, name: bytes) -> None:
         self._client = client
         self._lease_id = lease_id
         self._name = name
+        self._claims = client.claims.of_lease(lease_id)
         self.key = key_of(name, lease_id)
         self.created = 0
         """Create revision of the key; 0: this session does not stand."""
@@ -35,26 +37,23 @@ class Election:
     async def campaign(self, value: bytes) -> None:
         """Stand for it, and wait until this session leads, as long as it takes.
 
-        Who gives up stands no longer.
+        A call that fails or is cancelled leaves no key. The leading task may campaign again, which
+        proclaims the value.
+
+        Raises:
+            LeaseNotFoundError: the session had ended before.
+            SessionExpiredError: the session ended meanwhile.
         """
-        response = (
-            await self._client.kv.txn()
-            .when(compare_create(self.key, "=", 0))
-            .then(op_put(self.key, value, lease=self._lease_id))
-            .orelse(op_get(self.key))
-            .commit(timeout_s=None)
-        )
-        self.created = response.header.revision
+        created = 0
+
+        def on_queued(claim: Claim) -> None:
+            nonlocal created
+            self.created = created = claim.created
+
         try:
-            if not response.succeeded:
-                found = response.responses[0].response_range.kvs[0]
-                self.created = found.create_revision
-                if found.value != value:
-                    await self.proclaim(value)
-            await wait_for_turn(self._client, self._name, self.created)
+            await self._claims.acquire(self._name, value, on_queued)
         except BaseException:
-            with contextlib.suppress(WireError, asyncio.CancelledError):
-                await self.resign(timeout_s=CLEAN_UP_TIMEOUT_S)
+            self._forget(created)
             raise
 
     async def proclaim(self, value: bytes) -> None:
@@ -63,24 +62,35 @@ class Election:
         Raises:
             NotElectionLeaderError: this session does not stand any more.
         """
-        if self.created == 0:
+        created = self.created
+        if created == 0:
             raise NotElectionLeaderError  # to compare with 0 would hold for a key that is not there
         response = (
             await self._client.kv.txn()
-            .when(compare_create(self.key, "=", self.created))
+            .when(compare_create(self.key, "=", created))
             .then(op_put(self.key, value, lease=self._lease_id))
             .commit(timeout_s=None)
         )
         if not response.succeeded:
-            self.created = 0
+            await self._end_claim(created)
             raise NotElectionLeaderError
 
     async def resign(self, *, timeout_s: float | None = None) -> None:
-        """Let the next one lead."""
-        if self.created:
-            comparison = compare_create(self.key, "=", self.created)
-            txn = self._client.kv.txn().when(comparison).then(op_delete(self.key))
-            await txn.commit(timeout_s=timeout_s)
+        """Let the next one lead. After a timeout or cancellation it goes on in the background."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._end_claim(self.created)
+        except TimeoutError:
+            raise DeadlineExceededError from None
+
+    async def _end_claim(self, created: int) -> None:
+        claim = self._claims.current.get(self.key)
+        if claim is not None and created and claim.created == created:
+            await (claim.release() if claim.is_held else claim.withdraw())
+        self._forget(created)
+
+    def _forget(self, created: int) -> None:
+        if self.created == created:  # the next task may be using this object by now
             self.created = 0
 
     async def leader(self) -> KeyValue | None:

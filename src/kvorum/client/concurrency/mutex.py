@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
-from kvorum.client.concurrency.queueing import first_operation, key_of, wait_for_turn
-from kvorum.client.txn import compare_create, op_get, op_put
-from kvorum.errors import SessionExpiredError, WireError
-from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
+from kvorum.client.concurrency.queueing import key_of
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
 
-CLEAN_UP_TIMEOUT_S: Final = 5.0
+__all__ = ["CLEAN_UP_TIMEOUT_S", "Mutex"]
 
 
 class Mutex:
-    """Made by `Session.lock`. `async with` holds it; or `acquire` and `release`."""
+    """Made by `Session.lock`. `async with` holds it; or `acquire` and `release`.
+
+    Tasks that share a session take turns. The task that holds the lock may acquire it again.
+    """
 
     def __init__(self, client: Client, lease_id: int, name: bytes) -> None:
-        self._client = client
-        self._lease_id = lease_id
+        self._claims = client.claims.of_lease(lease_id)
         self._name = name
+        self._claim: Claim | None = None
+        self._is_used = False
         self.key = key_of(name, lease_id)
         """The key that stands for the holder."""
         self.created = 0
@@ -32,50 +33,37 @@ class Mutex:
         """The revision when the lock was acquired."""
 
     async def __aenter__(self) -> Self:
+        held = self._claims.held_by_current_task(self.key)
         await self.acquire()
+        if held is not None and held is self._claim:
+            held.nested_blocks += 1
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.release()
+        if self._claim is not None and self._claim.nested_blocks:
+            self._claim.nested_blocks -= 1
+        else:
+            await self.release()
 
     async def acquire(self) -> None:
-        """Wait for the lock, as long as it takes. Who gives up leaves the queue.
+        """Wait for the lock, as long as it takes. A call that fails or is cancelled leaves no key.
 
         Raises:
+            LeaseNotFoundError: the session had ended before.
             SessionExpiredError: the session ended meanwhile.
         """
-        owner = await self._enter()
-        if owner is None or owner.create_revision == self.created:
-            return
-        try:
-            await wait_for_turn(self._client, self._name, self.created)
-            response = await self._client.kv.get(self.key, timeout_s=None)
-        except BaseException:
-            await self._leave()
-            raise
-        if not response.kvs or response.kvs[0].create_revision != self.created:
-            raise SessionExpiredError
-        self.revision = response.header.revision
+        self._is_used = True
+        self._claim = claim = await self._claims.acquire(self._name, b"")
+        self.created, self.revision = claim.created, claim.revision
 
     async def release(self) -> None:
-        """Let the next one in."""
-        await self._client.kv.delete(self.key, timeout_s=None)
-
-    async def _enter(self) -> KeyValue | None:
-        """Stand in the queue; the key whose turn it is."""
-        response = (
-            await self._client.kv.txn()
-            .when(compare_create(self.key, "=", 0))
-            .then(op_put(self.key, b"", lease=self._lease_id), first_operation(self._name))
-            .orelse(op_get(self.key), first_operation(self._name))
-            .commit(timeout_s=None)
-        )
-        self.revision = self.created = response.header.revision
-        if not response.succeeded:
-            self.created = response.responses[0].response_range.kvs[0].create_revision
-        owners = response.responses[1].response_range.kvs
-        return owners[0] if owners else None
-
-    async def _leave(self) -> None:
-        with contextlib.suppress(WireError, asyncio.CancelledError):
-            await self._client.kv.delete(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)
+        """Let the next one in. If the call is cancelled, the release goes on in the background."""
+        claim = self._claims.current.get(self.key)
+        if claim is None and not self._is_used:
+            claim = await self._claims.reserve(self._name)  # the Lock service may have put the key
+            await claim.release()
+        elif claim is not None and claim.is_held:
+            # A repeated release, or one after a failed acquire, must not end another task's hold.
+            is_ours = claim is self._claim or claim.task is asyncio.current_task()
+            if is_ours or not self._is_used:
+                await claim.release()

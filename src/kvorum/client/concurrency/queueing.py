@@ -9,8 +9,10 @@ elections".
 
 from __future__ import annotations
 
+import contextlib
 from typing import TYPE_CHECKING
 
+from kvorum.errors import CompactedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp, ResponseHeader
@@ -69,8 +71,14 @@ async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
 
 
 async def wait_deleted(client: Client, key: bytes, from_revision: int) -> None:
-    """Return when `key` is deleted, at `from_revision` or later."""
-    async with client.watch(key, start_revision=from_revision) as watcher:
-        async for response in watcher:
-            if any(event.type == Event.DELETE for event in response.events):
-                return
+    """Return when `key` may have been deleted, at `from_revision` or later."""
+    await wait_for_event(client, key, Event.DELETE, from_revision)
+
+
+async def wait_for_event(client: Client, key: bytes, kind: int, from_revision: int) -> None:
+    """Return at an event of this kind, or when a compaction may have hidden one."""
+    with contextlib.suppress(CompactedError):
+        async with client.watch(key, start_revision=from_revision) as watcher:
+            async for response in watcher:
+                if any(event.type == kind for event in response.events):
+                    return

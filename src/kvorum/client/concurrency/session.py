@@ -9,16 +9,19 @@ What is put with the session's lease goes with it: the locks it holds, the elect
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final, Self
 
+from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.election import Election
 from kvorum.client.concurrency.mutex import Mutex
-from kvorum.client.errors import ClientClosedError
+from kvorum.client.errors import ClientClosedError, DeadlineExceededError
 from kvorum.errors import WireError
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
+    from kvorum.client.concurrency.claims import LeaseClaims
     from kvorum.client.keepalive import KeepAlive
 
 TTL_S: Final = 60
@@ -35,6 +38,8 @@ class Session:
         self._client = client
         self._ttl_s = ttl_s if ttl_s > 0 else TTL_S
         self._kept: KeepAlive | None = None
+        self._claims: LeaseClaims | None = None
+        """The client refers to them weakly: they last as long as the session."""
         self.lease_id = 0
 
     async def __aenter__(self) -> Self:
@@ -46,9 +51,21 @@ class Session:
 
     async def start(self, *, timeout_s: float | None = None) -> None:
         """Get the lease; waits for a member as long as it takes, or `timeout_s`."""
+        deadline = Deadline(timeout_s)
         response = await self._client.leases.grant(self._ttl_s, timeout_s=timeout_s)
+        kept = self._client.leases.keep_alive(response.ID)
+        try:
+            # The grant may have waited long for a member. Only a renewal dates the lease's end.
+            async with asyncio.timeout(deadline.left_s()):
+                await anext(kept)
+        except BaseException as error:
+            kept.cancel()
+            if isinstance(error, TimeoutError):
+                raise DeadlineExceededError from None
+            raise
         self.lease_id = response.ID
-        self._kept = self._client.leases.keep_alive(self.lease_id)
+        self._claims = self._client.claims.of_lease(response.ID)
+        self._claims.keep_alive = self._kept = kept
 
     async def wait_over(self) -> WireError:
         """Return the reason when the lease has ended, or cannot be kept alive any more."""

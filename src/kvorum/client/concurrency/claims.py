@@ -1,0 +1,308 @@
+"""The keys that a client has in the queues of locks and elections.
+
+etcd names such a key after its lease, so all tasks of a session have the same one. They take turns
+at it through a local lock, which is held from before the key is put until it is known to be gone.
+The put and the delete run in tasks of their own: a cancelled caller cannot leave the key behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from kvorum.client.background import stop
+from kvorum.client.concurrency.queueing import (
+    first_operation,
+    key_of,
+    wait_for_event,
+    wait_for_turn,
+)
+from kvorum.client.errors import ClientClosedError
+from kvorum.client.txn import compare_create, op_delete, op_get, op_put
+from kvorum.errors import LeaseNotFoundError, SessionExpiredError, UnavailableError, WireError
+from kvorum.proto.kv_pb2 import Event
+
+if TYPE_CHECKING:
+    from kvorum.client.client import Client
+    from kvorum.client.keepalive import KeepAlive
+
+T = TypeVar("T")
+
+CLEAN_UP_TIMEOUT_S: Final = 5.0
+"""Of one attempt to delete a key, and how long a failed acquire waits for the deletion."""
+
+
+class ClaimRegistry:
+    """The claims of one client, by lease, and their background tasks."""
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.is_closed = False
+        self._leases: WeakValueDictionary[int, LeaseClaims] = WeakValueDictionary()
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def of_lease(self, lease_id: int) -> LeaseClaims:
+        """Return the one object that all current users of the lease share."""
+        return self._leases.setdefault(lease_id, LeaseClaims(self, lease_id))
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run `work` until it ends or the client is closed, whether or not it is awaited."""
+        task = asyncio.create_task(work, name="kvorum-claim")
+        self._tasks.add(task)
+        task.add_done_callback(self._on_done)
+        return task
+
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # the caller may have left
+
+    async def close(self) -> None:
+        self.is_closed = True
+        await stop(*self._tasks)
+
+
+class LeaseClaims:
+    """The claims that are made with one lease."""
+
+    def __init__(self, registry: ClaimRegistry, lease_id: int) -> None:
+        self.registry = registry
+        self.lease_id = lease_id
+        self.keep_alive: KeepAlive | None = None
+        """None: the lease is not a session's, and only the cluster knows whether it lives."""
+        self.current: dict[bytes, Claim] = {}
+        """The claim that has the local lock, by key."""
+        self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        self._reaped_names: set[bytes] = set()
+
+    @property
+    def is_over(self) -> bool:
+        return self.keep_alive is not None and self.keep_alive.is_over
+
+    def held_by_current_task(self, key: bytes) -> Claim | None:
+        claim = self.current.get(key)
+        if claim is None or claim.task is not asyncio.current_task():
+            return None
+        return claim if claim.is_held and not claim.is_releasing else None
+
+    async def acquire(
+        self, name: bytes, value: bytes, on_queued: Callable[[Claim], None] = lambda _: None
+    ) -> Claim:
+        """Queue up under `name`, and return when the key is the oldest.
+
+        Raises:
+            LeaseNotFoundError: the lease had ended before.
+            SessionExpiredError: it ended meanwhile, or the key was deleted.
+        """
+        if self.is_over:
+            raise ClientClosedError if self.registry.is_closed else LeaseNotFoundError
+        claim = self.held_by_current_task(key_of(name, self.lease_id))
+        if claim is not None:
+            async with self.while_alive():
+                is_intact = await claim.confirm(value)
+            if is_intact:
+                on_queued(claim)
+                return claim
+            await claim.release()
+        claim = None
+        try:
+            async with self.while_alive():
+                claim = await self.reserve(name)
+                is_first = await claim.enqueue(value)
+                on_queued(claim)
+                if not is_first:
+                    await wait_for_turn(self.registry.client, name, claim.created)
+                if not (is_first or await claim.confirm()) or claim.is_withdrawn:
+                    raise SessionExpiredError
+        except BaseException:
+            if claim is not None:
+                await asyncio.wait([claim.start_release()], timeout=CLEAN_UP_TIMEOUT_S)
+            raise
+        claim.is_held = True
+        return claim
+
+    async def reserve(self, name: bytes) -> Claim:
+        """Wait until no other task of this client uses the key."""
+        lock = self._locks.setdefault(name, asyncio.Lock())
+        await lock.acquire()
+        claim = Claim(self, name, lock)
+        self.current[claim.key] = claim
+        return claim
+
+    @asynccontextmanager
+    async def while_alive(self) -> AsyncIterator[None]:
+        """Interrupt the block when the session ends; never leave it normally after that."""
+        callbacks = set() if self.keep_alive is None else self.keep_alive.on_end
+        timeout = asyncio.timeout(0 if self.is_over else None)
+
+        def interrupt() -> None:
+            timeout.reschedule(0)
+
+        with suppress(TimeoutError):
+            async with timeout:
+                callbacks.add(interrupt)
+                try:
+                    yield
+                finally:
+                    callbacks.discard(interrupt)
+        if self.is_over:
+            raise ClientClosedError if self.registry.is_closed else SessionExpiredError
+
+    async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Repeat `attempt` while the cluster is unavailable. The lease's end does its work too."""
+        backoff = self.registry.client.transport.backoff()
+        while True:
+            try:
+                return await attempt()
+            except UnavailableError:
+                if self.is_over:
+                    return None
+            await asyncio.sleep(backoff.next_delay_s())
+
+    def reap(self, name: bytes) -> None:
+        """Delete the key whenever it appears without a claim, for the rest of the session.
+
+        A put whose outcome is unknown may still be committed, at any later time.
+        """
+        if name not in self._reaped_names:
+            self._reaped_names.add(name)
+            self.registry.spawn(self._reap(name))
+
+    async def _reap(self, name: bytes) -> None:
+        client, key = self.registry.client, key_of(name, self.lease_id)
+
+        async def delete_or_wait() -> None:
+            response = await client.kv.get(key, timeout_s=None)
+            if response.kvs:
+                await (await self.reserve(name)).release()
+            else:
+                await wait_for_event(client, key, Event.PUT, response.header.revision + 1)
+
+        try:
+            async with self.while_alive():
+                while not self.is_over:
+                    await self.retry(delete_or_wait)
+        finally:
+            self._reaped_names.discard(name)
+
+
+class Claim:
+    """One use of a key, from its put to its deletion."""
+
+    def __init__(self, lease: LeaseClaims, name: bytes, lock: asyncio.Lock) -> None:
+        self._lease = lease
+        self._kv = lease.registry.client.kv
+        self._name = name
+        self._lock = lock
+        self._put: asyncio.Task[bool] | None = None
+        self._release: asyncio.Task[None] | None = None
+        self.key = key_of(name, lease.lease_id)
+        self.task = asyncio.current_task()
+        self.created = 0
+        """The key's create revision; 0: not known."""
+        self.revision = 0
+        """When the key was last seen."""
+        self.is_held = False
+        self.is_withdrawn = False
+        self.nested_blocks = 0
+        """`async with` blocks that were entered while it was held; leaving them keeps it."""
+
+    @property
+    def is_releasing(self) -> bool:
+        return self._release is not None
+
+    async def enqueue(self, value: bytes) -> bool:
+        """Put the key, and return whether it is the oldest."""
+        self._put = self._lease.registry.spawn(self._put_key(value))
+        return await _result(self._put)
+
+    async def _put_key(self, value: bytes) -> bool:
+        # A key that exists keeps its place.
+        put = op_put(self.key, value, lease=self._lease.lease_id)
+        txn = self._kv.txn().when(compare_create(self.key, "=", 0))
+        txn = txn.then(put, first_operation(self._name))
+        response = await txn.orelse(op_get(self.key)).commit(timeout_s=None)
+        self.revision = response.header.revision
+        if response.succeeded:
+            self.created = self.revision
+            return response.responses[1].response_range.kvs[0].create_revision == self.created
+        self.created = response.responses[0].response_range.kvs[0].create_revision
+        await self.confirm(value)
+        return False
+
+    async def confirm(self, value: bytes | None = None) -> bool:
+        """Return whether the key still exists, and give it `value` if it has another."""
+        response = await self._kv.get(self.key, timeout_s=None)
+        self.revision = response.header.revision
+        if not response.kvs or response.kvs[0].create_revision != self.created:
+            return False
+        if value is None or response.kvs[0].value == value:
+            return True
+        txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
+        txn = txn.then(op_put(self.key, value, lease=self._lease.lease_id))
+        return (await txn.commit(timeout_s=None)).succeeded
+
+    async def withdraw(self) -> None:
+        """Delete the key of a claim that another task waits with. That task will fail."""
+        self.is_withdrawn = True
+        await _result(self._lease.registry.spawn(self._lease.retry(self._delete_key)))
+
+    async def release(self) -> None:
+        """Delete the key, and let the next task use it."""
+        await _result(self.start_release())
+
+    def start_release(self) -> asyncio.Task[None]:
+        if self._release is None:
+            self._release = self._lease.registry.spawn(self._run_release())
+        return self._release
+
+    async def _run_release(self) -> None:
+        try:
+            if self._lease.registry.is_closed:
+                raise ClientClosedError
+            if await self._may_have_key():
+                await self._lease.retry(self._delete_key)
+        except WireError:
+            if self.is_held:
+                self._release = None  # it is still held, and the holder may try again
+            raise
+        finally:
+            if self._release is not None:
+                del self._lease.current[self.key]
+                self._lock.release()
+
+    async def _may_have_key(self) -> bool:
+        """Wait for the outcome of the put: a delete must not overtake it."""
+        if self._put is None or self.created:
+            return True
+        try:
+            async with self._lease.while_alive():
+                await self._put
+        except UnavailableError as error:
+            if error.maybe_done:
+                self._lease.reap(self._name)
+            return error.maybe_done or bool(self.created)
+        except WireError:
+            return bool(self.created)
+        return True
+
+    async def _delete_key(self) -> None:
+        if not self.created:
+            found = (await self._kv.get(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)).kvs
+            if not found:
+                return
+            self.created = found[0].create_revision
+        # Without the compare, an attempt that arrives late would delete the next holder's key.
+        txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
+        await txn.then(op_delete(self.key)).commit(timeout_s=CLEAN_UP_TIMEOUT_S)
+
+
+async def _result(task: asyncio.Task[T]) -> T:
+    """Wait for a task of the registry, without passing a cancellation on to it."""
+    await asyncio.wait([task])
+    if task.cancelled():
+        raise ClientClosedError
+    return task.result()

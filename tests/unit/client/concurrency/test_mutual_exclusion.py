@@ -1,0 +1,249 @@
+"""Locks and elections have one holder, whatever happens to tasks, requests and leases."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+import pytest
+
+from kvorum.client import Client, ConnectionLostError, Session, keepalive
+from kvorum.client.calls.methods import TXN
+from kvorum.client.calls.transport import Transport
+from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
+from tests.seeds import seeds
+from tests.servers import Server, start_server
+from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of, wait_for_keys
+
+
+@pytest.fixture(scope="module")
+def member() -> Iterator[Server]:
+    with start_server() as server:
+        yield server
+
+
+class Network:
+    """Decides the fate of each transaction: `ok`, `response lost` or `delayed`."""
+
+    def __init__(self) -> None:
+        self.next_fate: Callable[[], str] = lambda: "ok"
+        self.delayed: list[Callable[[], Any]] = []
+        """Requests that were reported as lost, and have not reached the member yet."""
+
+    async def deliver(self) -> None:
+        while self.delayed:
+            with suppress(WireError):
+                await self.delayed.pop()()
+
+
+@pytest.fixture
+def network(monkeypatch: pytest.MonkeyPatch) -> Network:
+    network, unary = Network(), Transport.unary
+
+    async def lossy(transport: Transport, method: Any, request: Any, **options: Any) -> Any:
+        fate = network.next_fate() if method.path == TXN.path else "ok"
+        if fate == "delayed":
+            network.delayed.append(lambda: unary(transport, method, request, **options))
+        else:
+            response = await unary(transport, method, request, **options)
+            if fate == "ok":
+                return response
+        raise ConnectionLostError(fate)
+
+    monkeypatch.setattr(Transport, "unary", lossy)
+    return network
+
+
+def once(fate: str) -> Callable[[], str]:
+    fates = iter([fate])
+    return lambda: next(fates, "ok")
+
+
+class Contest:
+    """Tasks that fight for one name, through a few shared sessions."""
+
+    def __init__(self, client: Client, name: bytes, rng: random.Random) -> None:
+        self.client, self.name, self.rng = client, name, rng
+        self.sessions: list[Session] = []
+        self.revoked: set[int] = set()
+        self.holders: dict[object, int] = {}
+        """The lease of each task that is in the critical section."""
+        self.tokens: list[int] = []
+
+    async def attempt(self) -> None:
+        session = self.rng.choice(self.sessions)
+        if self.rng.random() < 0.5:
+            async with session.lock(self.name) as mutex:
+                await self.hold(session, mutex.created)
+        else:
+            election = session.election(self.name)
+            await election.campaign(b"value")
+            try:
+                await self.hold(session, election.created)
+            finally:
+                await election.resign()
+
+    async def hold(self, session: Session, token: int) -> None:
+        self.holders[task := asyncio.current_task()] = session.lease_id
+        try:
+            alive = [lease for lease in self.holders.values() if lease not in self.revoked]
+            assert len(alive) <= 1
+            if session.lease_id not in self.revoked:
+                assert token > max(self.tokens, default=0)
+                self.tokens.append(token)
+                key = session.lock(self.name).key
+                found = (await self.client.kv.get(key)).kvs
+                is_held = bool(found) and found[0].create_revision == token
+                assert is_held or session.lease_id in self.revoked
+            await asyncio.sleep(self.rng.random() / 200)
+        finally:
+            del self.holders[task]
+
+    async def work(self) -> None:
+        for _ in range(8):
+            task = asyncio.create_task(self.attempt())
+            for _ in range(self.rng.choice([0, 0, 1, 2])):
+                await asyncio.wait([task], timeout=self.rng.expovariate(100))
+                task.cancel()
+            await asyncio.wait([task])
+            if not task.cancelled():
+                with suppress(ConnectionLostError, SessionExpiredError, LeaseNotFoundError):
+                    task.result()
+
+    async def disturb(self, network: Network, stack: AsyncExitStack) -> None:
+        while True:
+            await asyncio.sleep(self.rng.expovariate(30))
+            await network.deliver()
+            if self.rng.random() < 0.2:
+                fresh = await stack.enter_async_context(self.client.session())
+                self.sessions.append(fresh)
+                lease_id = self.sessions.pop(0).lease_id
+                self.revoked.add(lease_id)
+                await self.client.leases.revoke(lease_id)
+
+
+async def test_locks_stay_exclusive_under_cancellation_loss_and_expiry(
+    member: Server, network: Network
+) -> None:
+    for seed in seeds(3):
+        rng = random.Random(seed)
+        network.next_fate = lambda rng=rng: rng.choice(["response lost", "delayed", *["ok"] * 14])
+        async with Client([member.target]) as client, AsyncExitStack() as stack:
+            contest = Contest(client, b"contest%d" % seed, rng)
+            for _ in range(3):
+                contest.sessions.append(await stack.enter_async_context(client.session()))
+            async with asyncio.timeout(3 * DEADLINE_S), asyncio.TaskGroup() as tasks:
+                disturbing = tasks.create_task(contest.disturb(network, stack))
+                await asyncio.wait([tasks.create_task(contest.work()) for _ in range(8)])
+                disturbing.cancel()
+            assert contest.tokens
+            network.next_fate = lambda: "ok"
+            await network.deliver()
+            await wait_for_keys(client, contest.name + b"/", 0)
+
+
+@pytest.mark.parametrize("shares_mutex", [False, True])
+async def test_tasks_that_share_a_session_take_turns(member: Server, shares_mutex: bool) -> None:
+    inside = 0
+
+    async def work() -> None:
+        nonlocal inside
+        async with shared if shares_mutex else session.lock(b"turns"):
+            inside += 1
+            assert len(await keys_of(client, b"turns/")) == inside == 1
+            inside -= 1
+
+    async with Client([member.target]) as client, client.session() as session:
+        shared = session.lock(b"turns")
+        await asyncio.wait_for(asyncio.gather(*(work() for _ in range(5))), DEADLINE_S)
+
+
+async def test_leaving_a_nested_block_keeps_the_lock(member: Server) -> None:
+    async with Client([member.target]) as client, client.session() as session:
+        async with asyncio.timeout(DEADLINE_S), session.lock(b"nested") as outer:
+            async with session.lock(b"nested"), outer:
+                pass
+            assert await keys_of(client, b"nested/") == [outer.key]
+        assert await keys_of(client, b"nested/") == []
+
+
+async def test_a_repeated_release_does_not_end_the_hold_of_another_task(member: Server) -> None:
+    async with Client([member.target]) as client, client.session() as session:
+        async with session.lock(b"twice") as first:
+            pass
+        await asyncio.create_task(session.lock(b"twice").acquire())
+        await first.release()
+        assert await keys_of(client, b"twice/") == [first.key]
+
+
+async def test_a_candidate_whose_lease_ended_does_not_win(member: Server) -> None:
+    async with (
+        Client([member.target]) as client,
+        client.session() as leader,
+        client.session() as candidate,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        await leader.election(b"ended").campaign(b"1")
+        waiting = asyncio.create_task(candidate.election(b"ended").campaign(b"2"))
+        await wait_for_keys(client, b"ended/", 2)
+        await client.leases.revoke(candidate.lease_id)
+        await leader.close()
+        with pytest.raises(SessionExpiredError):
+            await waiting
+
+
+async def test_a_session_that_paused_for_its_ttl_gets_no_lock(
+    member: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Client([member.target]) as client, client.session(ttl_s=60) as session:
+        acquiring = asyncio.create_task(session.lock(b"paused").acquire())
+        await asyncio.sleep(0)
+        monkeypatch.setattr(keepalive, "monotonic", lambda: time.monotonic() + 60)
+        with pytest.raises(SessionExpiredError):
+            await acquiring
+        with pytest.raises(LeaseNotFoundError):
+            await session.lock(b"paused").acquire()
+
+
+async def test_a_waiter_fails_as_soon_as_its_session_ends(member: Server) -> None:
+    async with (
+        Client([member.target]) as client,
+        client.session() as holder,
+        client.session() as waiter,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        await holder.lock(b"soon").acquire()
+        waiting = [asyncio.create_task(waiter.lock(b"soon").acquire()) for _ in range(2)]
+        await wait_for_keys(client, b"soon/", 2)
+        await waiter.close()
+        for task in waiting:
+            with pytest.raises(SessionExpiredError):
+                await task
+
+
+@pytest.mark.parametrize("fate", ["response lost", "delayed"])
+async def test_a_put_with_an_unknown_outcome_leaves_no_key(
+    member: Server, network: Network, fate: str
+) -> None:
+    async with Client([member.target]) as client, client.session() as session:
+        network.next_fate = once(fate)
+        with pytest.raises(ConnectionLostError):
+            await session.lock(b"unknown").acquire()
+        await network.deliver()
+        await wait_for_keys(client, b"unknown/", 0)
+
+
+async def test_a_delete_that_arrives_late_spares_the_next_holder(
+    member: Server, network: Network
+) -> None:
+    async with Client([member.target]) as client, client.session() as session:
+        async with session.lock(b"late"):
+            network.next_fate = once("delayed")
+        assert network.delayed
+        async with session.lock(b"late") as mutex:
+            await network.deliver()
+            assert await keys_of(client, b"late/") == [mutex.key]
