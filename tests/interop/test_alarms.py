@@ -161,6 +161,11 @@ def test_an_alarm_forbids_what_stocks_forbids(
             member.server.restart(wait=False)
             wait_until(member.answers, "the member is back")
         told.append((raised, member.verdicts(), member.errors()))
+    if kind == NOSPACE:
+        # Stock 3.5.1 overlooks a nested put and later versions do not, so we never propose one.
+        theirs = told[1][1]
+        assert theirs["txn nested put"] != theirs["txn put"]
+        theirs["txn nested put"] = theirs["txn put"]
     assert told[0] == told[1]
 
 

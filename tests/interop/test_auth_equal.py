@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
+from kvorum.auth.rights import is_range
 from kvorum.proto import rpc_pb2
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
 from kvorum.proto.rpc_pb2 import AuthStatusResponse
@@ -26,6 +27,7 @@ ANSWER_S = 20
 VERSIONS = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
 
 BUCKETS = (b"auth", b"authUsers", b"authRoles")
+INVALID_RANGE = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: invalid auth management")
 QUICK = "--bcrypt-cost=4"
 HASH = re.compile(rb"\x12<\$2a\$04\$[./A-Za-z0-9]{53}")
 """A password in a row of authUsers: its salt differs each time."""
@@ -125,6 +127,10 @@ def test_users_and_roles_are_those_of_stock(version: str, seed: int, tmp_path: P
         reference, member = Caller(theirs), Caller(ours)
         for step in range(STEPS):
             method, fields = requests.any()
+            if version != "3.6" and "perm" in fields and not is_range(fields["perm"]):
+                # Old stock stores an empty range and new stock does not, so we never propose one.
+                assert member.call(method, fields) == INVALID_RANGE
+                continue
             expected = reference.call(method, fields)
             assert member.call(method, fields) == expected, (step, method, fields)
             if version != "3.4":

@@ -1,18 +1,17 @@
-"""Who may do what, while authentication is enabled. While it is disabled, everybody may.
+"""RBAC decisions. While authentication is disabled, everything is permitted.
 
-A write is judged when its entry is applied, on every member alike: by the users and roles that the
-log has made until then, and by the user and revision that the entry names. So the rules are those
-of the presented version, holes included: 3.5.1 and 3.4 look neither into nested transactions nor at
-what a put in a transaction reads or attaches. `check_whole` is for the door of a member, where
-nobody gets through these holes, whatever version is presented.
+The `check_*` methods serve the authorization gate, which always applies the strictest rules.
+`check_entry` repeats the check when an entry is applied, from replicated state alone, so that all
+members decide alike. Below cluster version 3.6 it follows stock 3.4 and 3.5, which look neither
+into nested transactions nor at what a put in a transaction reads or attaches.
 
-Source: answers of stock 3.4.23, 3.5.1 and 3.6.16, and what they apply of each other's entries.
+Source: responses of stock 3.4.23, 3.5.1 and 3.6.16, and what they apply of each other's entries.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple, final
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, Protocol, final
 
 from kvorum.auth.rights import Rights
 from kvorum.auth.store import AuthStore
@@ -31,21 +30,24 @@ from kvorum.proto.rpc_pb2 import (
     DeleteRangeRequest,
     LeaseRevokeRequest,
     PutRequest,
-    RangeRequest,
     TxnRequest,
 )
 from kvorum.proto.stand_ins import PlainTxn
+from kvorum.proto.txns import txn_parts
 
 
 class AuthInfo(NamedTuple):
-    """Who asks, as a log entry tells it."""
+    """The identity in a log entry's header."""
 
     user: bytes
     revision: int
-    """Of users and roles when the user was known to be this one; 0: nobody says who asks."""
+    """The auth revision at which the user was identified; 0: there is no user."""
 
 
 NOBODY: Final = AuthInfo(b"", 0)
+
+NEVER_STALE: Final = 2**63 - 1
+"""An auth revision that no change of users or roles overtakes."""
 
 _ADMIN: Final = (
     AuthEnableRequest,
@@ -63,142 +65,152 @@ _ADMIN: Final = (
 """Requests that need the root role."""
 
 
+class LeaseKeys(Protocol):
+    """The keys attached to leases. An unknown lease has none."""
+
+    def has_keys(self, lease_id: int) -> bool: ...
+    def all_keys(self, lease_id: int, predicate: Callable[[bytes], bool]) -> bool: ...
+
+
 @final
 class Guard:
-    """Decides who may do what while authentication is enabled.
+    """Decides who may do what.
 
-    What is not permitted raises an error, and nothing was changed.
-
-    It is UserEmptyError (nobody says who asks), AuthOldRevisionError (users or roles have changed
-    since the user was known) or PermissionDeniedError.
+    A denial is UserEmptyError (there is no user), AuthOldRevisionError (users or roles have changed
+    since the user was identified), UserNotFoundError or PermissionDeniedError.
 
     Args:
         store: the users and roles.
-        keys_of: the keys that are attached to a lease, by its id; none for an unknown lease.
-        has_newer_rules: those of 3.6.
+        leases: the keys of each lease.
+        is_strict: whether the cluster version applies entries by the rules of 3.6.
+        has_newer_texts: word errors as 3.6 does. No decision depends on it.
     """
 
     def __init__(
         self,
         store: AuthStore,
-        keys_of: Callable[[int], Iterable[bytes]],
+        leases: LeaseKeys,
         *,
-        has_newer_rules: bool,
+        is_strict: Callable[[], bool],
+        has_newer_texts: bool,
     ) -> None:
         self._store = store
-        self._keys_of = keys_of
-        self._has_newer_rules = has_newer_rules
-        self._checks: dict[type, Callable[[AuthInfo, Any], None]] = {
-            PutRequest: self._put,
-            DeleteRangeRequest: self._delete_range,
-            RangeRequest: self._range,
-            TxnRequest: self._txn_whole if has_newer_rules else self._txn,
-            LeaseRevokeRequest: self._lease_revoke,
-            **dict.fromkeys(_ADMIN, self._admin),
+        self._leases = leases
+        self._is_strict = is_strict
+        self._has_newer_texts = has_newer_texts
+        self._entry_checks: dict[type, Callable[[AuthInfo, Any], None]] = {
+            PutRequest: self.check_put,
+            DeleteRangeRequest: self.check_delete_range,
+            TxnRequest: self._check_txn_entry,
+            LeaseRevokeRequest: lambda who, request: self.check_lease_write(who, request.ID),
+            **dict.fromkeys(_ADMIN, lambda who, _: self.check_admin(who)),
         }
 
-    def check(self, who: AuthInfo, request: Any) -> None:
-        """Judge a request as every member of the presented version does."""
-        check = self._checks.get(request.__class__)
+    # Log entries.
+
+    def check_entry(self, who: AuthInfo, request: Any) -> None:
+        """Check a committed request as every member of the cluster does."""
+        check = self._entry_checks.get(request.__class__)
         if check is not None and self._store.enabled:
             check(who, request)
 
-    def check_whole(self, who: AuthInfo, request: TxnRequest) -> None:
-        """Judge a transaction with all that is in it, whatever version is presented."""
-        if self._store.enabled:
-            self._txn_whole(who, request)
+    def _check_txn_entry(self, who: AuthInfo, request: TxnRequest) -> None:
+        # Patched 3.5 members propose an anonymous nested write and then deny it: fail closed.
+        self.check_txn(who, request, strict=not who.user or self._is_strict())
+
+    def signer(self, who: AuthInfo, request: Any) -> AuthInfo:
+        """Return the identity to record in the header of the entry for `request`."""
+        if request.__class__ is LeaseRevokeRequest and self.is_root(who):
+            # Stock before 3.5.10 denies root's revoke if an RBAC change overtakes it; later
+            # versions apply it. With this revision all of them apply it.
+            return AuthInfo(who.user, NEVER_STALE)
+        return who
+
+    # Requests.
+
+    def check_put(self, who: AuthInfo, request: PutRequest) -> None:
+        self.check_write(who, request.key)
+        if request.lease:
+            self.check_lease_write(who, request.lease)
+        if request.prev_kv:
+            self.check_read(who, request.key)
+
+    def check_delete_range(self, who: AuthInfo, request: DeleteRangeRequest) -> None:
+        self.check_write(who, request.key, request.range_end)
+        if request.prev_kv:
+            self.check_read(who, request.key, request.range_end)
+
+    def check_txn(self, who: AuthInfo, request: TxnRequest, *, strict: bool = True) -> None:
+        """Check both branches: otherwise the outcome would reveal the result of the compares."""
+        if isinstance(request, PlainTxn):
+            self.check_read(who, request.key)
+            self.check_write(who, request.key)
+            if request.lease and strict:
+                self.check_lease_write(who, request.lease)
+            return
+        for kind, part in txn_parts(request, nested=strict):
+            if kind in {"compare", "request_range"}:
+                self.check_read(who, part.key, part.range_end)
+            elif kind == "request_delete_range":
+                self.check_delete_range(who, part)
+            elif kind == "request_put" and strict:
+                self.check_put(who, part)
+            elif kind == "request_put":
+                self.check_write(who, part.key)
+
+    # Keys, leases and the root role.
 
     def check_read(self, who: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
         if self._store.enabled:
-            self._read(who, key, range_end)
+            rights = self.rights(who)
+            if not (rights.is_root or rights.reads.covers(key, range_end)):
+                raise PermissionDeniedError
+
+    def check_write(self, who: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
+        if self._store.enabled:
+            rights = self.rights(who)
+            if not (rights.is_root or rights.writes.covers(key, range_end)):
+                raise PermissionDeniedError
 
     def check_lease_read(self, who: AuthInfo, lease_id: int) -> None:
-        """To be told the keys of a lease, one has to be permitted to read them."""
-        for key in self._keys_of(lease_id):
-            self.check_read(who, key)
+        """Listing the keys of a lease requires permission to read them."""
+        if self._must_check_keys(who, lease_id) and not self._leases.all_keys(
+            lease_id, self.rights(who).reads.covers
+        ):
+            raise PermissionDeniedError
 
     def check_lease_write(self, who: AuthInfo, lease_id: int) -> None:
-        """To keep a lease, or to end it, is to keep or to delete its keys."""
-        if self._store.enabled:
-            self._lease_write(who, lease_id)
+        """Renewing, revoking or attaching to a lease requires permission to write its keys."""
+        if self._must_check_keys(who, lease_id) and not self._leases.all_keys(
+            lease_id, self.rights(who).writes.covers
+        ):
+            raise PermissionDeniedError
+
+    def _must_check_keys(self, who: AuthInfo, lease_id: int) -> bool:
+        # Root passes even with a stale auth revision, as in stock since 3.5.10.
+        return self._store.enabled and self._leases.has_keys(lease_id) and not self.is_root(who)
 
     def check_admin(self, who: AuthInfo) -> None:
-        if self._store.enabled:
-            self._admin(who, None)
-
-    # By request.
-
-    def _range(self, who: AuthInfo, request: RangeRequest) -> None:
-        self._read(who, request.key, request.range_end)
-
-    def _put(self, who: AuthInfo, request: PutRequest) -> None:
-        self._write(who, request.key, b"")
-        if request.lease:
-            self._lease_write(who, request.lease)
-        if request.prev_kv:
-            self._read(who, request.key, b"")
-
-    def _delete_range(self, who: AuthInfo, request: DeleteRangeRequest) -> None:
-        self._write(who, request.key, request.range_end)
-        if request.prev_kv:
-            self._read(who, request.key, request.range_end)
-
-    def _txn_whole(self, who: AuthInfo, request: TxnRequest) -> None:
-        self._txn(who, request, whole=True)
-
-    def _txn(self, who: AuthInfo, request: TxnRequest, *, whole: bool = False) -> None:
-        if isinstance(request, PlainTxn):
-            request = request.message()
-        # Both branches, whichever will be taken: else its outcome would tell what was compared.
-        for compare in request.compare:
-            self._read(who, compare.key, compare.range_end)
-        for operation in (*request.success, *request.failure):
-            kind = operation.WhichOneof("request")
-            if kind == "request_range":
-                self._range(who, operation.request_range)
-            elif kind == "request_delete_range":
-                self._delete_range(who, operation.request_delete_range)
-            elif kind == "request_put" and whole:
-                self._put(who, operation.request_put)
-            elif kind == "request_put":
-                self._write(who, operation.request_put.key, b"")
-            elif kind == "request_txn" and whole:
-                self._txn_whole(who, operation.request_txn)
-
-    def _lease_revoke(self, who: AuthInfo, request: LeaseRevokeRequest) -> None:
-        self._lease_write(who, request.ID)
-
-    def _lease_write(self, who: AuthInfo, lease_id: int) -> None:
-        for key in self._keys_of(lease_id):
-            self._write(who, key, b"")
-
-    def _admin(self, who: AuthInfo, _: Any) -> None:
+        if not self._store.enabled:
+            return
         if not who.user:
             raise UserEmptyError
         rights = self._store.rights(who.user)
-        if rights is None:  # the name of a certificate, or somebody who was deleted just now
+        if rights is None:  # a certificate's common name, or a user who was just deleted
             raise UserNotFoundError
         if not rights.is_root:
             raise PermissionDeniedError
 
-    # By key.
+    def is_root(self, who: AuthInfo) -> bool:
+        rights = self._store.rights(who.user)
+        return rights is not None and rights.is_root
 
-    def _read(self, who: AuthInfo, key: bytes, range_end: bytes) -> None:
-        rights = self._rights(who)
-        if not (rights.is_root or rights.reads.covers(key, range_end)):
-            raise PermissionDeniedError
-
-    def _write(self, who: AuthInfo, key: bytes, range_end: bytes) -> None:
-        rights = self._rights(who)
-        if not (rights.is_root or rights.writes.covers(key, range_end)):
-            raise PermissionDeniedError
-
-    def _rights(self, who: AuthInfo) -> Rights:
+    def rights(self, who: AuthInfo) -> Rights:
+        """Return the permissions of a user whose identity is current."""
         if who.revision == 0:
             raise UserEmptyError
         if who.revision < self._store.revision:
-            # A right may have been taken away between the member's look and this entry.
-            if self._has_newer_rules:
+            if self._has_newer_texts:
                 raise AuthOldRevisionError
             raise StatusError(Code.UNKNOWN, "auth: revision in header is old")
         rights = self._store.rights(who.user)

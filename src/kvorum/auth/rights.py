@@ -12,12 +12,15 @@ Source: answers of stock 3.5.1 and 3.6.16 to random permissions and requests.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import final
+from typing import Final, final
 
 from kvorum.auth.permission_tree import PermissionTree
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.intervals import IntervalSet
 from kvorum.proto.ranges import EVERYTHING_AFTER
+
+_READS: Final = (Permission.READ, Permission.READWRITE)
+_WRITES: Final = (Permission.WRITE, Permission.READWRITE)
 
 
 @final
@@ -30,8 +33,8 @@ class Rights:
         self.is_root = is_root
         """May do everything."""
         given = list(permissions)
-        self.reads = Permitted(one for one in given if one.permType != Permission.WRITE)
-        self.writes = Permitted(one for one in given if one.permType != Permission.READ)
+        self.reads = Permitted(one for one in given if one.permType in _READS)
+        self.writes = Permitted(one for one in given if one.permType in _WRITES)
 
 
 @final
@@ -50,7 +53,7 @@ class Permitted:
         self._tree: PermissionTree | None = None
         """Made when it is needed: for permissions and requests that make no sense."""
 
-    def covers(self, key: bytes, range_end: bytes) -> bool:
+    def covers(self, key: bytes, range_end: bytes = b"") -> bool:
         """Whether a key may be used, or a range of the API."""
         if self._is_sound and (not range_end or range_end > key or range_end == EVERYTHING_AFTER):
             return self._keys.covers(*interval(key, range_end))

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, final
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.auth.passwords import COST, hash_password
-from kvorum.auth.rights import Rights, is_range
+from kvorum.auth.rights import Rights
 from kvorum.errors import (
     Code,
     CorruptionError,
@@ -36,6 +36,7 @@ from kvorum.errors import (
     UserExistsError,
     UserNotFoundError,
 )
+from kvorum.golang.sort import go_sorted
 from kvorum.proto.auth_pb2 import Permission, Role, User
 from kvorum.storage.buckets import (
     AUTH,
@@ -104,7 +105,7 @@ class AuthStore:
 
         Args:
             backend: where rows are kept.
-            has_newer_rules: 3.6's: a permission's range has to be one, and root's role has all.
+            has_newer_rules: show the root role with a permission for all keys, as 3.6 does.
             bcrypt_cost: of passwords that stand in the log as they are.
             logged_out: called when the tokens of a user are good no more; None: those of all.
 
@@ -263,8 +264,6 @@ class AuthStore:
         if not request.HasField("perm"):
             raise PermissionNotGivenError
         granted = request.perm
-        if self._has_newer_rules and not is_range(granted):
-            raise InvalidAuthMgmtError
         role = self.role(request.name)
         permissions = list(role.keyPermission)
         # Stock looks at the first permission that is not below the key, and at no other: of two
@@ -273,8 +272,11 @@ class AuthStore:
         if found is not None and _is_same_range(found, granted.key, granted.range_end):
             found.permType = granted.permType
         else:
-            permissions.append(granted)
-            permissions.sort(key=lambda one: one.key)
+            new = Permission(
+                permType=granted.permType, key=granted.key, range_end=granted.range_end
+            )
+            # The order of equal keys is stored, and decides what the next grant finds.
+            permissions = go_sorted([*permissions, new], key=lambda one: one.key)
         self._put_role(Role(name=role.name, keyPermission=permissions))
         self._changed()
 

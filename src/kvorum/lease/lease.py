@@ -5,6 +5,7 @@ Source: docs/facts/disk.md, "Buckets".
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import ceil, inf
 from typing import Final, NamedTuple, final
 
@@ -37,6 +38,7 @@ class Lease:
             except while a revocation that was asked for is under way.
         checkpoint_due: when the lessor looks whether to checkpoint it; `inf`: not at all.
         keys: those attached to it; None is no key (an empty set takes 216 bytes).
+        unchecked: for each predicate of `Lessor.all_keys`, the keys not yet known to satisfy it.
     """
 
     __slots__ = (
@@ -47,6 +49,7 @@ class Lease:
         "keys",
         "remaining_s",
         "ttl",
+        "unchecked",
     )
 
     def __init__(self, lease_id: int, ttl_s: int, remaining_s: int = 0) -> None:
@@ -57,6 +60,7 @@ class Lease:
         self.expiry_due = inf
         self.checkpoint_due = inf
         self.keys: set[bytes] | None = None
+        self.unchecked: dict[Callable[[bytes], bool], set[bytes]] | None = None
 
     def __repr__(self) -> str:
         return f"Lease({self.id:x}, ttl {self.ttl} s)"

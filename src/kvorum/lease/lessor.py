@@ -62,6 +62,9 @@ _PROMOTED_EXPIRIES_PER_S: Final = REVOKES_PER_S_MAX * 3 // 4
 # Entries looked at in one call: renewed leases come up too early, and 100,000 of them at once
 # would hold the loop for 0.1 s.
 _LOOKS_MAX: Final = 5_000
+# `all_keys` remembers results for leases with more keys than this, and for so many predicates.
+_FEW_KEYS: Final = 16
+_PREDICATES_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,15 +193,17 @@ class Lessor:
         self._checkpoints.trim(len(self._leases))
         self._revoked_total += 1
 
-    def checkpoint(self, lease_id: int, remaining_s: int) -> None:
+    def checkpoint(self, lease_id: int, remaining_s: int, *, persist: bool = False) -> None:
         """Note what a future leader is to leave of a lease; 0: its full TTL.
+
+        With `persist` the row is written even without `checkpoint_persist`.
 
         Raises:
             LeaseNotFoundError: there is no such lease.
         """
         lease = self._lease(lease_id)
         lease.remaining_s = max(remaining_s, 0)
-        if self.checkpoint_persist:
+        if persist or self.checkpoint_persist:
             self._backend.put(LEASE, lease_key(lease_id), lease.encode())
         if self.is_leader:
             now = self._clock()
@@ -353,6 +358,35 @@ class Lessor:
         lease = self._lease(lease_id)
         return sorted(lease.keys or ())
 
+    def has_keys(self, lease_id: int) -> bool:
+        lease = self._leases.get(lease_id)
+        return lease is not None and lease.keys is not None
+
+    def all_keys(self, lease_id: int, predicate: Callable[[bytes], bool]) -> bool:
+        """Whether every attached key satisfies a pure `predicate`. An unknown lease has no keys.
+
+        A key that satisfied the predicate is not tested again, so filling or renewing a large
+        lease under RBAC takes amortized constant time.
+        """
+        lease = self._leases.get(lease_id)
+        if lease is None or lease.keys is None:
+            return True
+        if len(lease.keys) <= _FEW_KEYS:
+            return all(map(predicate, lease.keys))
+        known = lease.unchecked = lease.unchecked or {}
+        if predicate not in known:
+            if len(known) >= _PREDICATES_MAX:
+                del known[next(iter(known))]
+            known[predicate] = lease.keys.copy()
+        unchecked = known[predicate]
+        while unchecked:
+            key = unchecked.pop()
+            if not predicate(key):
+                unchecked.add(key)
+                return False
+        unchecked.clear()  # frees the table
+        return True
+
     def leases(self) -> list[Lease]:
         """All leases, the one that expires soonest first. On a follower, in no set order."""
         return sorted(self._leases.values(), key=lambda lease: lease.expiry)
@@ -380,6 +414,9 @@ class Lessor:
             lease.keys = {key}
         else:
             lease.keys.add(key)
+        if lease.unchecked:
+            for unchecked in lease.unchecked.values():
+                unchecked.add(key)
 
     def detach(self, lease_id: int, key: bytes) -> None:
         """A key no longer belongs to a lease. Nothing happens if either is gone already."""
@@ -387,7 +424,10 @@ class Lessor:
         if lease is not None and lease.keys is not None:
             lease.keys.discard(key)
             if not lease.keys:
-                lease.keys = None
+                lease.keys = lease.unchecked = None
+            elif lease.unchecked:
+                for unchecked in lease.unchecked.values():
+                    unchecked.discard(key)
 
     # --- schedules
 

@@ -35,9 +35,6 @@ class Rules:
     check_sort_options: bool = True
     """A range with a sort order or target outside of its enum is refused."""
 
-    nested_puts_grow: bool = True
-    """Under NOSPACE a put in a nested transaction is refused like any other put."""
-
 
 V3_6 = Rules()
 """etcd 3.6. Late 3.4 (from 3.4.34) and late 3.5 (from 3.5.16) compact and hash keys alike."""
@@ -49,7 +46,6 @@ V3_5 = Rules(
     hash_compactions=False,
     hash_ignored_meta=frozenset((CONSISTENT_INDEX, TERM)),
     check_sort_options=False,
-    nested_puts_grow=False,
 )
 """Early etcd 3.5 (checked with 3.5.1)."""
 
@@ -60,6 +56,5 @@ V3_4 = Rules(
     hash_compactions=False,
     hash_ignored_meta=frozenset((CONSISTENT_INDEX,)),
     check_sort_options=False,
-    nested_puts_grow=False,
 )
 """Early etcd 3.4 (checked with 3.4.23)."""

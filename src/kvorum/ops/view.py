@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from kvorum.client import Client
 from kvorum.errors import StatusError, UnavailableError, WireError
 from kvorum.ops.unreachable import reason_of
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import (
     AlarmMember,
-    AlarmType,
     Member,
     MemberListResponse,
     StatusResponse,
@@ -131,7 +131,7 @@ class ClusterView:
         for alarm in self.alarms:
             member = self.member(alarm.memberID)
             label = member.label if member else f"{alarm.memberID:x}"
-            wrong.append(f"{label} has raised the alarm {AlarmType.Name(alarm.alarm)}")
+            wrong.append(f"{label} has raised the alarm {alarm_name(alarm.alarm)}")
         return wrong
 
 

@@ -8,8 +8,13 @@ pool.build(
     b"\x18\x0a\x07service\x18\x01 \x01(\x09R\x07service\x22\xb1\x01\x0a\x13HealthCheckResponse\x12"
     b"I\x0a\x06status\x18\x01 \x01(\x0e21.grpc.health.v1.HealthCheckResponse.ServingStatusR\x06sta"
     b"tus\x22O\x0a\x0dServingStatus\x12\x0b\x0a\x07UNKNOWN\x10\x00\x12\x0b\x0a\x07SERVING\x10\x01"
-    b"\x12\x0f\x0a\x0bNOT_SERVING\x10\x02\x12\x13\x0a\x0fSERVICE_UNKNOWN\x10\x032\xae\x01\x0a\x06H"
-    b"ealth\x12P\x0a\x05Check\x12\x22.grpc.health.v1.HealthCheckRequest\x1a#.grpc.health.v1.Health"
-    b"CheckResponse\x12R\x0a\x05Watch\x12\x22.grpc.health.v1.HealthCheckRequest\x1a#.grpc.health.v"
-    b"1.HealthCheckResponse0\x01b\x06proto3",
+    b"\x12\x0f\x0a\x0bNOT_SERVING\x10\x02\x12\x13\x0a\x0fSERVICE_UNKNOWN\x10\x03\x22\x13\x0a\x11He"
+    b"althListRequest\x22\xc4\x01\x0a\x12HealthListResponse\x12L\x0a\x08statuses\x18\x01 \x03(\x0b"
+    b"20.grpc.health.v1.HealthListResponse.StatusesEntryR\x08statuses\x1a`\x0a\x0dStatusesEntry"
+    b"\x12\x10\x0a\x03key\x18\x01 \x01(\x09R\x03key\x129\x0a\x05value\x18\x02 \x01(\x0b2#.grpc.hea"
+    b"lth.v1.HealthCheckResponseR\x05value:\x028\x012\xfd\x01\x0a\x06Health\x12P\x0a\x05Check\x12"
+    b"\x22.grpc.health.v1.HealthCheckRequest\x1a#.grpc.health.v1.HealthCheckResponse\x12M\x0a\x04L"
+    b"ist\x12!.grpc.health.v1.HealthListRequest\x1a\x22.grpc.health.v1.HealthListResponse\x12R\x0a"
+    b"\x05Watch\x12\x22.grpc.health.v1.HealthCheckRequest\x1a#.grpc.health.v1.HealthCheckResponse0"
+    b"\x01b\x06proto3",
 )

@@ -27,11 +27,13 @@ from kvorum.rpc.services import (
     maintenance,
     watch,
 )
+from kvorum.server.concurrency.port import ConcurrencyPort
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.ports.clients import (
     AuthPort,
     CallersPort,
     ClusterPort,
+    GatedPort,
     InfoPort,
     KeyValuePort,
     LeaderPort,
@@ -54,9 +56,14 @@ class ServerPort(
     MaintenancePort,
     ServingPort,
     AuthPort,
+    GatedPort,
     Protocol,
 ):
     """Everything that the client port asks of a member."""
+
+    def local_client(self) -> ConcurrencyPort:
+        """The client that the locks and elections of this caller run on."""
+        ...
 
 
 def client_services(
@@ -84,7 +91,8 @@ def client_services(
     all_sessions: WeakSet[Sessions] = WeakSet()
 
     def unary(server: ServerPort) -> UnaryMethods:
-        sessions = Sessions(server)
+        client = server.local_client()
+        sessions = Sessions(client)
         all_sessions.add(sessions)
         return {
             **kv.methods(server),
@@ -93,9 +101,9 @@ def client_services(
             **maintenance.methods(server),
             **auth.methods(server),
             **health.methods(server),
-            **insight.methods(server, figures),
-            **lock.methods(server, sessions),
-            **election.methods(server, sessions),
+            **insight.methods(figures),
+            **lock.methods(client, sessions),
+            **election.methods(client, sessions),
         }
 
     streams = partial(_streams, config, log)
@@ -130,6 +138,6 @@ def _streams(config: RpcConfig, log: Logger, server: ServerPort) -> StreamMethod
         **watch.streams(server),
         **lease.streams(server),
         **maintenance.streams(server, log),
-        **election.streams(server, log),
+        **election.streams(server.local_client(), log),
         **health.streams(server),
     }

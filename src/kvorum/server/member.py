@@ -26,11 +26,15 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex
 from kvorum.proto.raftpb import ConfChange, Snapshot
-from kvorum.server.api.caller import Callers
+from kvorum.server.api.access import OpenAccess
+from kvorum.server.api.callers import Callers
+from kvorum.server.api.credentials import Credentials
 from kvorum.server.api.figures import Figures
 from kvorum.server.api.member import MemberApi
+from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.peers import PeerApi
 from kvorum.server.api.raft import RaftApi
+from kvorum.server.api.reading import Reading
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
 from kvorum.server.membership.membership import ClusterMembership
@@ -203,22 +207,25 @@ class EtcdServer:
         """Make what clients and other members ask."""
         options, state, node, leases = self.options, self.state, self.node, self.upkeep.leases
         proposals, reads, counters = self.proposals, self.reads, self.counters
-        self.api = MemberApi(
-            options,
-            state,
-            node,
-            proposals,
-            reads,
+        parts = MemberParts(
+            options=options,
+            state=state,
+            node=node,
+            proposals=proposals,
+            reads=reads,
+            reading=Reading(state, reads, self.slow, counters),
+            credentials=Credentials(options, state, reads, self.log),
             membership=self.membership,
             upkeep=self.upkeep,
             snapshots=self.snapshot_sources,
             figures=Figures(options, opened, state, node, proposals, reads, leases, counters),
-            slow=self.slow,
             counters=counters,
             is_stopping=self.stopping.is_set,
             log=self.log,
         )
-        self.callers = Callers(self.api, state)
+        self.api = MemberApi(parts, OpenAccess(parts))
+        self.callers = Callers(parts)
+        state.on_auth_enabled = reads.deny_waiting
         self.peer_api = PeerApi(state, node, self.upkeep, self.api, self.callers)
 
     # Life.

@@ -66,13 +66,24 @@ def store(tmp_path: Path) -> Iterator[AuthStore]:
         yield store
 
 
+class Leases:
+    def has_keys(self, lease_id):
+        return lease_id in LEASED
+
+    def all_keys(self, lease_id, predicate):
+        return all(map(predicate, LEASED[lease_id]))
+
+
 def guard_of(store: AuthStore, *, newer: bool = True) -> Guard:
-    return Guard(store, lambda lease: LEASED.get(lease, []), has_newer_rules=newer)
+    return Guard(store, Leases(), is_strict=lambda: newer, has_newer_texts=newer)
 
 
 def outcome(guard: Guard, who: AuthInfo, request: Any) -> type[WireError] | None:
     try:
-        guard.check(who, request)
+        if isinstance(request, RangeRequest):
+            guard.check_read(who, request.key, request.range_end)
+        else:
+            guard.check_entry(who, request)
     except WireError as error:
         return type(error)
     return None
@@ -130,7 +141,7 @@ def test_a_user_may_do_what_his_roles_permit_together(store: AuthStore, newer: b
     assert [one for one in DENIED if outcome(guard, ann, one) is not PermissionDeniedError] == []
 
 
-def test_entries_are_judged_as_the_presented_version_does_and_the_door_is_shut(
+def test_entries_are_judged_by_cluster_version_and_the_gate_is_always_strict(
     store: AuthStore,
 ) -> None:
     """CVE-2026-33343, CVE-2026-44283: stock 3.5.1 applies these, so its peers have to."""
@@ -140,7 +151,21 @@ def test_entries_are_judged_as_the_presented_version_does_and_the_door_is_shut(
         assert outcome(old, ann, request) is None
         assert outcome(new, ann, request) is PermissionDeniedError
         with pytest.raises(PermissionDeniedError):
-            old.check_whole(ann, request)
+            old.check_txn(ann, request)
+        assert outcome(old, NOBODY, request) is UserEmptyError
+
+
+def test_lease_revoke_by_root_passes_with_a_stale_auth_revision(store: AuthStore) -> None:
+    guard, revoke, stale = guard_of(store), LeaseRevokeRequest(ID=1), store.revision - 1
+    assert outcome(guard, AuthInfo(b"root", stale), revoke) is None
+    assert outcome(guard, AuthInfo(b"ann", stale), revoke) is AuthOldRevisionError
+
+
+@pytest.mark.parametrize("kind", [3, -1, 2**31 - 1])
+def test_permission_of_unknown_type_grants_nothing(kind: int) -> None:
+    rights = Rights([Permission(permType=kind, key=b"a")], is_root=False)
+    assert not rights.reads.covers(b"a")
+    assert not rights.writes.covers(b"a")
 
 
 def test_root_may_do_everything_and_everybody_while_it_is_disabled(store: AuthStore) -> None:

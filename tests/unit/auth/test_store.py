@@ -108,7 +108,6 @@ REFUSED: dict[str, tuple[Callable[[AuthStore], Callable[[Any], None]], Any, type
         requests.AuthRoleGrantPermissionRequest(name=b"r"),
         PermissionNotGivenError,
     ),
-    "no range": (lambda s: s.role_grant_permission, grant(b"r", b"b", b"a"), InvalidAuthMgmtError),
     "no such permission": (
         lambda s: s.role_revoke_permission,
         requests.AuthRoleRevokePermissionRequest(role=b"r", key=b"a", range_end=b"b"),

@@ -1,4 +1,4 @@
-"""Methods as each caller may use them, while authentication is enabled.
+"""Puts every method behind its caller's authorization gate, while authentication is enabled.
 
 Who asks is looked up once for a unary call, and for a stream whenever that wants to know: a token
 may run out meanwhile. The methods of a user are made once and kept.
@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
-from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
+from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
 from kvorum.rpc.http2.headers import Headers
-from kvorum.server.ports.clients import Caller, CallersPort, UsersPort
+from kvorum.server.ports.clients import Caller, CallersPort, GatedPort, GatePort, UsersPort
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
@@ -27,9 +28,9 @@ OF_GATEWAY: Final = b"grpcgateway-accept"
 CALLERS_MAX: Final = 1000
 """Users whose methods are kept: 15 KB each."""
 HELD_MAX: Final = 100
-"""Messages of a stream that wait until this member has heard of the client's login."""
+"""Messages of a stream that wait until this member has caught up with the log."""
 
-ApiT = TypeVar("ApiT")
+ApiT = TypeVar("ApiT", bound=GatedPort)
 
 
 class CallersMethods(Protocol):
@@ -63,7 +64,7 @@ class Callers(Generic[ApiT]):
         self._port = port
         self._unary = unary
         self._streams = streams
-        self._methods: dict[Caller, Mapping[str, tuple[Any, UnaryMethod]]] = {}
+        self._methods: dict[Caller, Mapping[str, UnaryMethod]] = {}
 
     def user(self, headers: Headers, common_name: bytes) -> bytes:
         """Who sent these headers; empty: nobody that is known."""
@@ -96,17 +97,21 @@ class Callers(Generic[ApiT]):
         if methods is None:
             if len(self._methods) >= CALLERS_MAX:
                 self._methods.clear()
-            methods = self._methods[caller] = self._unary(self._port.api(lambda: caller))
-        return methods[path][1]
+            api = self._port.api(lambda: caller)
+            methods = self._methods[caller] = {
+                rpc: api.access.guarded(rpc, method)
+                for rpc, (_, method) in self._unary(api).items()
+            }
+        return methods[path]
 
     def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
         """As `unary`, of a streaming method."""
         token, name = token_of(headers), self._name(headers, common_name)
         api = self._port.api(lambda: self._port.caller(token, name))
         method = self._streams(api)[path][1]
-        if self._port.caller(token, name).is_known or not self._port.is_to_come(token):
-            return method
-        return lambda call: LateStream(method, call, self._port)
+        is_late = not self._port.caller(token, name).is_known and self._port.is_to_come(token)
+        login = self._port.wait_linearizable if is_late else None
+        return lambda call: GuardedStream(method, call, api.access, path, login)
 
     def _name(self, headers: Headers, common_name: bytes) -> bytes:
         if not common_name or not self.by_certificate:
@@ -140,45 +145,65 @@ class OpenStream:
         self._handler.closed()
 
 
-class LateStream:
-    """A streaming call whose client has logged in at another member just now."""
+class GuardedStream:
+    """A streaming call whose messages reach the method only once the gate has admitted them.
 
-    def __init__(self, method: StreamMethod, call: Call, port: CallersPort[Any]) -> None:
-        self._method = method
+    Args:
+        login: returns when this member has applied the client's login; None: it has.
+    """
+
+    def __init__(
+        self,
+        method: StreamMethod,
+        call: Call,
+        gate: GatePort,
+        path: str,
+        login: Callable[[], Awaitable[None]] | None,
+    ) -> None:
         self._call = call
-        self._held: list[Any] = []
+        self._gate = gate
+        self._path = path
+        self._handler = method(call)
+        self._held: deque[Any] = deque()
         self._half_closed = False
-        self._handler: CallHandler | None = None
-        self._task = asyncio.ensure_future(self._begin(port))
-
-    async def _begin(self, port: CallersPort[Any]) -> None:
-        try:
-            await port.wait_linearizable()
-            handler = self._handler = self._method(self._call)
-            for request in self._held:
-                handler.message(request)
-            if self._half_closed:
-                handler.half_closed()
-        except WireError as error:
-            self._call.finish(error)
+        self._task = None if login is None else asyncio.ensure_future(self._catch_up(login))
 
     def message(self, request: Any) -> None:
-        if self._handler is not None:
+        if self._task is None and self._gate.admits(self._path, request):
             self._handler.message(request)
-        elif len(self._held) >= HELD_MAX:
+            return
+        if len(self._held) >= HELD_MAX:
             raise TooManyRequestsError
-        else:
-            self._held.append(request)
+        self._held.append(request)
+        if self._task is None:
+            self._task = asyncio.ensure_future(self._catch_up(None))
+
+    async def _catch_up(self, login: Callable[[], Awaitable[None]] | None) -> None:
+        try:
+            if login is not None:
+                await login()
+            while self._held:
+                request = self._held.popleft()
+                if not self._gate.admits(self._path, request):
+                    await self._gate.admit(self._path, request)
+                self._handler.message(request)
+        except WireError as error:
+            self._call.finish(error)
+            return
+        self._task = None
+        if self._half_closed:
+            self._handler.half_closed()
 
     def half_closed(self) -> None:
         self._half_closed = True
-        if self._handler is not None:
+        if self._task is None:
             self._handler.half_closed()
 
     def closed(self) -> None:
-        self._task.cancel()
-        if self._handler is not None:
-            self._handler.closed()
+        self._held.clear()
+        if self._task is not None:
+            self._task.cancel()
+        self._handler.closed()
 
 
 def token_of(headers: Headers) -> bytes | None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 UNARY, SERVER_STREAM, BIDI_STREAM = "unary", "server_stream", "bidi_stream"
 HEALTH_METHODS: Final = {
     "/grpc.health.v1.Health/Check": UNARY,
+    "/grpc.health.v1.Health/List": UNARY,
     "/grpc.health.v1.Health/Watch": SERVER_STREAM,
 }
 SHOWN_AT_ONCE: Final = frozenset(

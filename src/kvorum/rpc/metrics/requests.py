@@ -27,6 +27,7 @@ READS: Final = frozenset(
         "Election/Leader",
         "Election/Observe",
         "Health/Check",
+        "Health/List",
         "Health/Watch",
         "Insight/Busiest",
     }

@@ -53,7 +53,7 @@ def methods(server: AuthPort) -> UnaryMethods:
         return server.header() + response.SerializeToString()
 
     async def user_get(request: requests.AuthUserGetRequest, _: bytes) -> bytes:
-        user = (await server.read_auth(user=request.name)).user(request.name)
+        user = (await server.read_auth()).user(request.name)
         response = AuthUserGetResponse(roles=_texts(user.roles))
         return server.header() + response.SerializeToString()
 
@@ -62,7 +62,7 @@ def methods(server: AuthPort) -> UnaryMethods:
         return server.header() + AuthUserListResponse(users=_texts(names)).SerializeToString()
 
     async def role_get(request: requests.AuthRoleGetRequest, _: bytes) -> bytes:
-        permissions = (await server.read_auth(role=request.role)).permissions(request.role)
+        permissions = (await server.read_auth()).permissions(request.role)
         return server.header() + AuthRoleGetResponse(perm=permissions).SerializeToString()
 
     async def role_list(_: AuthRoleListRequest, __: bytes) -> bytes:

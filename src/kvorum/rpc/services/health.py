@@ -11,7 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvorum.errors import Code, StatusError
-from kvorum.proto.health_pb2 import HealthCheckRequest, HealthCheckResponse
+from kvorum.proto.health_pb2 import (
+    HealthCheckRequest,
+    HealthCheckResponse,
+    HealthListRequest,
+    HealthListResponse,
+)
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
 from kvorum.server.ports.clients import ServingPort
@@ -68,7 +73,14 @@ def methods(server: ServingPort) -> UnaryMethods:
             raise StatusError(Code.NOT_FOUND, "unknown service")
         return _status(server, request.service)
 
-    return {"/grpc.health.v1.Health/Check": (HealthCheckRequest, check)}
+    def list_all(_: HealthListRequest, __: bytes) -> bytes:
+        status = HealthCheckResponse.FromString(_status(server, SERVICE))
+        return HealthListResponse(statuses={SERVICE: status}).SerializeToString()
+
+    return {
+        "/grpc.health.v1.Health/Check": (HealthCheckRequest, check),
+        "/grpc.health.v1.Health/List": (HealthListRequest, list_all),
+    }
 
 
 def streams(server: ServingPort) -> StreamMethods:

@@ -11,17 +11,15 @@ from kvorum.proto.insight_pb2 import BusiestRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.metrics.busiest import Busiest
 from kvorum.rpc.metrics.calls import CallFigures
-from kvorum.server.ports.clients import MaintenancePort
 
 MILLISECONDS_MAX: Final = 60_000
 LIMIT_MAX: Final = 1_000
 
 
-def methods(server: MaintenancePort, figures: CallFigures) -> UnaryMethods:
+def methods(figures: CallFigures) -> UnaryMethods:
     """The service's methods by path."""
 
     def busiest(request: BusiestRequest, _: bytes) -> Awaitable[bytes]:
-        server.check_maintainer()
         if not (0 < request.milliseconds <= MILLISECONDS_MAX and 0 < request.limit <= LIMIT_MAX):
             raise StatusError(
                 Code.INVALID_ARGUMENT,

@@ -1,33 +1,13 @@
-"""What clients may ask of a member about users and roles, and how they log in.
-
-Passwords are hashed and compared on threads, on all processors but one; that one is for requests
-for keys. Who waits for such a place costs nothing meanwhile.
-"""
+"""What clients may ask of a member about users and roles."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-from base64 import b64encode
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any
 
-from kvorum.auth import PASSWORD_BYTES_MAX, AuthStore, hash_password
-from kvorum.auth.options import SIGNED
-from kvorum.auth.passwords import KnownPasswords, hash_of_nobody, is_password
-from kvorum.auth.signed import SignedTokens, open_signed_tokens
-from kvorum.auth.simple import new_letters
-from kvorum.clock import unix_ms
-from kvorum.errors import (
-    AuthFailedError,
-    AuthNotEnabledError,
-    Code,
-    PermissionNotGivenError,
-    RequestError,
-    StatusError,
-    UserNotFoundError,
-)
-from kvorum.logs.logger import Logger
+from kvorum.auth import AuthStore
+from kvorum.auth.rights import is_range
+from kvorum.errors import Code, InvalidAuthMgmtError, PermissionNotGivenError, StatusError
 from kvorum.proto import entries
 from kvorum.proto.raft_auth_pb2 import (
     AuthRoleAddRequest,
@@ -36,56 +16,26 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserChangePasswordRequest,
     InternalAuthenticateRequest,
 )
-from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
-from kvorum.proto.wire import delimited
-from kvorum.server.api.turns import Turns
-from kvorum.server.apply.state import State
-from kvorum.server.options import ServerOptions
-from kvorum.server.replication.proposals import Proposals, Propose
-from kvorum.server.replication.reads import Reads
+from kvorum.server.api.access import Access
+from kvorum.server.api.parts import MemberParts
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX
-
-HASHES_MAX: Final = 10_000
-"""Passwords that wait to be hashed or compared: so many clients may come back at once."""
-
-SHOWN_BYTES_MAX: Final = 1024
-"""Of a name that somebody has tried: else he could fill the disk with what the log says of it."""
-
-NOBODY: Final = b""
-"""Stands for all names that are no user's."""
-
-HASHED_BEFORE_SINCE: Final = Version(3, 5)
-"""Members of older versions hash the password that they find in the log."""
-
-REFUSES_LONG_SINCE: Final = Version(3, 6)
-"""Before, what bcrypt does not see of a password is passed over."""
-
-T = TypeVar("T")
 
 
 class AuthApi:
     """The part of `MemberApi` that is `AuthPort`."""
 
-    def __init__(
-        self, options: ServerOptions, state: State, proposals: Proposals, reads: Reads, log: Logger
-    ) -> None:
-        """Raises ConfigError: the keys of signed tokens cannot be used."""
-        self._log = log
-        self._options = options
-        self._state = state
-        self._propose: Propose = proposals.propose
-        self._reads = reads
-        self._known = KnownPasswords()
-        self._turns = Turns(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
-        self.signed_tokens: SignedTokens | None = None
-        if options.auth_token.startswith(SIGNED):
-            self.signed_tokens = open_signed_tokens(
-                options.auth_token.removeprefix(SIGNED), unix_ms
-            )
+    def __init__(self, parts: MemberParts, access: Access) -> None:
+        self._state = parts.state
+        self._reads = parts.reads
+        self._credentials = parts.credentials
+        self._propose = access.propose
 
-    async def read_auth(self, user: bytes | None = None, role: bytes | None = None) -> AuthStore:
+    async def read_auth(self) -> AuthStore:
         await self._reads.wait_linearizable()
         return self._state.auth
+
+    async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
+        return await self._credentials.authenticate(request)
 
     def change_auth(self, field: str, request: Any) -> asyncio.Future[bytes]:
         _check(request)
@@ -98,99 +48,22 @@ class AuthApi:
         if request.options.no_password:
             request.ClearField("password")  # which would stand in the log for nothing
         else:
-            await self._hash_password(request)
+            await self._credentials.hash_password(request)
         return await self.change_auth("auth_user_add", request)
 
     async def user_change_password(self, request: AuthUserChangePasswordRequest) -> bytes:
         if request.password:
-            await self._hash_password(request)
+            await self._credentials.hash_password(request)
         return await self.change_auth("auth_user_change_password", request)
-
-    async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
-        """Log in.
-
-        Raises:
-            AuthNotEnabledError, AuthFailedError
-        """
-        auth = self._state.auth
-        while True:
-            await self._reads.wait_linearizable()
-            if not auth.enabled:
-                raise AuthNotEnabledError
-            revision = auth.revision
-            try:
-                await self._check_password(request.name, request.password)
-            except RequestError as error:
-                user = request.name[:SHOWN_BYTES_MAX].decode(errors="backslashreplace")
-                self._log.warn("invalid authentication was requested", user=user, error=error)
-                raise
-            response = await self._log_in(request.name, revision)
-            # Else the password may have been changed while we looked at it.
-            if auth.revision == revision:
-                return response
-
-    async def _log_in(self, user: bytes, revision: int) -> bytes:
-        if self.signed_tokens is not None:
-            token = await self._on_thread(user, self.signed_tokens.make, user, revision)
-            return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)
-        login = InternalAuthenticateRequest(name=user, simple_token=new_letters())
-        # By the member, not the caller, whose token may have run out.
-        return await self._state.propose(entries.AUTHENTICATE, login)
-
-    async def _check_password(self, name: bytes, password: bytes) -> None:
-        """Raises AuthFailedError."""
-        try:
-            user = self._state.auth.user(name)
-        except UserNotFoundError:
-            cost = self._options.bcrypt_cost
-            await self._on_thread(NOBODY, lambda: is_password(password, hash_of_nobody(cost)))
-            raise AuthFailedError from None
-        if user.options.no_password:
-            text = "auth: authentication failed, password was given for no password user"
-            raise StatusError(Code.UNKNOWN, text)
-        known, hashed = self._known, user.password
-
-        def is_right() -> bool:
-            # Somebody else may have logged in with it while this one waited for a place.
-            return known.has(password, hashed) or is_password(password, hashed)
-
-        if known.has(password, hashed):
-            return
-        if not await self._on_thread(name, is_right):
-            raise AuthFailedError
-        known.add(password, hashed)
-
-    async def _hash_password(
-        self, request: AuthUserAddRequest | AuthUserChangePasswordRequest
-    ) -> None:
-        """Let the log have the hash in place of the password."""
-        own, lowest = self._options.version, self._state.cluster.version
-        if lowest is None or lowest == MIN_CLUSTER_VERSION:
-            lowest = own  # the members have not agreed on one yet
-        if lowest < HASHED_BEFORE_SINCE:
-            return
-        if own >= REFUSES_LONG_SINCE and len(request.password) > PASSWORD_BYTES_MAX:
-            text = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
-            raise StatusError(Code.UNKNOWN, text)
-        cost = self._options.bcrypt_cost
-        hashed = await self._on_thread(request.name, hash_password, request.password, cost)
-        request.hashedPassword = b64encode(hashed)
-        request.ClearField("password")
-
-    async def _on_thread(self, user: bytes, work: Callable[..., T], *arguments: Any) -> T:
-        """Do what takes long, when it is the user's turn.
-
-        Raises:
-            TooManyRequestsError: too many wait for that.
-        """
-        async with self._turns.place(user):
-            return await asyncio.to_thread(work, *arguments)
 
 
 def _check(request: Any) -> None:
-    """Refuse what ends a stock member that finds it in the log, at each of its starts."""
-    if isinstance(request, AuthRoleGrantPermissionRequest) and not request.HasField("perm"):
-        raise PermissionNotGivenError
+    """Reject what crashes a stock member when applied, or what stock versions disagree on."""
+    if isinstance(request, AuthRoleGrantPermissionRequest):
+        if not request.HasField("perm"):
+            raise PermissionNotGivenError
+        if not is_range(request.perm):
+            raise InvalidAuthMgmtError
     if isinstance(request, AuthUserAddRequest | AuthRoleAddRequest):
         size = len(request.name)
         if size > KEY_BYTES_MAX:

@@ -12,11 +12,7 @@ from typing import Any, Final
 from kvorum.cluster.member import Member
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.proto.rpc_pb2 import DowngradeRequest
-from kvorum.server.apply.state import State
-from kvorum.server.membership.membership import ClusterMembership
-from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.replication.node import Node
-from kvorum.server.replication.reads import Reads
+from kvorum.server.api.parts import MemberParts
 
 UNKNOWN_METHOD: Final = "etcdserver: unknown method"
 
@@ -24,19 +20,12 @@ UNKNOWN_METHOD: Final = "etcdserver: unknown method"
 class ClusterApi:
     """The part of `MemberApi` that is `ClusterPort`."""
 
-    def __init__(
-        self,
-        state: State,
-        node: Node,
-        reads: Reads,
-        membership: ClusterMembership,
-        counters: MemberCounters,
-    ) -> None:
-        self._state = state
-        self._node = node
-        self._reads = reads
-        self._membership = membership
-        self._counters = counters
+    def __init__(self, parts: MemberParts) -> None:
+        self._state = parts.state
+        self._node = parts.node
+        self._reads = parts.reads
+        self._membership = parts.membership
+        self._counters = parts.counters
 
     def members(self) -> list[dict[str, Any]]:
         return [_fields(member) for member in self._state.cluster.members()]

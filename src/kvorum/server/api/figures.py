@@ -9,8 +9,8 @@ import sys
 from typing import Any
 
 from kvorum.cluster.ids import hex_id
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
-from kvorum.proto.rpc_pb2 import AlarmType
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import ABSENT
@@ -72,7 +72,7 @@ class Figures:
             "etcd_server_go_version": {(language(),): 1},
             "etcd_server_id": {(hex_id(self._state.member_id),): 1},
             "etcd_debugging_server_alarms": {
-                (AlarmType.Name(kind), hex_id(member_id)): 1
+                (alarm_name(kind), hex_id(member_id)): 1
                 for member_id, kind in self._state.alarms.active()
             },
         }

@@ -6,13 +6,14 @@ A write is checked here, before anything is proposed: what is refused here never
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 
-from kvorum.mvcc import checks
+from kvorum.mvcc import checks, portable
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.reach import check_reach
-from kvorum.proto import entries
+from kvorum.mvcc.rules import V3_6
+from kvorum.proto import entries, strict
 from kvorum.proto.plain import plain_put
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
@@ -22,16 +23,13 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
-from kvorum.server.api.reading import Reading
+from kvorum.server.api.access import Access
+from kvorum.server.api.parts import MemberParts
+from kvorum.server.api.policy import RANGE_STREAM
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
-from kvorum.server.apply.state import State
-from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.options import ServerOptions
 from kvorum.server.ports.clients import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.ports.proposal import Proposal
-from kvorum.server.replication.proposals import Ask, Proposals, Propose
-from kvorum.server.replication.reads import Reads
+from kvorum.server.ports.proposal import ApplyMethod, Proposal
+from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
 
@@ -42,17 +40,8 @@ class KeysApi:
     each request.
     """
 
-    def __init__(
-        self,
-        options: ServerOptions,
-        state: State,
-        proposals: Proposals,
-        reads: Reads,
-        *,
-        slow: SlowRequests,
-        counters: MemberCounters,
-        is_stopping: Callable[[], bool],
-    ) -> None:
+    def __init__(self, parts: MemberParts, access: Access) -> None:
+        options, state = parts.options, parts.state
         self._options = options
         self._state = state
         self._store = state.store
@@ -61,17 +50,23 @@ class KeysApi:
         self._header_at = state.headers.at
         self._has_room = state.quota.has_room
         self._txn_overhead_bytes = PUT_OVERHEAD_BYTES * options.max_txn_ops
-        self._propose: Propose = proposals.propose
-        self._ask_canonical: Ask = proposals.ask_canonical
-        self._ask_all = proposals.ask_all
-        self._reads = reads
-        self._read = reads.read
-        self._reading = Reading(state, reads, slow, counters)
-        self._get_now = self._reading.get
-        self.get_all = self._reading.get_all
+        self._access = access
+        self._propose = access.propose
+        self._ask_canonical = access.ask
+        self._read = access.read
+        self._ask_all = parts.proposals.ask_all
+        self._reading = parts.reading
+        self._get_now = parts.reading.get
         self._put_alone = state.applier.put_alone
-        self._is_stopping = is_stopping
-        self.wait_linearizable = reads.wait_linearizable
+        self._is_stopping = parts.is_stopping
+        self.wait_linearizable = parts.reads.wait_linearizable
+
+    def _is_batching(self) -> bool:
+        """Whether plain requests may be served in batches, which pass no gate."""
+        return not self._state.auth.enabled
+
+    def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
+        return self._reading.get_all(raws) if self._is_batching() else []
 
     def range(self, request: RangeRequest, raw: bytes = b"") -> ReadResponse:
         if isinstance(request, PlainGet):
@@ -83,6 +78,7 @@ class KeysApi:
         check_range_stream(request, self._rules)
         if not request.serializable:
             await self.wait_linearizable()
+            self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
         pieces = RangePieces(self._store, request, self._options.max_request_bytes)
         for piece in pieces:
             yield self._header_at(pieces.newest) + piece if pieces.is_last else piece
@@ -97,7 +93,8 @@ class KeysApi:
         return self._propose(entries.PUT, raw, self._applier.put, request)
 
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
-        if not self._has_room(sum(map(len, raws)) + PUT_OVERHEAD_BYTES * len(raws)):
+        cost = sum(map(len, raws)) + PUT_OVERHEAD_BYTES * len(raws)
+        if not (self._is_batching() and self._has_room(cost)):
             return []
         return self._ask_all(entries.PUT, raws, self._put_alone, plain_put)
 
@@ -116,27 +113,22 @@ class KeysApi:
             serializable = transactions.is_serializable(request)
             return self._read(serializable, self._reading.txn, request)
         if looks:
-            self._check_reach(request, looks)
+            check_reach(self._store, looks)
         # First what the largest one may cost at most: no look into it.
         if not self._has_room(self._txn_overhead_bytes + len(raw)):
             cost = txn_cost(request)
             if cost and not self._has_room(cost):
                 return self._state.quota.refuse_nowait()
-        if does & checks.READS_AT_REVISION:
-            return asyncio.ensure_future(self._txn_at_revision(request, raw))
-        return self._propose(entries.TXN, raw, self._applier.txn, request)
-
-    def _check_reach(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
-        check_reach(self._store, looks)
-
-    async def _txn_at_revision(self, request: TxnRequest, raw: bytes) -> bytes:
-        """Refuse a transaction that reads what is compacted, or to come, before it is proposed.
-
-        Stock members that find it in the log make its changes all the same.
-        """
-        await self.wait_linearizable()
-        transactions.planned(self._store, request).check(self._store)
-        return await self._propose(entries.TXN, raw, self._applier.txn, request)
+        raw = canonical(request, raw)
+        if portable.OPEN_END in raw:
+            portable.check_no_reuse_after_delete(request)
+        method: ApplyMethod = self._applier.txn
+        if does & checks.READS_AT_REVISION or _is_nested(request):
+            # Stock runs nested ranges on every member, and panics on an unknown sort option.
+            checks.check_txn(request, V3_6, self._options.max_txn_ops)
+            raw, method = portable.envelope(request, raw), self._applier.enveloped_txn
+            request = strict.parse(TxnRequest, raw)
+        return self._ask_canonical(entries.TXN, raw, method, request).future()
 
     def compact(self, request: CompactionRequest, raw: bytes) -> Response:
         if not request.physical:
@@ -163,4 +155,12 @@ class KeysApi:
         return result
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle:
-        return self._state.hub.new_stream(sink)
+        return self._state.hub.new_stream(sink, self._access.watch_refusal)
+
+
+def _is_nested(request: TxnRequest) -> bool:
+    for branch in (request.success, request.failure):
+        for operation in branch:
+            if operation.HasField("request_txn"):
+                return True
+    return False

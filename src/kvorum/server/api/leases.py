@@ -8,37 +8,23 @@ from collections.abc import Awaitable
 from kvorum.errors import LeaseNotFoundError, NotLeaderError
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
+from kvorum.server.api.access import Access
+from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.quota import LEASE_BYTES
-from kvorum.server.apply.state import State
-from kvorum.server.membership.leader_calls import LeaderCalls
 from kvorum.server.ports.clients import LeaseLife, Response
-from kvorum.server.replication.node import Node
-from kvorum.server.replication.proposals import Proposals, Propose
-from kvorum.server.upkeep.leases import LeaseKeeper
 
 
 class LeasesApi:
-    """The part of `MemberApi` that is `LeasePort`.
+    """The part of `MemberApi` that is `LeasePort`."""
 
-    Args:
-        leases: answers where this member leads.
-        leader_calls: ask the leader where it does not.
-    """
-
-    def __init__(
-        self,
-        state: State,
-        node: Node,
-        proposals: Proposals,
-        leases: LeaseKeeper,
-        leader_calls: LeaderCalls,
-    ) -> None:
-        self._state = state
-        self._node = node
-        self._proposals = proposals
-        self._propose: Propose = proposals.propose
-        self._leases = leases
-        self._leader_calls = leader_calls
+    def __init__(self, parts: MemberParts, access: Access) -> None:
+        self._state = parts.state
+        self._node = parts.node
+        self._proposals = parts.proposals
+        self._access = access
+        self._propose = access.propose
+        self._leases = parts.upkeep.leases
+        self._leader_calls = parts.membership.leader_calls
 
     def lease_grant(self, request: LeaseGrantRequest) -> Response:
         if not self._state.quota.has_room(LEASE_BYTES):
@@ -76,6 +62,11 @@ class LeasesApi:
             return 0
 
     async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+        life = await self._time_to_live(lease_id, with_keys=with_keys)
+        await self._access.check_keys(life.keys)  # the leader may know more keys than the gate saw
+        return life
+
+    async def _time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
         try:
             if self._node.leads():
                 with contextlib.suppress(NotLeaderError):  # another leader came meanwhile
@@ -85,4 +76,6 @@ class LeasesApi:
             return LeaseLife(0, -1)
 
     async def lease_ids(self) -> list[int]:
-        return [lease.id for lease in self._state.lessor.leases()]
+        lease_ids = [lease.id for lease in self._state.lessor.leases()]
+        await self._access.check_leases(lease_ids)
+        return lease_ids

@@ -7,20 +7,18 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvorum.errors import Code, NoLeaderError, StatusError, WireError
-from kvorum.logs.logger import Logger
 from kvorum.proto import entries
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
+from kvorum.server.api.access import Access
+from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.alarms import alarm_text
-from kvorum.server.apply.state import STORAGE_VERSION_SINCE, State
+from kvorum.server.apply.state import STORAGE_VERSION_SINCE
 from kvorum.server.metrics.raft_status import describe_raft
-from kvorum.server.options import QUOTA_BYTES_DEFAULT, ServerOptions
+from kvorum.server.options import QUOTA_BYTES_DEFAULT
 from kvorum.server.ports.clients import Response
-from kvorum.server.replication.node import Node
-from kvorum.server.replication.proposals import Proposals, Propose
-from kvorum.server.replication.reads import Reads
-from kvorum.server.snapshots.sending import SnapshotSource, SnapshotSources
-from kvorum.server.upkeep.upkeep import Upkeep
+from kvorum.server.snapshots.sending import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_FORMAT: Final = Version(3, 5)
@@ -30,33 +28,25 @@ STORAGE_FORMAT: Final = Version(3, 5)
 class MaintenanceApi:
     """The part of `MemberApi` that tells of the member and looks after its database."""
 
-    def __init__(
-        self,
-        options: ServerOptions,
-        state: State,
-        node: Node,
-        proposals: Proposals,
-        reads: Reads,
-        *,
-        upkeep: Upkeep,
-        snapshots: SnapshotSources,
-        log: Logger,
-    ) -> None:
-        self._options = options
-        self._state = state
-        self._node = node
-        self._proposals = proposals
-        self._propose: Propose = proposals.propose
-        self._reads = reads
-        self._upkeep = upkeep
-        self._snapshots = snapshots
-        self._log = log
+    def __init__(self, parts: MemberParts, access: Access) -> None:
+        self._options = parts.options
+        self._state = parts.state
+        self._node = parts.node
+        self._proposals = parts.proposals
+        self._propose = access.propose
+        self._reads = parts.reads
+        self._upkeep = parts.upkeep
+        self._snapshots = parts.snapshots
+        self._log = parts.log
 
     # Alarms.
 
     def alarm(self, request: AlarmRequest, raw: bytes) -> Response:
         if request.action == AlarmRequest.GET:
             return asyncio.ensure_future(self._active_alarms(request))
+        if request.action not in AlarmRequest.AlarmAction.values():
+            text = f"etcdserver: unknown alarm action {request.action}"
+            raise StatusError(Code.INVALID_ARGUMENT, text)
         if request.alarm not in AlarmType.values():
             # A stock member that found this in the log would end.
             raise StatusError(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm {request.alarm}")
@@ -68,7 +58,7 @@ class MaintenanceApi:
 
     def active_alarms(self) -> list[str]:
         kinds = {kind for _, kind in self._state.alarms.active()}
-        return [AlarmType.Name(kind) for kind in sorted(kinds)]
+        return [alarm_name(kind) for kind in sorted(kinds)]
 
     # The database.
 
@@ -86,9 +76,6 @@ class MaintenanceApi:
             self._log.warn("failed to defragment", error=error)
             raise
         self._log.info("finished defragment")
-
-    def check_maintainer(self) -> None:
-        """Everybody may, as long as it does not matter who asks."""
 
     async def hash_database(self) -> int:
         return await self._upkeep.hash_database()

@@ -1,80 +1,47 @@
-"""Everything that clients may ask of a member, as the one object that `rpc` gets: see `ports`.
+"""Everything that one caller may ask of a member, as the object that `rpc` gets: see `ports`.
 
-The answers are in the modules beside this one: `keys`, `leases`, `cluster`, `auth`, `maintenance`.
+The methods are in the modules beside this one: `keys`, `leases`, `cluster`, `auth`, `maintenance`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, cast
 
-from kvorum.logs.logger import Logger
+from kvorum.auth import ROOT
+from kvorum.errors import LeaseNotFoundError
+from kvorum.proto.rpc_pb2 import AuthenticateResponse
+from kvorum.server.api.access import Access
 from kvorum.server.api.auth import AuthApi
 from kvorum.server.api.cluster import ClusterApi
-from kvorum.server.api.figures import Figures
 from kvorum.server.api.keys import KeysApi
 from kvorum.server.api.leases import LeasesApi
+from kvorum.server.api.local_client import LocalClient
 from kvorum.server.api.maintenance import MaintenanceApi
-from kvorum.server.apply.state import State
-from kvorum.server.membership.membership import ClusterMembership
-from kvorum.server.metrics.counters import MemberCounters
+from kvorum.server.api.parts import MemberParts
+from kvorum.server.concurrency.port import ConcurrencyPort
 from kvorum.server.metrics.family import Values
-from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.options import ServerOptions
-from kvorum.server.replication.node import Node
-from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.reads import Reads
-from kvorum.server.snapshots.sending import SnapshotSources
-from kvorum.server.upkeep.upkeep import Upkeep
+
+NO_LEASE: Final = -1
+"""No lease is granted this id."""
 
 
 class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     """Puts the parts together. They are base classes, so that no request takes a step more.
 
-    Parts that keep the same thing keep it under the same name.
+    Args:
+        parts: shared by all callers.
+        access: the caller's gate. Its routes call a method only for a request that it admitted.
     """
 
-    def __init__(
-        self,
-        options: ServerOptions,
-        state: State,
-        node: Node,
-        proposals: Proposals,
-        reads: Reads,
-        *,
-        membership: ClusterMembership,
-        upkeep: Upkeep,
-        snapshots: SnapshotSources,
-        figures: Figures,
-        slow: SlowRequests,
-        counters: MemberCounters,
-        is_stopping: Callable[[], bool],
-        log: Logger,
-    ) -> None:
-        KeysApi.__init__(
-            self,
-            options,
-            state,
-            proposals,
-            reads,
-            slow=slow,
-            counters=counters,
-            is_stopping=is_stopping,
-        )
-        LeasesApi.__init__(self, state, node, proposals, upkeep.leases, membership.leader_calls)
-        ClusterApi.__init__(self, state, node, reads, membership, counters)
-        AuthApi.__init__(self, options, state, proposals, reads, log)
-        MaintenanceApi.__init__(
-            self,
-            options,
-            state,
-            node,
-            proposals,
-            reads,
-            upkeep=upkeep,
-            snapshots=snapshots,
-            log=log,
-        )
-        self._figures = figures
+    def __init__(self, parts: MemberParts, access: Access) -> None:
+        self.access = access
+        KeysApi.__init__(self, parts, access)
+        LeasesApi.__init__(self, parts, access)
+        ClusterApi.__init__(self, parts)
+        AuthApi.__init__(self, parts, access)
+        MaintenanceApi.__init__(self, parts, access)
+        self._figures = parts.figures
 
     @property
     def cluster_id(self) -> int:
@@ -88,3 +55,19 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
 
     def metrics(self) -> Values:
         return self._figures.collect()
+
+    def local_client(self) -> ConcurrencyPort:
+        return cast("ConcurrencyPort", LocalClient(self))
+
+    async def member_promote(self, member_id: int, token: str = "") -> None:
+        if not self.access.is_open and not self._node.leads():
+            token = await self._root_token()
+        await super().member_promote(member_id, token)
+
+    async def _root_token(self) -> str:
+        """A token for the leader, which cannot see the caller's client certificate."""
+        response = await self._credentials.log_in(ROOT, self._state.auth.revision)
+        with suppress(LeaseNotFoundError):
+            # The leader answers this after it has applied everything, the login included.
+            await self._leader_calls.lease_time_to_live(NO_LEASE, with_keys=False)
+        return AuthenticateResponse.FromString(response).token

@@ -6,8 +6,9 @@ Source: docs/facts/peer.md, "Endpoints".
 from __future__ import annotations
 
 from kvorum.errors import NotLeaderError
-from kvorum.server.api.caller import Callers
+from kvorum.server.api.callers import Callers
 from kvorum.server.api.member import MemberApi
+from kvorum.server.api.policy import MEMBER_PROMOTE
 from kvorum.server.apply.state import State
 from kvorum.server.ports.clients import LeaseLife
 from kvorum.server.ports.peers import DatabaseState, DefragReason
@@ -36,6 +37,7 @@ class PeerApi:
             if callers.is_to_come(token):
                 await api.wait_linearizable()
             api = callers.api(lambda: callers.caller(token, b""))
+            api.access.check(MEMBER_PROMOTE, None)
         await api.member_promote(member_id)
 
     def downgrade_enabled(self) -> bool:

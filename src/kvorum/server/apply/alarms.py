@@ -10,6 +10,7 @@ docs/facts/disk.md, "Buckets".
 
 from __future__ import annotations
 
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import CORRUPT, NONE, NOSPACE, AlarmMember
 from kvorum.storage import Backend
 from kvorum.storage.buckets import ALARM
@@ -79,6 +80,5 @@ def _key(alarm: Alarm) -> bytes:
 def alarm_text(alarm: Alarm) -> str:
     """An alarm as `Status.errors` shows it: Go's text form of the message."""
     member_id, kind = alarm
-    names: dict[int, str] = {NOSPACE: "NOSPACE", CORRUPT: "CORRUPT"}
     member = f"memberID:{member_id} " if member_id else ""  # a zero is not written
-    return f"{member}alarm:{names.get(kind, str(kind))} " if kind else member
+    return f"{member}alarm:{alarm_name(kind)} " if kind else member

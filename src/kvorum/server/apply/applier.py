@@ -1,8 +1,9 @@
 """Applies requests of the log to the store, the leases and the membership.
 
 Every member applies the same entries in the same order and must come to the same state, so nothing
-here looks at a clock or at anything that is not in the log. Apply is total: whatever can stand in
-the log has an answer. A refusal (`RequestError`) is an answer: nothing was changed.
+here looks at a clock or at this member's flags: where versions of etcd differ, the cluster version
+decides (`State.is_strict`). Apply is total: whatever can stand in the log has an answer. A refusal
+(`RequestError`) is an answer: nothing was changed.
 
 A method takes the parsed request and returns the encoded response, header included.
 """
@@ -14,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvorum.auth import NOBODY, AuthInfo, Guard
+from kvorum.auth.rights import is_range
 from kvorum.cluster import v2requests
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
@@ -22,6 +24,7 @@ from kvorum.errors import (
     ConfigError,
     CorruptClusterError,
     DecodeError,
+    InvalidAuthMgmtError,
     LeaseNotFoundError,
     NoSpaceError,
 )
@@ -29,22 +32,22 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc import requests
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.compare_put import compare_and_put
+from kvorum.mvcc.portable import enveloped
 from kvorum.mvcc.write import put_alone
 from kvorum.proto import entries
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
     ClusterVersionSetRequest,
     DowngradeInfoSetRequest,
 )
-from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
+from kvorum.proto.raft_auth_pb2 import AuthRoleGrantPermissionRequest, InternalAuthenticateRequest
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import (
-    CORRUPT,
-    NOSPACE,
+    NONE,
     AlarmRequest,
     AlarmResponse,
-    AlarmType,
     AuthEnableRequest,
     CompactionRequest,
     DeleteRangeRequest,
@@ -59,7 +62,7 @@ from kvorum.proto.stand_ins import PlainTxn
 from kvorum.proto.versions import Version, parse_version
 from kvorum.proto.wire import delimited
 from kvorum.server.apply.alarms import Alarm, alarm_member
-from kvorum.server.apply.quota import txn_cost
+from kvorum.server.apply.quota import has_put
 from kvorum.server.ports.proposal import ApplyMethod
 
 if TYPE_CHECKING:
@@ -83,7 +86,7 @@ class Judged:
         self._method = method
 
     def __call__(self, request: Any) -> bytes:
-        self._guard.check(self._who, request)
+        self._guard.check_entry(self._who, request)
         return self._method(request)
 
 
@@ -110,6 +113,7 @@ class Applier:
             for name in entries.AUTH_CHANGES
         }
         auth_changes["auth_enable"] = self._auth_enable
+        auth_changes["auth_role_grant_permission"] = self._role_grant_permission
         self._by_field: Mapping[str, ApplyMethod] = {
             **{name: getattr(self, name) for name in entries.APPLIED_FIELDS},
             **{name: partial(getattr(self, name), awaited=False) for name in LONG_ANSWERS},
@@ -177,11 +181,19 @@ class Applier:
         return self._headers.at(self._store.revision) + body if awaited else b""
 
     def txn(self, request: TxnRequest, *, awaited: bool = True) -> bytes:
-        nested = self._store.rules.nested_puts_grow
-        self._check_alarms(grows=self._alarms.no_space and txn_cost(request, nested=nested) > 0)
+        self._check_txn_alarms(request)
         body = transactions.apply_txn(self._store, request, awaited=awaited)
         self._note_growth(request)
         return self._headers.at(self._store.revision) + body if awaited else b""
+
+    def enveloped_txn(self, request: TxnRequest) -> bytes:
+        """As `txn` for an envelope (`mvcc.portable`), with the response to what is inside it."""
+        self._check_txn_alarms(request)
+        return self.txn(enveloped(request))
+
+    def _check_txn_alarms(self, request: TxnRequest) -> None:
+        no_space = self._alarms.no_space
+        self._check_alarms(grows=no_space and has_put(request, nested=self._state.is_strict()))
 
     def compare_and_put(self, request: PlainTxn) -> bytes:
         """As `txn`, of a request whose parts are known."""
@@ -225,9 +237,10 @@ class Applier:
         return self._headers.at(self._store.revision)
 
     def lease_checkpoint(self, request: LeaseCheckpointRequest) -> bytes:
+        persist = self._state.is_strict()
         for checkpoint in request.checkpoints:
             try:
-                self._lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL)
+                self._lessor.checkpoint(checkpoint.ID, checkpoint.remaining_TTL, persist=persist)
             except LeaseNotFoundError:
                 continue  # revoked since the checkpoint was proposed
         return self._headers.at(self._store.revision)
@@ -251,11 +264,11 @@ class Applier:
         if request.action == AlarmRequest.GET:
             found = self._alarms.active(request.alarm)
         elif request.action == AlarmRequest.ACTIVATE:
-            if request.alarm in {NOSPACE, CORRUPT}:
+            if request.alarm != NONE:
                 self._alarms.activate(alarm)
                 found = [alarm]
                 self._tell_alarm("alarm raised", alarm)
-        elif self._alarms.deactivate(alarm):
+        elif request.action == AlarmRequest.DEACTIVATE and self._alarms.deactivate(alarm):
             found = [alarm]
             self._tell_alarm("alarm disarmed", alarm)
         response = AlarmResponse(alarms=map(alarm_member, found))
@@ -263,7 +276,7 @@ class Applier:
 
     def _tell_alarm(self, message: str, alarm: Alarm) -> None:
         member_id, kind = alarm
-        self._log.warn(message, alarm=AlarmType.Name(kind), from_=hex_id(member_id))
+        self._log.warn(message, alarm=alarm_name(kind), from_=hex_id(member_id))
 
     # Users and roles.
 
@@ -274,10 +287,17 @@ class Applier:
 
         return apply
 
+    def _role_grant_permission(self, request: AuthRoleGrantPermissionRequest) -> bytes:
+        if request.HasField("perm") and self._state.is_strict() and not is_range(request.perm):
+            raise InvalidAuthMgmtError
+        self._auth.role_grant_permission(request)
+        return self._nothing(request)
+
     def _auth_enable(self, request: AuthEnableRequest) -> bytes:
         if not self._auth.enabled:
             self._auth.enable(request)
             self.judge_unsigned()
+            self._state.on_auth_enabled()
             self._log.info("enabled authentication")
         return self._nothing(request)
 

@@ -25,6 +25,7 @@ from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, PutRequest, RequestOp, TxnRequest
+from kvorum.proto.txns import txn_parts
 from kvorum.server.apply.alarms import Alarms
 
 PUT_OVERHEAD_BYTES: Final = 256
@@ -82,7 +83,7 @@ class Quota:
         """
         if self._size() < self._limit_bytes or self._alarms.no_space:
             return
-        if txn is None or txn_cost(txn):
+        if txn is None or has_put(txn):
             self._note_full()
 
     def _note_full(self) -> None:
@@ -120,21 +121,20 @@ def put_cost(request: PutRequest) -> int:
     return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
 
 
-def txn_cost(request: TxnRequest, *, nested: bool = True) -> int:
-    """As `put_cost`, of a transaction: of its dearer branch.
-
-    Without `nested`, transactions within it count nothing; see `Rules.nested_puts_grow`.
-    """
-    return max(
-        sum(_operation_cost(operation, nested) for operation in branch)
-        for branch in (request.success, request.failure)
-    )
+def txn_cost(request: TxnRequest) -> int:
+    """As `put_cost`, of a transaction: of its dearer branch."""
+    return max(sum(map(_operation_cost, branch)) for branch in (request.success, request.failure))
 
 
-def _operation_cost(operation: RequestOp, nested: bool) -> int:
-    if nested and operation.HasField("request_txn"):
+def _operation_cost(operation: RequestOp) -> int:
+    if operation.HasField("request_txn"):
         return txn_cost(operation.request_txn)
     return put_cost(operation.request_put) if operation.HasField("request_put") else 0
+
+
+def has_put(request: TxnRequest, *, nested: bool = True) -> bool:
+    """Whether either branch has a put, or with `nested`, a transaction within it."""
+    return any(kind == "request_put" for kind, _ in txn_parts(request, nested=nested))
 
 
 def log_quota(log: Logger, quota_backend_bytes: int, limit_bytes: int) -> None:

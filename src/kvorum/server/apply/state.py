@@ -22,6 +22,7 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.versions import DOWNGRADES_SINCE, check_not_downgraded
 from kvorum.golang.text import duration_text, format_size
 from kvorum.lease import Lessor
+from kvorum.lease.clock import LeaseClock
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
 from kvorum.mvcc.compaction import Compaction
@@ -33,7 +34,7 @@ from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.ports import WatchLimits
 from kvorum.proto import entries
 from kvorum.proto.raftpb import Snapshot
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.apply.applier import Applier, Judged
 from kvorum.server.apply.header import Headers
@@ -47,6 +48,8 @@ from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """From here on a database names its format, and members tell more of it."""
+STRICT_SINCE: Final = Version(3, 6)
+"""See `State.is_strict`."""
 HASH_PAUSE_S: Final = 0.002
 """After a step of a compaction that has only read rows."""
 
@@ -90,7 +93,6 @@ class State:
         self.cluster = opened.cluster
         self.headers = Headers(opened.cluster.id, opened.member_id)
         self.alarms = Alarms(self.backend)
-        self._open_users(options, has_newer_rules=rules is V3_6)
         self.quota = Quota(
             options.quota_bytes,
             size=self.backend.size,
@@ -101,12 +103,13 @@ class State:
         )
         self.lessor = Lessor(
             self.backend,
-            monotonic_s,
+            LeaseClock(monotonic_s),
             options.lease_ttl_s_min,
             delete_keys=self._delete_keys,
             checkpoint_interval_s=options.lease_checkpoint_interval_s,
             checkpoint_persist=options.lease_checkpoint_persist,
         )
+        self._open_users(options, emulates_36=rules is V3_6)
         index = open_index(self.backend, rules, options.snap_path / saved_index.NAME, log)
         # After the leases: the store attaches its keys to them.
         self.store = Store(
@@ -133,15 +136,26 @@ class State:
         if self.auth.enabled:
             self.applier.judge_unsigned()
 
-    def _open_users(self, options: ServerOptions, *, has_newer_rules: bool) -> None:
+    def _open_users(self, options: ServerOptions, *, emulates_36: bool) -> None:
+        self.on_auth_enabled: Callable[[], None] = lambda: None
         self.tokens = SimpleTokens(options.auth_token_ttl, monotonic_s)
         self.auth = AuthStore(
             self.backend,
-            has_newer_rules=has_newer_rules,
+            has_newer_rules=emulates_36,
             bcrypt_cost=options.bcrypt_cost,
             logged_out=self.tokens.forget,
         )
-        self.guard = Guard(self.auth, self._keys_of, has_newer_rules=has_newer_rules)
+        self.guard = Guard(
+            self.auth, self.lessor, is_strict=self.is_strict, has_newer_texts=emulates_36
+        )
+
+    def is_strict(self) -> bool:
+        """Whether entries are applied by the rules of 3.6, which look into nested transactions.
+
+        The cluster version decides, because it is replicated. Until there is one, they are.
+        """
+        version = self.cluster.version
+        return version is None or not MIN_CLUSTER_VERSION < version < STRICT_SINCE
 
     def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
         """Propose a change that is not, byte for byte, what a client asked for.
@@ -153,7 +167,7 @@ class State:
         method, signed = self.applier.own_method(tag), b""
         if self.auth.enabled:
             # To end a lease is to delete its keys, and somebody has to be permitted to do it.
-            who = AuthInfo(ROOT, self.auth.revision)
+            who = self.guard.signer(AuthInfo(ROOT, self.auth.revision), request)
             method, signed = Judged(self.guard, who, method), entries.signature(*who)
         return self.proposals.propose(tag, request.SerializeToString(), method, request, signed)
 
@@ -163,9 +177,6 @@ class State:
         # Stock counts like this; its members look at the number, too.
         index = self.proposals.applying_index - (self._options.version >= STORAGE_VERSION_SINCE)
         return b"%b.%d" % (letters, index)
-
-    def _keys_of(self, lease_id: int) -> Sequence[bytes]:
-        return self.lessor.keys(lease_id) if self.lessor.exists(lease_id) else ()
 
     def replace(self, database: Path, snapshot: Snapshot, stored: StoredIndex | None) -> KeyIndex:
         """Let a leader's database take the place of this one, in one turn of the loop.
@@ -181,9 +192,11 @@ class State:
         keys = self.store.index
         use_database(self.backend, self.cluster, database, snapshot)
         self.alarms.reload(self.backend)
+        was_enabled = self.auth.enabled
         self.auth.reload(self.backend)
-        if self.auth.enabled:
+        if self.auth.enabled and not was_enabled:
             self.applier.judge_unsigned()
+            self.on_auth_enabled()
         self.lessor.reload(self.backend)
         self.store.reload(self.backend, stored)  # after the leases, as at the start
         self.go_on_compacting()  # the leader may have been at it

@@ -104,13 +104,8 @@ class AuthPort(Protocol):
     """Users and roles."""
 
     def header(self) -> bytes: ...
-    async def read_auth(self, user: bytes | None = None, role: bytes | None = None) -> AuthStore:
-        """The users and roles, with every change that was acknowledged before the call.
-
-        Args:
-            user: the one that is to be looked at. Everybody may see himself.
-            role: the one that is to be looked at. Everybody may see his own.
-        """
+    async def read_auth(self) -> AuthStore:
+        """The users and roles, with every change that was acknowledged before the call."""
         ...
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes: ...
@@ -132,6 +127,33 @@ class Caller(NamedTuple):
     """Of users and roles when a signed token was made; None: what he may do now counts."""
     is_known: bool = True
     """False: the token is wrong, or out of date."""
+
+
+class GatePort(Protocol):
+    """The authorization gate of one caller. `path` names an RPC: `/etcdserverpb.KV/Put`."""
+
+    def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a unary method so that it runs only for requests that are admitted."""
+        ...
+
+    def admits(self, path: str, request: Any) -> bool:
+        """Return True if the request is permitted, and False if `admit` has to decide.
+
+        Raises:
+            WireError: it is denied.
+        """
+        ...
+
+    async def admit(self, path: str, request: Any) -> None:
+        """Decide after this member has applied all committed entries. Raises as `admits`."""
+        ...
+
+
+class GatedPort(Protocol):
+    """An API object, which acts for one caller."""
+
+    @property
+    def access(self) -> GatePort: ...
 
 
 ApiT_co = TypeVar("ApiT_co", covariant=True)
@@ -219,14 +241,6 @@ class MaintenancePort(Protocol):
     def header(self) -> bytes: ...
     async def defragment(self) -> None:
         """Write the database anew, without free pages; requests are served meanwhile."""
-        ...
-
-    def check_maintainer(self) -> None:
-        """Refuse who may not do such things.
-
-        Raises:
-            WireError
-        """
         ...
 
     async def hash_database(self) -> int:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import RequestTimeoutError, WireError
+from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.ports.clients import ReadResponse
 from kvorum.server.ports.long_reads import LongRead, LongReads
@@ -134,6 +134,15 @@ class Reads:
                 self._slow.no_read_index(self._timeout_s, has_leader=known)
                 read.future.set_exception(RequestTimeoutError())
         self.long.expire(now_s)
+
+    def deny_waiting(self) -> None:
+        """Deny the reads of keys that were admitted before authentication was enabled.
+
+        They would see later writes. On this error clients log in and try again.
+        """
+        for read in self._waiting:
+            if read.request is not None and not read.future.done():
+                read.future.set_exception(UserEmptyError())
 
     def fail_all(self, error: WireError) -> None:
         """Tell all who wait that there will be no answer."""

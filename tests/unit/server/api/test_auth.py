@@ -16,7 +16,7 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserAddRequest,
     AuthUserChangePasswordRequest,
 )
-from kvorum.server.api import auth as auth_api
+from kvorum.server.api import credentials
 from tests.unit.server.members import DEADLINE_S, running
 
 PASSWORD = b"a password that is looked for"
@@ -59,7 +59,7 @@ async def test_a_password_that_bcrypt_would_cut_is_refused(tmp_path: Path) -> No
 async def test_too_many_passwords_at_once_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(auth_api, "HASHES_MAX", 1)
+    monkeypatch.setattr(credentials, "HASHES_MAX", 1)
     monkeypatch.setattr(os, "cpu_count", lambda: 2)  # one processor for passwords
     async with running(tmp_path) as server:
         api = server.api

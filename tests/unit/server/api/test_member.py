@@ -26,16 +26,13 @@ def put_and_read(revision: int) -> TxnRequest:
     return TxnRequest(success=[put, read])
 
 
-async def test_a_write_that_reads_at_a_lost_revision_does_not_get_into_the_log(
-    tmp_path: Path,
-) -> None:
-    """Stock members that found it there would make the write."""
+async def test_a_write_that_reads_at_a_lost_revision_is_rejected_whole(tmp_path: Path) -> None:
+    """`tests/interop/test_mixed_differential.py` shows that stock members reject it too."""
     async with running(tmp_path) as server:
         api = server.api
         for _ in range(NEWEST - 1):
             await ask(api.put, PutRequest(key=b"k"))
         await ask(api.compact, CompactionRequest(revision=3))
-        applied = server.proposals.applied_index
         for revision, error in (
             (2, CompactedError),
             (-1, CompactedError),
@@ -43,6 +40,6 @@ async def test_a_write_that_reads_at_a_lost_revision_does_not_get_into_the_log(
         ):
             with pytest.raises(error):
                 await ask(api.txn, put_and_read(revision))
-        assert server.proposals.applied_index == applied
+        assert server.state.store.revision == NEWEST
         await ask(api.txn, put_and_read(NEWEST))
         assert server.state.store.revision == NEWEST + 1

@@ -24,7 +24,8 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, describe
 from kvorum.errors import PermissionDeniedError, WireError
 from kvorum.golang.text import format_duration
-from kvorum.proto.rpc_pb2 import AlarmResponse, AlarmType
+from kvorum.proto.alarms import alarm_name
+from kvorum.proto.rpc_pb2 import AlarmResponse
 
 _CLUSTER_TEXT = "ask every member of the cluster, not only --endpoints"
 
@@ -129,5 +130,5 @@ async def _alarms(client: Client, timeout_s: float) -> str:
         response: AlarmResponse = await client.maintenance.alarms(timeout_s=timeout_s)
     except WireError:
         return "Unable to fetch the alarm list"
-    names = [AlarmType.Name(alarm.alarm) for alarm in response.alarms]
+    names = [alarm_name(alarm.alarm) for alarm in response.alarms]
     return "Active Alarm(s): " + "".join(f"{name} " for name in names) if names else ""

@@ -17,11 +17,11 @@ from kvorum.cli.etcdctl.display.newforms import is_new
 from kvorum.cli.etcdctl.display.rows import truth
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import quote
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
-    AlarmType,
     AuthRoleGetResponse,
     AuthRoleListResponse,
     DeleteRangeResponse,
@@ -107,7 +107,7 @@ class FieldsDisplay(Display):
         lines = _header(response.header) if response.HasField("header") else []
         for alarm in response.alarms:
             lines += [f'"MemberID" : {alarm.memberID}']
-            lines += [f'"AlarmType" : {AlarmType.Name(alarm.alarm)}', ""]
+            lines += [f'"AlarmType" : {alarm_name(alarm.alarm)}', ""]
         self._print(lines)
 
     def member_list(self, response: MemberListResponse) -> None:

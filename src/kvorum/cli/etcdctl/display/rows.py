@@ -8,7 +8,8 @@ from typing import Final
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
 from kvorum.cli.etcdctl.display.newforms import is_new
 from kvorum.golang.text import format_size
-from kvorum.proto.rpc_pb2 import NONE, AlarmMember, AlarmType, Member, StatusResponse
+from kvorum.proto.alarms import alarm_name
+from kvorum.proto.rpc_pb2 import NONE, AlarmMember, Member, StatusResponse
 
 
 def truth(value: bool) -> str:
@@ -75,5 +76,5 @@ def alarm_text(alarm: AlarmMember) -> str:
     """An alarm as Go prints the message; a zero is not printed."""
     parts = [f"memberID:{alarm.memberID} "] if alarm.memberID else []
     if alarm.alarm != NONE:
-        parts.append(f"alarm:{AlarmType.Name(alarm.alarm)} ")
+        parts.append(f"alarm:{alarm_name(alarm.alarm)} ")
     return "".join(parts)

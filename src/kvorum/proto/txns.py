@@ -1,0 +1,28 @@
+"""Traversal of a transaction. Iterative: stock accepts deeper nesting than Python's stack."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from kvorum.proto.rpc_pb2 import TxnRequest
+
+
+def txn_parts(request: TxnRequest, *, nested: bool = True) -> Iterator[tuple[str, Any]]:
+    """Yield the compares and the operations of both branches, each with its field name.
+
+    Args:
+        request: the transaction.
+        nested: also yield the parts of nested transactions, after those of their parent.
+    """
+    txns = [request]
+    for txn in txns:  # grows meanwhile
+        for compare in txn.compare:
+            yield "compare", compare
+        for branch in (txn.success, txn.failure):
+            for operation in branch:
+                kind = operation.WhichOneof("request")
+                if kind is not None:
+                    yield kind, getattr(operation, kind)
+                if kind == "request_txn" and nested:
+                    txns.append(operation.request_txn)

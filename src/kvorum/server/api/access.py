@@ -1,0 +1,263 @@
+"""The authorization gate: a caller's only way to the Raft log and to reads of the store.
+
+Every route (gRPC, the gateway, frontend workers, locks and elections) passes a request through
+`guarded` or `admits` before its method runs, so a denied request reads nothing and is never
+proposed. `policy` says what each RPC requires.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, Protocol, final
+
+from kvorum.auth import NOBODY, AuthInfo
+from kvorum.errors import (
+    AuthOldRevisionError,
+    InvalidAuthTokenError,
+    PermissionDeniedError,
+    UserEmptyError,
+    UserNotFoundError,
+    WireError,
+    status_of,
+)
+from kvorum.mvcc.watch.stream import Refusal
+from kvorum.proto import entries
+from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest
+from kvorum.proto.versions import Version
+from kvorum.server.api.parts import MemberParts
+from kvorum.server.api.policy import RANGE, TXN, WATCH, rule_of
+from kvorum.server.apply.applier import Judged
+from kvorum.server.ports.clients import Caller, GatePort, ReadResponse
+from kvorum.server.ports.long_reads import LongRead
+from kvorum.server.ports.proposal import ApplyMethod, Proposal
+from kvorum.server.replication.proposals import Ask, Propose, canonical
+
+Answer = Callable[[Any], bytes | LongRead]
+Read = Callable[[bool, Answer, Any], ReadResponse]
+"""See `Reads.read`."""
+
+CHECKS_PER_STEP: Final = 1000
+"""Keys or leases that are checked in one turn of the event loop."""
+
+_TRANSIENT: Final = (AuthOldRevisionError, PermissionDeniedError, UserEmptyError, UserNotFoundError)
+"""Denials that a committed entry may lift, once this member has applied it."""
+
+
+class Access(GatePort, Protocol):
+    """What a `MemberApi` needs to act for its caller."""
+
+    is_open: bool
+    """Nothing is checked: authentication is disabled, or the caller is the member itself."""
+    propose: Propose
+    ask: Ask
+    read: Read
+
+    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None: ...
+
+    def check(self, path: str, request: Any) -> None:
+        """Raise a WireError unless the users and roles applied so far permit the request."""
+        ...
+
+    async def check_keys(self, keys: Sequence[bytes]) -> None:
+        """Raise a WireError unless the caller may read all of these keys."""
+        ...
+
+    async def check_leases(self, lease_ids: Sequence[int]) -> None:
+        """As `check_keys`, for the keys of these leases."""
+        ...
+
+
+@final
+class OpenAccess:
+    """Permits everything, at no cost per request."""
+
+    def __init__(self, parts: MemberParts) -> None:
+        self.is_open = True
+        self.propose: Propose = parts.proposals.propose
+        self.ask: Ask = parts.proposals.ask_canonical
+        self.read: Read = parts.reads.read
+
+    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
+        return None
+
+    def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        return method
+
+    def admits(self, path: str, request: Any) -> bool:
+        return True
+
+    async def admit(self, path: str, request: Any) -> None:
+        return
+
+    def check(self, path: str, request: Any) -> None:
+        return
+
+    async def check_keys(self, keys: Sequence[bytes]) -> None:
+        return
+
+    async def check_leases(self, lease_ids: Sequence[int]) -> None:
+        return
+
+
+@final
+class CallerAccess:
+    """Permits what the roles of one caller permit, and signs that caller's proposals.
+
+    Args:
+        caller: asked for each check, because the token of a stream may expire.
+    """
+
+    def __init__(self, parts: MemberParts, caller: Callable[[], Caller]) -> None:
+        self.is_open = False
+        self.propose: Propose = self._propose
+        self.ask: Ask = self._ask
+        self.read: Read = self._read
+        self.auth = parts.state.auth
+        self.guard = parts.state.guard
+        self.options = parts.options
+        self.rules = parts.state.store.rules
+        self._parts = parts
+        self._caller = caller
+
+    # The caller: see `policy.Subject`.
+
+    def who(self) -> AuthInfo:
+        user, revision, is_known = self._caller()
+        if not is_known and self.auth.enabled:  # else all tokens were invalidated
+            raise InvalidAuthTokenError
+        if not user:
+            return NOBODY
+        return AuthInfo(user, self.auth.revision if revision is None else revision)
+
+    def user(self) -> AuthInfo:
+        who = self.who()
+        if not who.user:
+            raise UserEmptyError
+        return who
+
+    def key_user(self) -> AuthInfo:
+        who = self.who()
+        if who.revision > self.auth.revision:
+            raise AuthOldRevisionError
+        return who
+
+    # The gate: see `GatePort`.
+
+    def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        async def after_catching_up(request: Any, *raw: bytes) -> Any:
+            await self.admit(path, request)
+            response = method(request, *raw)
+            return await response if inspect.isawaitable(response) else response
+
+        def call(request: Any, *raw: bytes) -> Any:
+            if self.admits(path, request):
+                return method(request, *raw)
+            return asyncio.ensure_future(after_catching_up(request, *raw))
+
+        return call
+
+    def admits(self, path: str, request: Any) -> bool:
+        rule = rule_of(path)
+        if rule.is_in_band or not self.auth.enabled:
+            return True
+        try:
+            rule.check(self, request)
+        except WireError as error:
+            if isinstance(error, _TRANSIENT) and self._may_lag(request):
+                return False
+            raise rule.denial(error, self.options.version) from None
+        return not rule.is_linearizable
+
+    def _may_lag(self, request: Any) -> bool:
+        """Whether a grant that was acknowledged elsewhere may not be applied here yet."""
+        parts = self._parts
+        if getattr(request, "serializable", False) or not parts.node.leader_id():
+            return False
+        return not parts.reads.is_new_enough()
+
+    async def admit(self, path: str, request: Any) -> None:
+        if rule_of(path).is_linearizable:
+            await self._parts.reads.wait_linearizable()
+        else:
+            with suppress(WireError):  # without a quorum, the local roles decide
+                await self._parts.reads.wait_linearizable()
+        self.check(path, request)
+
+    def check(self, path: str, request: Any) -> None:
+        rule = rule_of(path)
+        if self.auth.enabled:
+            try:
+                rule.check(self, request)
+            except WireError as error:
+                raise rule.denial(error, self.options.version) from None
+
+    async def check_keys(self, keys: Sequence[bytes]) -> None:
+        await self._check_each(self.guard.check_read, keys)
+
+    async def check_leases(self, lease_ids: Sequence[int]) -> None:
+        await self._check_each(self.guard.check_lease_read, lease_ids)
+
+    async def _check_each(
+        self, check: Callable[[AuthInfo, Any], None], items: Sequence[Any]
+    ) -> None:
+        for start in range(0, len(items), CHECKS_PER_STEP):
+            if start:
+                await asyncio.sleep(0)
+            who = self.who()
+            if self.guard.is_root(who):
+                return
+            for item in items[start : start + CHECKS_PER_STEP]:
+                check(who, item)
+
+    # What an admitted request does.
+
+    def _propose(
+        self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any
+    ) -> asyncio.Future[bytes]:
+        return self._ask(tag, canonical(request, raw), method, request).future()
+
+    def _ask(self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any) -> Proposal:
+        who = self.guard.signer(self.who(), request)
+        signed = entries.signature(*who) if who.user else b""
+        judged = Judged(self.guard, who, method)
+        return self._parts.proposals.ask_canonical(tag, raw, judged, request, signed)
+
+    def _read(self, serializable: bool, answer: Answer, request: Any) -> ReadResponse:
+        """Read, and check again if users or roles change while the read waits."""
+        admitted_at = self.auth.revision
+
+        def check_again() -> None:
+            if self.auth.revision != admitted_at:
+                self.check(RANGE if isinstance(request, RangeRequest) else TXN, request)
+
+        def checked(request: Any) -> bytes | LongRead:
+            check_again()
+            response = answer(request)
+            if isinstance(response, LongRead):
+                begin = response.begin
+
+                def checked_begin() -> Any:
+                    check_again()
+                    return begin()
+
+                response.begin = checked_begin
+            return response
+
+        return self._parts.reads.read(serializable, checked, request)
+
+    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
+        try:
+            self.check(WATCH, request)
+        except WireError as error:
+            if self.options.version.cluster == Version(3, 5):  # it has one reason for all
+                return Refusal(_status_text(PermissionDeniedError()), request.watch_id)
+            return Refusal(_status_text(error))
+        return None
+
+
+def _status_text(error: WireError) -> str:
+    """Format an error as Go prints a gRPC status."""
+    return f"rpc error: code = {status_of(error).go_name} desc = {error.message}"

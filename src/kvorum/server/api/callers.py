@@ -1,0 +1,44 @@
+"""Identifies the caller of a request by its token or client certificate."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from kvorum.auth.simple import index_of
+from kvorum.server.api.access import CallerAccess
+from kvorum.server.api.member import MemberApi
+from kvorum.server.api.parts import MemberParts
+from kvorum.server.ports.clients import Caller
+
+UNKNOWN: Final = Caller(b"", is_known=False)
+
+
+class Callers:
+    """Implements `CallersPort`."""
+
+    def __init__(self, parts: MemberParts) -> None:
+        self._parts = parts
+        self._state = parts.state
+        self._signed = parts.credentials.signed_tokens
+        self.users = parts.state.auth
+        self.wait_linearizable = parts.reads.wait_linearizable
+
+    def caller(self, token: bytes | None, common_name: bytes) -> Caller:
+        if token is None:
+            return Caller(common_name)
+        if self._signed is not None:
+            who = self._signed.info(token)
+            if who is None or self._state.auth.is_logged_out(*who):
+                return UNKNOWN
+            return Caller(*who)
+        user = self._state.tokens.user(token)
+        return UNKNOWN if user is None else Caller(user)
+
+    def is_to_come(self, token: bytes | None) -> bool:
+        index = None if token is None or self._signed is not None else index_of(token)
+        # From 3.6 on it is the index before that of the login.
+        return index is not None and index >= self._state.proposals.applied_index
+
+    def api(self, caller: Callable[[], Caller]) -> MemberApi:
+        return MemberApi(self._parts, CallerAccess(self._parts, caller))

@@ -1,0 +1,25 @@
+"""The in-process client that locks and elections run on. Its requests pass the gate too."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kvorum.server.api.policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN
+
+if TYPE_CHECKING:
+    from kvorum.server.api.member import MemberApi
+
+
+class LocalClient:
+    """Implements `ConcurrencyPort` with the permissions of the caller of `api`."""
+
+    def __init__(self, api: MemberApi) -> None:
+        guarded = api.access.guarded
+        self.range = guarded(RANGE, api.range)
+        self.delete_range = guarded(DELETE_RANGE, api.delete_range)
+        self.txn = guarded(TXN, api.txn)
+        self.lease_grant = guarded(LEASE_GRANT, api.lease_grant)
+        self.lease_revoke = guarded(LEASE_REVOKE, api.lease_revoke)
+        self.new_watch_stream = api.new_watch_stream
+        self.header = api.header
+        self.wait_linearizable = api.wait_linearizable

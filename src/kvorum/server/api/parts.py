@@ -1,0 +1,40 @@
+"""The parts of a member that the API objects of all callers share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from kvorum.logs.logger import Logger
+from kvorum.server.api.credentials import Credentials
+from kvorum.server.api.figures import Figures
+from kvorum.server.api.reading import Reading
+from kvorum.server.apply.state import State
+from kvorum.server.membership.membership import ClusterMembership
+from kvorum.server.metrics.counters import MemberCounters
+from kvorum.server.options import ServerOptions
+from kvorum.server.replication.node import Node
+from kvorum.server.replication.proposals import Proposals
+from kvorum.server.replication.reads import Reads
+from kvorum.server.snapshots.sending import SnapshotSources
+from kvorum.server.upkeep.upkeep import Upkeep
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberParts:
+    """What a `MemberApi` is built from, besides the caller's `Access`."""
+
+    options: ServerOptions
+    state: State
+    node: Node
+    proposals: Proposals
+    reads: Reads
+    reading: Reading
+    credentials: Credentials
+    membership: ClusterMembership
+    upkeep: Upkeep
+    snapshots: SnapshotSources
+    figures: Figures
+    counters: MemberCounters
+    is_stopping: Callable[[], bool]
+    log: Logger

@@ -1,0 +1,256 @@
+"""What each RPC requires while authentication is enabled. An RPC that is not listed is denied.
+
+A rule looks at the request, at users and roles, and at which keys a lease has; never at the
+key-value store. The rules are those of stock 3.6 for every emulated version: 3.4 and 3.5.1 lack
+several of them (docs/internals/threat-model.md). As in stock, a malformed request is reported
+before a missing permission.
+
+Source: responses of stock 3.4.23, 3.5.1 and 3.6.16 (`tests/interop/auth_matrix.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple, Protocol
+
+from kvorum.auth import AuthInfo, AuthStore, Guard
+from kvorum.errors import Code, PermissionDeniedError, StatusError, WireError
+from kvorum.mvcc import checks
+from kvorum.mvcc.range_stream import check_range_stream
+from kvorum.mvcc.rules import Rules
+from kvorum.proto.ranges import prefix_end
+from kvorum.proto.rpc_pb2 import AlarmRequest
+from kvorum.proto.stand_ins import PlainGet, PlainTxn
+from kvorum.proto.versions import Version
+from kvorum.server.membership.changes import checked_urls
+from kvorum.server.options import ServerOptions
+
+RANGE: Final = "/etcdserverpb.KV/Range"
+RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
+DELETE_RANGE: Final = "/etcdserverpb.KV/DeleteRange"
+TXN: Final = "/etcdserverpb.KV/Txn"
+WATCH: Final = "/etcdserverpb.Watch/Watch"
+LEASE_GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
+LEASE_REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
+MEMBER_PROMOTE: Final = "/etcdserverpb.Cluster/MemberPromote"
+
+
+class Subject(Protocol):
+    """The caller, as a rule sees it."""
+
+    auth: AuthStore
+    guard: Guard
+    options: ServerOptions
+    rules: Rules
+
+    def who(self) -> AuthInfo:
+        """Return the identity, which may be `NOBODY`. Raises InvalidAuthTokenError."""
+        ...
+
+    def user(self) -> AuthInfo:
+        """As `who`. Raises UserEmptyError for `NOBODY`."""
+        ...
+
+    def key_user(self) -> AuthInfo:
+        """As `who`. Raises AuthOldRevisionError if the token is newer than this member's roles."""
+        ...
+
+
+def _unchanged(error: WireError, _: Version) -> WireError:
+    return error
+
+
+class Rule(NamedTuple):
+    """What one RPC requires. For a stream, each of the client's messages is checked."""
+
+    check: Callable[[Subject, Any], object]
+    denial: Callable[[WireError, Version], WireError] = _unchanged
+    """Words a denial as the emulated version does."""
+    is_linearizable: bool = False
+    """Check only after this member has caught up: stock checks these RPCs through the log."""
+    is_in_band: bool = False
+    """The method reports a denial in a response, so it calls the check itself."""
+
+
+def rule_of(path: str) -> Rule:
+    """Return the rule of the RPC at `path`."""
+    return POLICY.get(path, _DENY)
+
+
+# Keys.
+
+
+def _range(subject: Subject, request: Any) -> None:
+    if not isinstance(request, PlainGet):
+        checks.check_range(request, subject.rules)
+    subject.guard.check_read(subject.key_user(), request.key, request.range_end)
+
+
+def _range_stream(subject: Subject, request: Any) -> None:
+    check_range_stream(request, subject.rules)
+    _range(subject, request)
+
+
+def _put(subject: Subject, request: Any) -> None:
+    checks.check_put(request)
+    subject.guard.check_put(subject.key_user(), request)
+
+
+def _delete_range(subject: Subject, request: Any) -> None:
+    checks.check_delete_range(request)
+    subject.guard.check_delete_range(subject.key_user(), request)
+
+
+def _txn(subject: Subject, request: Any) -> None:
+    if not isinstance(request, PlainTxn):
+        checks.check_txn(request, subject.rules, subject.options.max_txn_ops)
+    who = subject.key_user()
+    if who.user and who.revision < subject.auth.revision:
+        subject.guard.rights(who)  # a stale token is denied even if no key is named
+    subject.guard.check_txn(who, request)
+
+
+def _watch(subject: Subject, create: Any) -> None:
+    subject.guard.check_read(subject.who(), create.key or b"\0", create.range_end)
+
+
+# Leases.
+
+
+def _lease_write(subject: Subject, request: Any) -> None:
+    subject.guard.check_lease_write(subject.user(), request.ID)
+
+
+def _lease_time_to_live(subject: Subject, request: Any) -> None:
+    who = subject.user()
+    if request.keys:
+        subject.guard.check_lease_read(who, request.ID)
+
+
+# Locks and elections. Each request that they make internally passes the gate as well.
+
+
+def _reads_name(subject: Subject, request: Any) -> None:
+    prefix = request.name + b"/"
+    subject.guard.check_read(subject.key_user(), prefix, prefix_end(prefix))
+
+
+def _writes_leader_key(subject: Subject, request: Any) -> None:
+    if request.leader.key:  # else the method rejects the request as malformed
+        subject.guard.check_write(subject.key_user(), request.leader.key)
+
+
+def _as_unknown(error: WireError, _: Version) -> WireError:
+    return StatusError(Code.UNKNOWN, error.message)
+
+
+# Members, maintenance, users and roles.
+
+
+def _nobody(_: Subject, __: Any) -> None:
+    raise PermissionDeniedError
+
+
+def _anyone(_: Subject, __: Any) -> None:
+    return
+
+
+def _user(subject: Subject, _: Any) -> None:
+    subject.user()
+
+
+def _root(subject: Subject, _: Any) -> None:
+    subject.guard.check_admin(subject.who())
+
+
+def _member_add(subject: Subject, request: Any) -> None:
+    checked_urls(request.peerURLs)
+    _root(subject, request)
+
+
+def _alarm(subject: Subject, request: Any) -> None:
+    (_user if request.action == AlarmRequest.GET else _root)(subject, request)
+
+
+def _user_get(subject: Subject, request: Any) -> None:
+    if request.name != subject.who().user:
+        _root(subject, request)
+
+
+def _role_get(subject: Subject, request: Any) -> None:
+    if not subject.auth.has_role(subject.who().user, request.role):
+        _root(subject, request)
+
+
+def _as_maintenance(error: WireError, version: Version) -> WireError:
+    if version >= Version(3, 6):
+        return error
+    text = error.message.replace("etcdserver: user name not", "auth: user not")
+    return StatusError(Code.UNKNOWN, text.replace("etcdserver:", "auth:"))
+
+
+_DENY: Final = Rule(_nobody)
+_ANYONE: Final = Rule(_anyone)
+_USER: Final = Rule(_user)
+_ROOT: Final = Rule(_root)
+_ROOT_READ: Final = Rule(_root, is_linearizable=True)
+_MAINTENANCE: Final = Rule(_root, _as_maintenance)
+
+POLICY: Final[Mapping[str, Rule]] = {
+    RANGE: Rule(_range),
+    RANGE_STREAM: Rule(_range_stream),
+    "/etcdserverpb.KV/Put": Rule(_put),
+    DELETE_RANGE: Rule(_delete_range),
+    TXN: Rule(_txn),
+    "/etcdserverpb.KV/Compact": _ROOT,
+    WATCH: Rule(_watch, is_in_band=True),
+    LEASE_GRANT: _USER,
+    LEASE_REVOKE: Rule(_lease_write),
+    "/etcdserverpb.Lease/LeaseKeepAlive": Rule(_lease_write),
+    "/etcdserverpb.Lease/LeaseTimeToLive": Rule(_lease_time_to_live),
+    "/etcdserverpb.Lease/LeaseLeases": _USER,  # the method checks the keys of each lease
+    "/etcdserverpb.Cluster/MemberList": _USER,
+    "/etcdserverpb.Cluster/MemberAdd": Rule(_member_add),
+    "/etcdserverpb.Cluster/MemberRemove": _ROOT,
+    "/etcdserverpb.Cluster/MemberUpdate": _ROOT,
+    MEMBER_PROMOTE: _ROOT,
+    "/etcdserverpb.Maintenance/Alarm": Rule(_alarm),
+    "/etcdserverpb.Maintenance/Status": _USER,
+    "/etcdserverpb.Maintenance/MoveLeader": _ROOT,
+    "/etcdserverpb.Maintenance/Downgrade": _ROOT,
+    "/etcdserverpb.Maintenance/Defragment": _MAINTENANCE,
+    "/etcdserverpb.Maintenance/Hash": _MAINTENANCE,
+    "/etcdserverpb.Maintenance/HashKV": _MAINTENANCE,
+    "/etcdserverpb.Maintenance/Snapshot": _MAINTENANCE,
+    "/etcdserverpb.Auth/Authenticate": _ANYONE,
+    "/etcdserverpb.Auth/AuthEnable": _ROOT,
+    "/etcdserverpb.Auth/AuthDisable": _ROOT,
+    "/etcdserverpb.Auth/AuthStatus": _ROOT_READ,
+    "/etcdserverpb.Auth/UserAdd": _ROOT,
+    "/etcdserverpb.Auth/UserGet": Rule(_user_get, is_linearizable=True),
+    "/etcdserverpb.Auth/UserList": _ROOT_READ,
+    "/etcdserverpb.Auth/UserDelete": _ROOT,
+    "/etcdserverpb.Auth/UserChangePassword": _ROOT,
+    "/etcdserverpb.Auth/UserGrantRole": _ROOT,
+    "/etcdserverpb.Auth/UserRevokeRole": _ROOT,
+    "/etcdserverpb.Auth/RoleAdd": _ROOT,
+    "/etcdserverpb.Auth/RoleGet": Rule(_role_get, is_linearizable=True),
+    "/etcdserverpb.Auth/RoleList": _ROOT_READ,
+    "/etcdserverpb.Auth/RoleDelete": _ROOT,
+    "/etcdserverpb.Auth/RoleGrantPermission": _ROOT,
+    "/etcdserverpb.Auth/RoleRevokePermission": _ROOT,
+    "/v3lockpb.Lock/Lock": Rule(_reads_name, _as_unknown),
+    "/v3lockpb.Lock/Unlock": Rule(
+        lambda subject, request: subject.guard.check_write(subject.key_user(), request.key),
+        _as_unknown,
+    ),
+    "/v3electionpb.Election/Campaign": Rule(_reads_name, _as_unknown),
+    "/v3electionpb.Election/Leader": Rule(_reads_name, _as_unknown),
+    "/v3electionpb.Election/Observe": Rule(_reads_name, _as_unknown),
+    "/v3electionpb.Election/Proclaim": Rule(_writes_leader_key, _as_unknown),
+    "/v3electionpb.Election/Resign": Rule(_writes_leader_key, _as_unknown),
+    "/grpc.health.v1.Health/Check": _ANYONE,
+    "/grpc.health.v1.Health/List": _ANYONE,
+    "/grpc.health.v1.Health/Watch": _ANYONE,
+    "/kvorum.Insight/Busiest": _MAINTENANCE,
+}
