@@ -8,10 +8,11 @@ hundred keys is done in steps (`mvcc.long_reads`). In each turn of the loop thes
     client ──▶ its queue ──▶ running, at most RUNNING_MAX ──▶ answer, held until it is sent
                └ clients take turns                └ reads take turns
 
-**Memory.** All answers together may hold `bytes_max`. Answers that wait for a slow client count
-too. When the budget is used up, only the oldest read goes on, so at least one read always ends. One
-answer may be larger than the whole budget; then it is the only one. Reads of few keys have
-`RESERVE_BYTES` more, so that a client which lists everything and reads slowly cannot stop them. If
+**Memory.** All reads and their unsent answers together may hold `bytes_max`. Reads of few keys
+have `RESERVE_BYTES` of their own besides, so that no large answer can stop them. When memory is
+used up, only the oldest read of each class goes on, and it waits only for memory that sending will
+free: never for another unfinished read. So reads cannot deadlock, and an answer may be larger than
+the whole budget. A client that holds half of the budget begins no further read of that class. If
 a client reads so slowly that others wait for its memory, its answer is dropped
 (`rpc.grpc.long_answers`).
 
@@ -25,9 +26,11 @@ fewer keys at a time. When too many reads wait, the client with the most waiting
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, deque
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
@@ -39,8 +42,9 @@ TURN_S: Final = 0.002
 """How long the steps of all reads may take in one turn of the loop."""
 RUNNING_MAX: Final = 4
 """Reads that are done by turns, of few keys and of many."""
-WAITING_MAX: Final = 1000
-"""Reads that wait, of all clients."""
+WAITING_MAX: Final = 100_000
+"""Reads that wait, of all clients. A read counts once more for each `PLACE_BYTES` of request."""
+PLACE_BYTES: Final = 1024
 WAIT_S_MAX: Final = 60.0
 FEW_KEYS: Final = 10_000
 RESERVE_BYTES: Final = 64 * 1024 * 1024
@@ -130,13 +134,33 @@ async def answered(response: Any, client: object) -> bytes | LongAnswer:
     return await answer.start(client) if isinstance(answer, LongRead) else answer
 
 
+_Lane = tuple[object, bool]
+"""A client, and whether the reads are of few keys. Each lane has a queue of its own."""
+
+
 class _Job:
     """A read that was started, and all who wait for its answer."""
 
-    __slots__ = ("asked_s", "futures", "head", "held_bytes", "moved_s", "read", "reloads", "steps")
+    __slots__ = (
+        "asked_s",
+        "futures",
+        "has_few_keys",
+        "head",
+        "held_bytes",
+        "lane",
+        "moved_s",
+        "name",
+        "read",
+        "reloads",
+        "steps",
+    )
 
-    def __init__(self, read: LongRead, now_s: float) -> None:
+    def __init__(self, read: LongRead, name: bytes, lane: _Lane, now_s: float) -> None:
         self.read = read
+        self.name = name
+        self.lane = lane
+        """Whose memory it counts as."""
+        self.has_few_keys = lane[1]
         self.futures: list[asyncio.Future[LongAnswer]] = []
         self.asked_s = now_s
         self.moved_s = now_s
@@ -145,10 +169,6 @@ class _Job:
         self.steps: Steps | None = None
         self.held_bytes = 0
         self.reloads = 0
-
-    @property
-    def has_few_keys(self) -> bool:
-        return self.read.keys <= FEW_KEYS
 
     @property
     def is_over(self) -> bool:
@@ -180,12 +200,19 @@ class LongReads:
         self._ended = ended
         self._bytes_max = bytes_max
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[object, deque[_Job]] = {}
-        """By client; the first client is the next to begin."""
+        self._waiting: dict[_Lane, OrderedDict[_Job, None]] = {}
+        """The first lane is the next to begin. A job waits in the lane of each of its clients."""
+        self._lanes: OrderedDict[_Job, list[_Lane]] = OrderedDict()
+        """The jobs that wait, oldest first."""
         self._alike: dict[bytes, _Job] = {}
-        """Those that wait, by their request."""
-        self._running: deque[_Job] = deque()
-        """The first is the next to make a step."""
+        """The same jobs, by their request."""
+        self._places = 0
+        self._running: list[_Job] = []
+        """In the order in which they began."""
+        self._steps = 0
+        self._lane_bytes: Counter[_Lane] = Counter()
+        self._few_bytes = 0
+        """The part of `held_bytes` that reads of few keys hold."""
         self._may_begin = False
         """A read has come, or room for one, since nobody who waits could begin."""
         self._scheduled = False
@@ -198,13 +225,17 @@ class LongReads:
 
     def start(self, read: LongRead, client: object) -> asyncio.Future[LongAnswer]:
         """See `LongRead.start`."""
-        name = _name(read)
+        name, lane = _name(read), (client, read.keys <= FEW_KEYS)
         job = self._alike.get(name)
         if job is None:
-            if len(self._alike) >= WAITING_MAX:
-                self._make_place(client)
-            job = self._alike[name] = _Job(read, monotonic_s())
-            self._waiting.setdefault(client, deque()).append(job)
+            while self._places >= WAITING_MAX:
+                self._make_place(lane)
+            job = self._alike[name] = _Job(read, name, lane, monotonic_s())
+            self._places += _places(job)
+        queue = self._waiting.setdefault(lane, OrderedDict())
+        if job not in queue:
+            queue[job] = None
+            self._lanes.setdefault(job, []).append(lane)
         future: asyncio.Future[LongAnswer] = self._loop.create_future()
         job.futures.append(future)
         self._schedule()
@@ -216,41 +247,40 @@ class LongReads:
 
     def expire(self, now_s: float) -> None:
         """Refuse the reads that could not go on for too long; drop those that nobody waits for."""
-        for job in (*self._running, *self._alike.values()):
+        for job in tuple(self._running):
             if now_s - job.moved_s >= WAIT_S_MAX:
                 self._refuse(job)
-        for job in tuple(self._running):
             if job.is_over:
                 self._leave(job)
-        for client, queue in tuple(self._waiting.items()):
-            for job in tuple(queue):
-                if job.is_over:
-                    self._take(client, job)
+        # Only the oldest: there may be very many, and the others leave when their turn comes.
+        for job in tuple(takewhile(lambda job: _is_due(job, now_s), self._lanes)):
+            self._refuse(job)
+            self._take(job)
         if len(self) > 0:
             self._schedule()
 
     def stop(self, error: WireError) -> None:
         """Answer nobody any more."""
-        for job in (*self._running, *self._alike.values()):
+        for job in tuple(self._running):
             job.fail(error)
-            self._drop(job)
-        self._waiting.clear()
-        self._alike.clear()
-        self._running.clear()
+            self._leave(job)
+        for job in tuple(self._lanes):
+            job.fail(error)
+            self._take(job)
 
-    def _make_place(self, client: object) -> None:
+    def _make_place(self, lane: _Lane) -> None:
         """Too many wait: refuse the newest read of the client that has most.
 
         Raises:
-            LongReadRefusedError: that is `client` itself.
+            LongReadRefusedError: that is the client of `lane` itself.
         """
-        greediest = max(self._waiting, key=lambda one: len(self._waiting[one]))
-        if len(self._waiting.get(client, ())) + 1 >= len(self._waiting[greediest]):
+        longest = max(self._waiting.values(), key=len)
+        if len(self._waiting.get(lane, ())) + 1 >= len(longest):
             self.refused_total += 1
             raise LongReadRefusedError
-        job = self._waiting[greediest][-1]
+        job = next(reversed(longest))
         self._refuse(job)
-        self._take(greediest, job)
+        self._take(job)
 
     def _refuse(self, job: _Job) -> None:
         if not job.is_over:
@@ -274,41 +304,62 @@ class LongReads:
 
     def _next(self) -> _Job | None:
         """The read that makes the next step. None: none can until something is sent."""
-        running = self._running
         while self._may_begin:
             self._may_begin = self._begin()
-        for job in running:
-            if self._has_room(job):
-                running.remove(job)
-                running.append(job)
-                return job
-        oldest = min(running, key=lambda job: job.asked_s, default=None)
-        if oldest is None or self.held_bytes - oldest.held_bytes >= self._bytes_max:
-            return None
-        return oldest
+        ready = [job for job in self._running if self._can_step(job)]
+        self._steps += 1
+        return ready[self._steps % len(ready)] if ready else None
 
-    def _has_room(self, job: _Job) -> bool:
-        reserve_bytes = RESERVE_BYTES if job.has_few_keys else 0
-        return self.held_bytes < self._bytes_max + reserve_bytes
+    def _can_step(self, job: _Job) -> bool:
+        few = job.has_few_keys
+        if self._has_room(few):
+            return True
+        peers = [other for other in self._running if other.has_few_keys == few]
+        if job is not peers[0]:
+            return False
+        # Unfinished reads free nothing while they wait, so only unsent answers may stop this one.
+        if few:
+            return self._few_bytes - sum(peer.held_bytes for peer in peers) < RESERVE_BYTES
+        return self.held_bytes - sum(other.held_bytes for other in self._running) < self._bytes_max
+
+    def _has_room(self, few: bool) -> bool:
+        return self.held_bytes < self._bytes_max or (few and self._few_bytes < RESERVE_BYTES)
 
     def _begin(self) -> bool:
         """Let the first read begin that can, of the client whose turn it is. False: none can."""
-        running = Counter(job.has_few_keys for job in self._running)
-        for client, queue in self._waiting.items():
-            job = queue[0]
-            if running[job.has_few_keys] < RUNNING_MAX and self._has_room(job):
-                self._take(client, job)
+        running = [job.has_few_keys for job in self._running]
+        classes = [
+            few for few in (False, True) if running.count(few) < RUNNING_MAX and self._has_room(few)
+        ]
+        for lane, queue in self._waiting.items() if classes else ():
+            if lane[1] in classes and self._lane_bytes[lane] < self._bytes_max / 2:
+                job = next(iter(queue))
+                self._waiting[lane] = self._waiting.pop(lane)  # behind all other lanes
+                self._take(job)
+                job.lane, job.has_few_keys = lane, lane[1]
+                job.moved_s = monotonic_s()
                 self._running.append(job)
                 return True
         return False
 
-    def _take(self, client: object, job: _Job) -> None:
-        """Take a read out of those that wait. The client is the last whose turn comes again."""
-        queue = self._waiting.pop(client)
-        queue.remove(job)
-        if queue:
-            self._waiting[client] = queue
-        del self._alike[_name(job.read)]
+    def _take(self, job: _Job) -> None:
+        """Take a read out of those that wait."""
+        for lane in self._lanes.pop(job):
+            queue = self._waiting[lane]
+            del queue[job]
+            if not queue:
+                del self._waiting[lane]
+        del self._alike[job.name]
+        self._places -= _places(job)
+
+    def _hold(self, lane: _Lane, size: int) -> None:
+        """Count memory that is taken or, below 0, given back."""
+        self.held_bytes += size
+        if lane[1]:
+            self._few_bytes += size
+        self._lane_bytes[lane] += size
+        if not self._lane_bytes[lane]:
+            del self._lane_bytes[lane]
 
     def _step(self, job: _Job) -> None:
         if job.is_over:
@@ -332,7 +383,7 @@ class LongReads:
                 self._ended(job.moved_s - job.asked_s, job.read.request, error)
         else:
             job.held_bytes += grown
-            self.held_bytes += grown
+            self._hold(job.lane, grown)
             if job.held_bytes > MESSAGE_BYTES_MAX:
                 self._leave(job)
                 job.fail(
@@ -345,8 +396,8 @@ class LongReads:
 
     def _answer(self, job: _Job, pieces: Pieces) -> None:
         parts = [job.head, *pieces.parts]
-        answer = LongAnswer(parts, pieces.keys, self._freed, self.is_short)
-        self.held_bytes += len(answer)
+        answer = LongAnswer(parts, pieces.keys, partial(self._freed, job.lane), self.is_short)
+        self._hold(job.lane, len(answer))
         for future in job.futures:
             if not future.done():
                 future.set_result(answer)
@@ -362,18 +413,26 @@ class LongReads:
         if job.steps is not None:
             job.steps.close()
             job.steps = None
-        self.held_bytes -= job.held_bytes
+        self._hold(job.lane, -job.held_bytes)
         job.held_bytes = 0
 
-    def _freed(self, size: int) -> None:
+    def _freed(self, lane: _Lane, size: int) -> None:
         """See `LongAnswer`: the gateway writes long answers on a thread."""
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._give_back, size)
+            self._loop.call_soon_threadsafe(self._give_back, lane, size)
 
-    def _give_back(self, size: int) -> None:
-        self.held_bytes -= size
+    def _give_back(self, lane: _Lane, size: int) -> None:
+        self._hold(lane, -size)
         if len(self) > 0:
             self._schedule()
+
+
+def _places(job: _Job) -> int:
+    return 1 + len(job.name) // PLACE_BYTES
+
+
+def _is_due(job: _Job, now_s: float) -> bool:
+    return job.is_over or now_s - job.asked_s >= WAIT_S_MAX
 
 
 def _name(read: LongRead) -> bytes:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
+from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 from kvorum.server.member import EtcdServer
 from kvorum.server.ports import long_reads
 from kvorum.server.ports.long_reads import LongAnswer, LongRead, LongReads
+from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, eventually, running
 
 KEYS = 3000
@@ -206,3 +210,98 @@ async def test_a_snapshot_that_takes_the_place_of_the_store_begins_the_read_anew
     server.state.store.reload(server.state.backend)
     response = RangeResponse.FromString(bytes(await done(future)))
     assert len(response.kvs) == KEYS
+
+
+def sized_read(reads: LongReads, name: int, keys: int, growth: list[int]) -> LongRead:
+    """A read that takes `growth` bytes step by step, and whose answer has what is left."""
+
+    def steps() -> Steps:
+        yield from growth
+        return Pieces([bytes(sum(growth))], keys)
+
+    return LongRead(reads, RangeRequest(limit=name), keys, lambda: (b"", steps()))
+
+
+def scheduler(bytes_max: int) -> LongReads:
+    store: Any = SimpleNamespace(reloads=0)
+    return LongReads(store, lambda *_: None, bytes_max)
+
+
+async def until_idle(reads: LongReads) -> None:
+    """Return when no read can advance. Freed memory reaches the scheduler a turn later."""
+    await asyncio.sleep(0)
+    while reads._scheduled:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+
+
+async def test_scheduler_answer_above_the_budget_leaves_the_reserve_to_reads_of_few_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(long_reads, "RESERVE_BYTES", 100)
+    reads = scheduler(1000)
+    huge = await done(sized_read(reads, 0, KEYS, [5000]).start("slow client"))
+    few = sized_read(reads, 1, 1, [10]).start("other")
+    await until_idle(reads)
+    assert few.done()
+    del huge
+
+
+async def test_scheduler_client_that_reads_nothing_cannot_take_the_whole_budget() -> None:
+    reads = scheduler(1000)
+    unsent = [sized_read(reads, name, KEYS, [50]).start("slow client") for name in range(100)]
+    await until_idle(reads)
+    shared = sized_read(reads, 99, KEYS, [50]).start("other")
+    await until_idle(reads)
+    assert shared.done()
+    assert not unsent[98].done()
+    reads.stop(StoppedError())
+    await asyncio.gather(*unsent, return_exceptions=True)
+
+
+async def test_scheduler_progress_with_random_sizes_some_read_can_always_advance(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for seed in seeds(200):
+        rng = random.Random(seed)
+        reserve = rng.choice([1, 100, 1000])
+        monkeypatch.setattr(long_reads, "RESERVE_BYTES", reserve)
+        await run_random_reads(rng, rng.choice([100, 1000, 5000]), reserve)
+
+
+async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> None:
+    """Start, cancel and send reads at random. Nothing expires, so a deadlock would last."""
+    reads = scheduler(budget)
+    futures: list[asyncio.Future[LongAnswer]] = []
+    step_max, steps_max = rng.choice([10, 100, 1000]), 20
+
+    def start(name: int) -> None:
+        sizes = random.Random(name)  # equal requests have equal answers
+        scale = sizes.choice([0, 1, step_max])
+        growth = [sizes.randint(0, scale) for _ in range(sizes.randint(0, steps_max))]
+        if sizes.random() < 0.3:
+            growth.append(-sizes.randint(0, sum(growth)))  # as a sort frees its keys
+        read = sized_read(reads, name, sizes.choice([1, KEYS]), growth)
+        futures.append(read.start(rng.randrange(5)))
+
+    async def send_all() -> None:
+        futures[:] = [future for future in futures if not future.done()]
+        await until_idle(reads)
+        assert not futures or any(future.done() for future in futures), "deadlock"
+
+    names = [rng.getrandbits(30) for _ in range(40)]
+    for _ in range(rng.randrange(100)):
+        action = rng.random()
+        if action < 0.5:
+            start(rng.choice(names))
+        elif action < 0.65 and futures:
+            futures.pop(rng.randrange(len(futures))).cancel()  # or sent, if it is done
+        elif action < 0.7:
+            await send_all()
+        for _ in range(rng.randrange(8)):
+            await asyncio.sleep(0)
+            # Beyond the limits go one read of each class, and one step of any other.
+            assert reads.held_bytes <= budget + reserve + (2 * steps_max + 2) * step_max
+    while futures:
+        await send_all()
+    await until_idle(reads)
+    assert (len(reads), reads.held_bytes) == (0, 0)
