@@ -33,11 +33,9 @@ def send_txn(server: ConcurrencyPort, request: TxnRequest) -> Response:
     return cast("Response", server.txn(request, request.SerializeToString()))
 
 
-def local_range(server: ConcurrencyPort, **fields: Any) -> RangeResponse:
-    """Read the keys as this member has them now."""
-    response = server.range(RangeRequest(serializable=True, **fields))
-    assert isinstance(response, bytes), "a serializable read does not wait"
-    return RangeResponse.FromString(response)
+def local_range(server: ConcurrencyPort, **fields: Any) -> ReadResponse:
+    """Begin to read the keys as this member has them."""
+    return server.range(RangeRequest(serializable=True, **fields))
 
 
 async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse:
@@ -52,9 +50,9 @@ async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse
     return RangeResponse.FromString(await settled(server.range(request)))
 
 
-def key_of(server: ConcurrencyPort, key: bytes) -> KeyValue | None:
+async def key_of(server: ConcurrencyPort, key: bytes) -> KeyValue | None:
     """A key as this member has it now."""
-    found = local_range(server, key=key).kvs
+    found = RangeResponse.FromString(await settled(local_range(server, key=key))).kvs
     return found[0] if found else None
 
 

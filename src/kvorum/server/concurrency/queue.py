@@ -20,11 +20,18 @@ from typing import TYPE_CHECKING, final
 
 from kvorum.errors import WireError
 from kvorum.proto.kv_pb2 import Event
-from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse
+from kvorum.proto.rpc_pb2 import (
+    RangeRequest,
+    RangeResponse,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
 from kvorum.server.concurrency.port import ConcurrencyPort, local_range, prefix_end
+from kvorum.server.ports.long_reads import answered
 
 if TYPE_CHECKING:
-    from kvorum.server.ports.clients import WatchHandle
+    from kvorum.server.ports.clients import ReadResponse, WatchHandle
 
 Turn = asyncio.Future[bool]
 """True: no older key is left. False: the key itself is gone. Cancel it to give up."""
@@ -84,7 +91,10 @@ class Queue:
         self._turns: dict[bytes, dict[Turn, int]] = {}
         """Who waits, by key, and the create revision that they know."""
         self._seen = 0
+        self._error: Exception | None = None
         self._stream: WatchHandle | None = None
+        self._loading: asyncio.Task[None] | None = None
+        """Reads the keys, when they are too many to be read inline."""
         self._read()
 
     @property
@@ -92,13 +102,15 @@ class Queue:
         return not self._turns
 
     def wait(self, key: bytes, created: int) -> Turn:
+        if self._error is not None:
+            raise self._error
         turn: Turn = self._loop.create_future()
         if created <= self._seen and self._created.get(key) != created:
             turn.set_result(False)
             return turn
         self._turns.setdefault(key, {})[turn] = created
         self._settle()
-        if self._stream is None and not turn.done():
+        if self._stream is None and self._loading is None and not turn.done():
             self._watch()
         return turn
 
@@ -109,7 +121,7 @@ class Queue:
             if not turns:
                 del self._turns[key]
 
-    def fail(self, error: WireError) -> None:
+    def fail(self, error: Exception) -> None:
         """End every wait with `error`."""
         for turns in self._turns.values():
             for turn in turns:
@@ -117,6 +129,9 @@ class Queue:
                     turn.set_exception(error)
 
     def close(self) -> None:
+        if self._loading is not None:
+            self._loading.cancel()
+            self._loading = None
         if self._stream is not None:
             self._stream.close()
             self._stream = None
@@ -140,6 +155,7 @@ class Queue:
         return True
 
     def _read(self) -> None:
+        self._created, self._seen = OrderedDict(), 0  # nobody's turn is decided meanwhile
         response = local_range(
             self._server,
             key=self._prefix,
@@ -148,8 +164,24 @@ class Queue:
             sort_target=RangeRequest.CREATE,
             sort_order=RangeRequest.ASCEND,
         )
-        self._created = OrderedDict((kv.key, kv.create_revision) for kv in response.kvs)
-        self._seen = response.header.revision
+        if isinstance(response, bytes):
+            self._seen = _add_keys(self._created, response)
+        else:
+            self._loading = self._loop.create_task(self._load(response))
+
+    async def _load(self, response: ReadResponse) -> None:
+        created: OrderedDict[bytes, int] = OrderedDict()
+        revision = 0
+        try:
+            answer = await answered(response, self)
+            for part in [answer] if isinstance(answer, bytes) else answer.parts:
+                revision = max(revision, _add_keys(created, part))
+                await asyncio.sleep(0)
+        except Exception as error:
+            self._fail_for_good(error)
+            return
+        self._created, self._seen, self._loading = created, revision, None
+        self._resume()
 
     def _watch(self) -> None:
         self._stream = self._server.new_watch_stream(self)
@@ -165,8 +197,18 @@ class Queue:
         try:
             self._read()
         except WireError as error:
-            self.fail(error)
+            self._fail_for_good(error)
             return
+        if self._loading is None:
+            self._resume()
+
+    def _fail_for_good(self, error: Exception) -> None:
+        """Fail those who wait, and those who come before the last of them has left."""
+        self._error = error
+        self.fail(error)
+
+    def _resume(self) -> None:
+        """Decide the turns by the keys that were read, and watch from there."""
         for key, turns in self._turns.items():
             there = self._created.get(key)
             for turn, created in turns.items():
@@ -190,6 +232,13 @@ class Queue:
         for turn, created in self._turns.get(key, {}).items():
             if created < revision:
                 _resolve(turn, False)
+
+
+def _add_keys(created: OrderedDict[bytes, int], encoded: bytes) -> int:
+    """Add the keys of a range response, or of a part of one. Return its revision, if it has one."""
+    response = RangeResponse.FromString(encoded)
+    created.update((kv.key, kv.create_revision) for kv in response.kvs)
+    return response.header.revision
 
 
 def _resolve(turn: Turn, value: bool) -> None:

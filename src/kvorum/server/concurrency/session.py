@@ -125,7 +125,7 @@ class Sessions:
             if waited:
                 # By what this member has applied we are first; by what the cluster has, too?
                 await server.wait_linearizable()
-                kv = key_of(server, entered.key)
+                kv = await key_of(server, entered.key)
                 if kv is None or kv.create_revision != entered.created:
                     raise SessionExpiredError
         except BaseException:

@@ -35,6 +35,7 @@ from kvorum.proto.election_pb2 import (
 from kvorum.proto.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
+    DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     PutRequest,
@@ -484,3 +485,26 @@ async def test_a_wait_that_outlives_its_member_ends(tmp_path: Path) -> None:
     task.cancel()
     with pytest.raises((asyncio.CancelledError, WireError)):
         await task
+
+
+@pytest.mark.parametrize(
+    ("count", "value"), [(1200, b""), (9, b"v" * 1_000_000)], ids=["keys", "MB"]
+)
+async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
+    tmp_path: Path, count: int, value: bytes
+) -> None:
+    async with running(tmp_path) as server:
+        locking = Locking(server)
+        await asyncio.gather(*(put(server, b"job/-%d" % number, value) for number in range(count)))
+        lock = asyncio.ensure_future(locking.mutexes.lock(LockRequest(name=b"job")))
+        await eventually(lambda: locking.queues == 1 or lock.done())
+        campaign = asyncio.ensure_future(locking.elections.campaign(CampaignRequest(name=b"job")))
+        await eventually(lambda: locking.watchers == 1 or lock.done())
+        assert not lock.done()
+        others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
+        await server.api.delete_range(others, others.SerializeToString())
+        held = LockResponse.FromString(await asyncio.wait_for(lock, DEADLINE_S))
+        assert not campaign.done()
+        await locking.mutexes.unlock(UnlockRequest(key=held.key))
+        await asyncio.wait_for(campaign, DEADLINE_S)
+        await eventually(lambda: (locking.queues, locking.watchers) == (0, 0))
