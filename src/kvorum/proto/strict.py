@@ -9,6 +9,8 @@ Source: gogo/protobuf's generated Unmarshal methods, by what stock etcd 3.5.1 an
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import repeat
 from typing import Any, Final
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -19,6 +21,8 @@ from kvorum.proto.wire import UINT64_MASK, to_signed
 
 VARINT, FIXED64, BYTES, GROUP, END_GROUP, FIXED32 = range(6)
 VARINT_BITS_MAX: Final = 64
+CHECKED_FIELDS_MAX: Final = 4096
+"""Fields that `fault` looks at, about 5 ms. A request can have a million, and needs no login."""
 _EOF: Final = "unexpected EOF"
 _OVERFLOW: Final = "proto: integer overflow"
 
@@ -44,21 +48,31 @@ def parse(kind: Any, data: bytes) -> Any:
 def read(kind: Any, data: bytes) -> Any:
     """As `parse`, but always as stock does. Fields that are not known are left out."""
     message = kind()
-    _read(kind.DESCRIPTOR, data, message)
+    _read(kind.DESCRIPTOR, data, message, repeat(None))
     return message
 
 
 def fault(kind: Any, data: bytes) -> str | None:
-    """What is wrong with `data` as a message of the class `kind`; None: nothing."""
+    """What is wrong with `data` as a message of the class `kind`; None: nothing.
+
+    Only the first `CHECKED_FIELDS_MAX` fields are checked. The library's verdict stands for the
+    rest: it decides the text of an error at most, since the log gets what the library has read.
+    """
     try:
-        _read(kind.DESCRIPTOR, data, None)
+        _read(kind.DESCRIPTOR, data, None, repeat(None, CHECKED_FIELDS_MAX))
+    except StopIteration:
+        return None
     except DecodeError as found:
         return str(found)
     return None
 
 
-def _read(message: Descriptor, data: bytes, into: Any) -> None:
-    """Check the fields in `data`, and add them to `into` unless that is None."""
+def _read(message: Descriptor, data: bytes, into: Any, fuel: Iterator[None]) -> None:
+    """Check the fields in `data`, and add them to `into` unless that is None.
+
+    Raises:
+        StopIteration: `fuel`, of which each field takes an item, has run out.
+    """
     offset, end = 0, len(data)
     outer: list[tuple[Descriptor, Any, int]] = []
     """The messages around this one, and where they end. No recursion: Python's has a limit."""
@@ -66,6 +80,7 @@ def _read(message: Descriptor, data: bytes, into: Any) -> None:
         if offset == end:
             message, into, end = outer.pop()
             continue
+        next(fuel)
         tag, offset = _varint(data, offset, end)
         number, wire_type = tag >> 3, tag & 7
         if wire_type == END_GROUP:
@@ -75,7 +90,7 @@ def _read(message: Descriptor, data: bytes, into: Any) -> None:
             raise DecodeError(text)
         field = message.fields_by_number.get(number)
         if field is None:
-            offset = _skip(wire_type, data, offset, end)
+            offset = _skip(wire_type, data, offset, end, fuel)
             continue
         wanted = _WIRE_TYPES.get(field.type, VARINT)
         packed = field.is_repeated and wanted == VARINT and wire_type == BYTES
@@ -95,6 +110,7 @@ def _read(message: Descriptor, data: bytes, into: Any) -> None:
             message, into, end = field.message_type, _part(into, field), stop
         elif packed:
             while offset < stop:
+                next(fuel)
                 value, offset = _varint(data, offset, stop)
                 _set(into, field, value)
         else:
@@ -149,7 +165,7 @@ def _text(field: FieldDescriptor, value: bytes) -> bytes | str:
         raise DecodeError(f"proto: field {go_name(field.name)} is not valid UTF-8") from None
 
 
-def _skip(wire_type: int, data: bytes, offset: int, end: int) -> int:
+def _skip(wire_type: int, data: bytes, offset: int, end: int, fuel: Iterator[None]) -> int:
     """The offset behind a field that is not known. A group ends with any end of a group."""
     depth = 0
     while True:
@@ -170,6 +186,7 @@ def _skip(wire_type: int, data: bytes, offset: int, end: int) -> int:
             raise DecodeError(_EOF)
         if depth == 0:
             return offset
+        next(fuel)
         tag, offset = _varint(data, offset, end)
         wire_type = tag & 7
 

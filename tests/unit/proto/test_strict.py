@@ -62,3 +62,21 @@ def test_a_message_has_no_fault(key: bytes, value: bytes, lease: int) -> None:
 def test_names_are_those_of_go() -> None:
     assert strict.go_name("range_end") == "RangeEnd"
     assert strict.go_name("ID") == "ID"
+
+
+@pytest.mark.parametrize(
+    ("kind", "data"),
+    [
+        (TxnRequest, b"\x12\x00" * 100_000 + b"\x12"),
+        (PutRequest, b"\x7b" * 100_000),
+        (WatchRequest, b"\x0a\xa4\x8d\x06\x2a\xa0\x8d\x06" + b"\x01" * 100_000),
+    ],
+    ids=["empty operations", "groups", "packed"],
+)
+def test_fault_of_a_huge_message_takes_bounded_work(
+    kind: Any, data: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    varint, calls = strict._varint, []
+    monkeypatch.setattr(strict, "_varint", lambda *args: calls.append(None) or varint(*args))
+    assert strict.fault(kind, data) is None
+    assert 1000 < len(calls) < 10_000
