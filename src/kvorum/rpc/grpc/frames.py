@@ -17,6 +17,8 @@ HEAD_BYTES: Final = 5
 KNOWN_ENCODINGS: Final = frozenset({b"", b"identity", b"gzip"})
 _GZIP_WINDOW: Final = 31  # zlib's word for: a gzip header, any window
 _GZIP_HEAD_BYTES: Final = 10
+GZIP_MEMBERS_MAX: Final = 64
+"""Of one message: each member copies the rest of it."""
 
 
 def frame(message: bytes) -> bytes:
@@ -108,22 +110,28 @@ def too_large(size: int, size_max: int) -> StatusError:
 
 def _gunzip(data: bytes, size_max: int) -> bytes:
     """`data` unpacked; never more than `size_max` and a byte is held."""
-    if len(data) < _GZIP_HEAD_BYTES:
-        raise _bad_gzip("unexpected EOF")
-    machine = zlib.decompressobj(_GZIP_WINDOW)
-    try:
-        message = machine.decompress(data, size_max + 1)
-    except zlib.error as error:
-        # "incorrect header check" is about what comes first, the other checks are of the end.
-        is_end = any(word in str(error) for word in ("data check", "length check"))
-        text = "gzip: invalid checksum" if is_end else "gzip: invalid header"
-        raise _bad_gzip(text) from None
-    if len(message) > size_max:
-        # The last four bytes of a gzip file say how long it is unpacked.
-        raise too_large(int.from_bytes(data[-4:], "little"), size_max)
-    if not machine.eof:
-        raise _bad_gzip("unexpected EOF")
-    return message
+    parts, size, rest = [], 0, data
+    for _ in range(GZIP_MEMBERS_MAX):
+        if len(rest) < _GZIP_HEAD_BYTES:
+            raise _bad_gzip("unexpected EOF")
+        machine = zlib.decompressobj(_GZIP_WINDOW)
+        try:
+            parts.append(machine.decompress(rest, size_max + 1 - size))
+        except zlib.error as error:
+            # "incorrect header check" is about what comes first, the other checks are of the end.
+            is_end = any(word in str(error) for word in ("data check", "length check"))
+            text = "gzip: invalid checksum" if is_end else "gzip: invalid header"
+            raise _bad_gzip(text) from None
+        size += len(parts[-1])
+        if size > size_max:
+            # The last four bytes of a gzip member say how long it is unpacked.
+            raise too_large(max(size, int.from_bytes(data[-4:], "little")), size_max)
+        if not machine.eof:
+            raise _bad_gzip("unexpected EOF")
+        rest = machine.unused_data
+        if not rest:
+            return b"".join(parts)
+    raise _bad_gzip(f"gzip: more than {GZIP_MEMBERS_MAX} members")
 
 
 def _bad_gzip(reason: str) -> StatusError:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvorum.errors import Code, StatusError
+from kvorum.errors import Code, DeadlineError, StatusError, WireError, status_of
 from kvorum.rpc.grpc.frames import check_encoding
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+TIMEOUT_S_MIN: Final = 1e-6
+"""A shorter deadline has passed before the call can begin."""
 CLIENT_API_VERSION: Final = b"client-api-version"
 
 
@@ -62,10 +64,12 @@ class CallHead:
             timeout = fields.get(b"grpc-timeout")
             if timeout is not None:
                 self.timeout_s = parse_timeout_s(timeout)
+                if self.timeout_s < TIMEOUT_S_MIN:
+                    raise DeadlineError
             if b"grpc-encoding" in fields:
                 check_encoding(fields[b"grpc-encoding"])
-        except StatusError as error:
-            self.fault = (error.status, error.message)
+        except WireError as error:
+            self.fault = (status_of(error), error.message)
         self.is_special = bool(self.version or self.wants_leader or self.fault)
         """There is more to look at than the time that the call may take."""
 

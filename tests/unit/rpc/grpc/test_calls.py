@@ -272,3 +272,9 @@ def test_a_failed_call_has_one_header_block() -> None:
     client = RawClient()
     found = client.receive(client.request(1, FAIL))
     assert [(kind, flags) for kind, flags, *_ in found] == [(1, 5)]
+
+
+@pytest.mark.parametrize("timeout", ["0S", "1n"])
+def test_deadline_that_has_passed_is_not_answered(timeout: str) -> None:
+    response = H2Client().call(ECHO, ("grpc-timeout", timeout))
+    assert (response.status[0], response.body) == ("4", b"")

@@ -92,3 +92,10 @@ def test_only_known_encodings_are_taken() -> None:
         check_encoding(known)
     with pytest.raises(StatusError, match='Decompressor is not installed for grpc-encoding "br"'):
         check_encoding(b"br")
+
+
+def test_gzip_message_of_several_members_is_read_whole_within_the_limit() -> None:
+    reader = FrameReader(1000, b"gzip")
+    reader.feed(packed(gzip.compress(b"ab") + gzip.compress(b"") + gzip.compress(b"c")))
+    assert reader.take() == b"abc"
+    assert refusal(packed(gzip.compress(b"x" * 600) * 2), b"gzip")[0] == Code.RESOURCE_EXHAUSTED
