@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import Error as ProtobufError
 
@@ -25,6 +25,9 @@ from kvorum.server.ports.long_reads import LongAnswer
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway
     from kvorum.rpc.gateway.routes import Route
+
+INLINE_JSON_BYTES_MAX: Final = 64 * 1024
+"""Larger responses are converted to JSON on a thread."""
 
 
 class UnaryRequest:
@@ -87,7 +90,7 @@ class UnaryRequest:
                 method, services.figures, route.grpc_path, client, services.as_wire_error
             )
         response = _called(kind, method, message, services.size_max)
-        if isinstance(response, bytes):
+        if isinstance(response, bytes) and len(response) <= INLINE_JSON_BYTES_MAX:
             self._respond(self._json(response))
             return
         self._future = future = asyncio.ensure_future(self._later(response))
@@ -110,10 +113,10 @@ class UnaryRequest:
     def _expired(self) -> None:
         self._fail(DeadlineError())
 
-    async def _later(self, response: Awaitable[bytes | LongAnswer]) -> bytes:
+    async def _later(self, response: bytes | Awaitable[bytes | LongAnswer]) -> bytes:
         """The body, once the answer has come."""
-        answer = await response
-        if isinstance(answer, bytes):
+        answer = response if isinstance(response, bytes) else await response
+        if isinstance(answer, bytes) and len(answer) <= INLINE_JSON_BYTES_MAX:
             return self._json(answer)
         # A list of 100,000 keys takes half a second.
         return await asyncio.to_thread(self._json, answer)

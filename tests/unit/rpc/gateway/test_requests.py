@@ -6,12 +6,14 @@ import asyncio
 import base64
 import json
 from collections.abc import AsyncIterator
+from threading import current_thread
 
 import pytest
 
 from kvorum.errors import NoSpaceError
 from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.proto.versions import Version
+from kvorum.rpc.gateway import unary
 from kvorum.rpc.http import http1
 from kvorum.rpc.http.exchange import BODY_BYTES_MAX
 from tests.unit.rpc.gateway_peer import (
@@ -51,6 +53,19 @@ async def test_a_method_is_called_and_its_answer_is_json(server: GatewayServer) 
     assert headers["content-type"] == "application/json"
     assert headers["grpc-metadata-content-type"] == "application/grpc"
     assert headers["access-control-allow-origin"] == "*"
+
+
+async def test_large_response_is_converted_to_json_off_the_event_loop(
+    server: GatewayServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads, to_json = [], unary.to_json
+    monkeypatch.setattr(
+        unary, "to_json", lambda message: threads.append(current_thread()) or to_json(message)
+    )
+    client = await server.connect()
+    for size in (10, 100_000):
+        assert (await client.ask(RANGE, f'{{"key":"{KEY}","limit":{size}}}'))[0] == 200
+    assert [thread is current_thread() for thread in threads] == [True, False]
 
 
 async def test_a_connection_serves_request_after_request(server: GatewayServer) -> None:
