@@ -488,6 +488,13 @@ RequestTimeoutError = _unavailable(
     "The request took too long.",
     maybe_done=True,
 )
+AnswerDroppedError = _unavailable(
+    "AnswerDroppedError",
+    "etcdserver: the request was carried out, but its response was dropped; "
+    "too many bytes of responses wait on this connection",
+    "No etcd says this: stock members queue responses until they have no memory left.",
+    maybe_done=True,
+)
 AnswerTooLargeError = _unavailable(
     "AnswerTooLargeError",
     "etcdserver: the write was done, but its answer is too large to be sent; "

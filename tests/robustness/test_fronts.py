@@ -181,9 +181,14 @@ def test_answers_that_nobody_reads_do_not_fill_a_front(server: Server, calls: Ca
         streams = [client.open(RANGE, headers={"grpc-encoding": "identity"}) for _ in range(700)]
         for stream in streams:
             client.send(stream, GET_LARGE, end=True)
-            while not (client.answers[stream].headers or client.answers[stream].ended):
-                assert client.pump()
+        client.pump_until(lambda: all(client.answers[one].headers for one in streams[:200]))
+        assert calls.get(b"large").count == 1
         assert server.memory_bytes() - before < 500 * MB
+        for stream in streams[:-1]:
+            client.h2.reset_stream(stream)
+        client.h2.increment_flow_control_window(2 * MB, streams[-1])
+        client.flush()
+        assert client.finish(streams[-1]).status == (0, ""), "it has waited, not failed"
 
 
 @pytest.mark.slow

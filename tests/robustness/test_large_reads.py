@@ -13,6 +13,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.cluster import Cluster, start_cluster, wait_for
 from tests.robustness.calls import Calls
+from tests.servers import start_server
 
 KEYS = 60_000
 OPERATIONS = 5_000
@@ -93,3 +94,25 @@ def _same_by_the_gateway(url: str) -> None:
         found = json.load(answer)
     assert found["count"] == str(len(found["kvs"])) == str(KEYS + len(ENDS))
     assert b64decode(found["kvs"][-1]["key"]) == ENDS[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fronts", [0, 1])
+def test_busy_connection_gets_every_page_and_every_put_acknowledged(fronts: int) -> None:
+    with (
+        start_server(extra_flags=[f"--front-processes={fronts}"]) as server,
+        Calls(server.target) as calls,
+    ):
+        for number in range(7):
+            calls.put(b"pods/%d" % number, b"v" * 1_000_000)
+        read = calls.channel.unary_unary(
+            "/etcdserverpb.KV/Range", RangeRequest.SerializeToString, len
+        )
+        pages, puts = [], []
+        for number in range(60):
+            page = RangeRequest(key=b"pods/", range_end=b"pods0", limit=500 + number)
+            pages.append(read.future(page, timeout=DEADLINE_S))
+            put = PutRequest(key=b"put%d" % number, value=b"v")
+            puts.append(calls.put_call.future(put, timeout=DEADLINE_S))
+        assert all(page.result() > 7_000_000 for page in pages)
+        assert len({put.result().header.revision for put in puts}) == len(puts)

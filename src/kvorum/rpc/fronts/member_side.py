@@ -11,7 +11,15 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import Code, DeadlineError, StatusError, WireError, malformed, status_of
+from kvorum.errors import (
+    AnswerDroppedError,
+    Code,
+    DeadlineError,
+    StatusError,
+    WireError,
+    malformed,
+    status_of,
+)
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
 from kvorum.rpc.fronts.records import (
@@ -33,7 +41,7 @@ from kvorum.rpc.fronts.records import (
 )
 from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.routing import GrpcApp
-from kvorum.rpc.grpc.unary import too_much_unsent
+from kvorum.rpc.grpc.unary import ALWAYS_SENT_BYTES
 from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
 from kvorum.server.ports.clients import KeyValuePort
@@ -42,11 +50,9 @@ from kvorum.server.ports.proposal import Proposal
 
 AT_ONCE_MAX: Final = 100
 """Plain requests that are answered together: their answers are all in memory then."""
-LONG_BYTES: Final = 16 * 1024
-"""Longer answers count for the room on the link."""
-EXCESS_BYTES_MAX: Final = Limits().unsent_bytes
-"""Long answers that one client gets while the link has no room. Further ones fail, as they do on a
-connection to the member; those of other clients do not."""
+EXCESS_BYTES_MAX: Final = 2 * Limits().unsent_bytes
+"""Long answers that one client gets while the link has no room. Further ones are dropped, as on a
+connection to the member; those of other clients are not."""
 
 _Asked = tuple[int, Client, Any, MethodFigures, bytes, float]
 """One call: its number, who makes it, class and bytes of the request, when the method was called.
@@ -265,11 +271,11 @@ class FrontCalls(Link):
         took_s = monotonic_s() - begun_s
         if took_s > figures.notable_s:
             self._tell(asked, took_s, Code.OK, response)
-        if size > LONG_BYTES:
+        if size > ALWAYS_SENT_BYTES:
             if not self._has_room:
                 excess_bytes = self._excess_bytes.get(id(client), 0)
                 if excess_bytes > EXCESS_BYTES_MAX:
-                    self._send_error(number, too_much_unsent())
+                    self._send_error(number, AnswerDroppedError())
                     return
                 self._excess_bytes[id(client)] = excess_bytes + size
             self.unsent_bytes += size

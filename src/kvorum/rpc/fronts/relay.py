@@ -34,17 +34,19 @@ from kvorum.rpc.http2.frames import (
     SETTINGS,
     U32,
     WINDOW_DEFAULT,
-    WINDOW_MAX,
     WINDOW_UPDATE,
     frame,
     header_frames,
 )
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.hpack import literal
+from kvorum.rpc.http2.sending import Sender
 from kvorum.rpc.http2.streams import TABLE_EMPTIED, Stream
 
 STREAM_WINDOW: Final = 256 * 1024
 """What the member may send on a stream before the client's connection has taken it in."""
+CONNECTION_WINDOW: Final = 16 * 1024 * 1024
+"""The same for all streams together. It is not renewed while that connection is congested."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
 """What may wait for the member; above it the client is not read from."""
 
@@ -199,18 +201,22 @@ class StreamRelay(ToMember):
         self._streams: dict[int, Stream] = {}
         self._owed: dict[int, int] = {}
         """Bytes by which the member's window for a stream is to grow."""
+        self._owed_in_all = 0
+        self._sender: Sender | None = None
+        """The client's connection, known from the first stream."""
         self._newest_id = -1
         self._rest = b""
         self._block: bytearray | None = None
         # Without a header table, each header block is one that any client understands.
         settings = SETTING.pack(SETTING_TABLE_SIZE, 0) + SETTING.pack(SETTING_WINDOW, STREAM_WINDOW)
-        window = U32.pack(WINDOW_MAX - WINDOW_DEFAULT)
+        window = U32.pack(CONNECTION_WINDOW - WINDOW_DEFAULT)
         self.write(PREFACE + frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, window))
 
     def open(self, stream: Stream, headers: Headers) -> RelayedStream:
         """Pass a client's stream on; what is returned gets its data."""
         self._newest_id = stream_id = self._newest_id + 2
         self._streams[stream_id] = stream
+        self._sender = stream.connection
         self.write(header_frames(stream_id, b"".join(literal(*one) for one in headers), end=False))
         stream.on_writable = lambda: self._renew(stream_id)
         return RelayedStream(self, stream, stream_id)
@@ -230,7 +236,6 @@ class StreamRelay(ToMember):
         if self._rest:
             data = self._rest + data
         offset, end = 0, len(data)
-        taken = 0
         while end - offset >= FRAME_HEAD_BYTES:
             high, low, kind, flags, stream_id = FRAME_HEAD.unpack_from(data, offset)
             start = offset + FRAME_HEAD_BYTES
@@ -239,11 +244,18 @@ class StreamRelay(ToMember):
             offset = start + (high << 8 | low)
             payload = data[start:offset]
             if kind == DATA:
-                taken += len(payload)
+                self._owed_in_all += len(payload)
             self._take(kind, flags, stream_id, payload)
         self._rest = data[offset:]
-        if taken:
-            self.write(frame(WINDOW_UPDATE, 0, 0, U32.pack(taken)))
+        if self._sender is not None and self._sender.is_congested:
+            self._sender.waiting[self] = self._renew_connection
+        else:
+            self._renew_connection()
+
+    def _renew_connection(self) -> None:
+        owed, self._owed_in_all = self._owed_in_all, 0
+        if owed:
+            self.write(frame(WINDOW_UPDATE, 0, 0, U32.pack(owed)))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_over = True
@@ -306,9 +318,5 @@ class StreamRelay(ToMember):
         if self._block_ends:
             self._end(stream_id)
             stream.end(block)
-        elif stream.connection.unsent_bytes > stream.connection.limits.unsent_bytes:
-            # The member cannot see that the client does not read: it has sent those bytes.
-            self.cancel(stream_id)
-            stream.reset(ErrorCode.ENHANCE_YOUR_CALM)
         else:
             stream.send_headers(block)

@@ -40,8 +40,10 @@ class _Sender:
         self._parts = iter(answer.parts)
         self._stream = stream
         self._deadlines = deadlines
-        self._taken_bytes = 0
-        """Since the last look."""
+        self._given_bytes = 0
+        """To the stream."""
+        self._sent_bytes = 0
+        """To the client, at the last look."""
         self._was_silent = False
         deadlines.add(self, monotonic_s() + LOOK_S)
 
@@ -50,18 +52,22 @@ class _Sender:
         stream = self._stream
         for part in self._parts:
             stream.send(part)
-            self._taken_bytes += len(part)
+            self._given_bytes += len(part)
             if stream.pending is not None and stream.pending.size > UNSENT_BYTES_MAX:
                 stream.refused = True  # `go_on` is called when there is room
                 return
+        if stream.pending is not None:
+            stream.refused = True  # the answer counts for the budget until all of it has gone
+            return
         self.cancelled()
         stream.end(ok_block(stream))
 
     def expired(self) -> None:
         """See `deadlines.Expiring`: it is time to look how much the client has taken."""
-        answer, taken_bytes = self._answer, self._taken_bytes
+        answer, pending = self._answer, self._stream.pending
         assert answer is not None
-        self._taken_bytes = 0
+        sent_bytes = max(0, self._given_bytes - (0 if pending is None else pending.size))
+        taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
         if (is_silent and taken_bytes == 0) or (taken_bytes < PACE_BYTES and answer.is_short()):
             self.cancelled()

@@ -6,10 +6,18 @@ Source: as `rpc.grpc.calls`.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import Code, DeadlineError, StatusError, WireError, malformed, status_of
+from kvorum.errors import (
+    AnswerDroppedError,
+    Code,
+    DeadlineError,
+    StatusError,
+    WireError,
+    malformed,
+    status_of,
+)
 from kvorum.proto import strict
 from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, client_of, too_much_held
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
@@ -21,6 +29,9 @@ from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import EndedCall, MethodFigures
 from kvorum.server.ports.long_reads import LongAnswer, LongRead
 from kvorum.server.ports.proposal import Proposal
+
+ALWAYS_SENT_BYTES: Final = 16 * 1024
+"""Responses up to this size are never dropped."""
 
 
 class UnaryCall:
@@ -109,6 +120,10 @@ class UnaryCall:
 
     def _run(self, method: UnaryMethod, message: bytes) -> None:
         self._method = None
+        stream = self._stream
+        if stream is not None and stream.connection.unsent_bytes and stream.connection.is_congested:
+            self._postpone(stream, method, message)
+            return
         server, figures = self._server, self._figures
         head: CallHead = self._headers.reading
         try:
@@ -140,6 +155,18 @@ class UnaryCall:
                 server.deadlines.add(self, begun_s + head.timeout_s)
             return
         self._wait(response, None if head.timeout_s is None else begun_s + head.timeout_s)
+
+    def _postpone(self, stream: Stream, method: UnaryMethod, message: bytes) -> None:
+        """Wait for room: the connection has become congested since the call's headers came."""
+
+        def resume() -> None:
+            stream.hold(0)
+            self._run(method, message)
+
+        if stream.hold(HEAD_BYTES + len(message)):
+            stream.connection.waiting[stream] = resume
+        else:
+            self._refuse(too_much_held())
 
     def _common_name(self) -> bytes:
         assert self._stream is not None
@@ -248,8 +275,10 @@ def send_response(stream: Stream, response: bytes) -> None:
 
 def _send_in_frames(stream: Stream, response: bytes) -> None:
     connection = stream.connection
-    if connection.unsent_bytes > connection.limits.unsent_bytes:
-        stream.send_headers(refusal_block(too_much_unsent()), end=True)
+    # Calls that began before the connection was congested cannot wait any more. This bounds them.
+    is_full = connection.unsent_bytes > 2 * connection.limits.unsent_bytes
+    if is_full and len(response) > ALWAYS_SENT_BYTES:
+        stream.send_headers(refusal_block(AnswerDroppedError()), end=True)
     else:
         stream.send_headers(start_block(stream))
         prefix = b"\0" + len(response).to_bytes(4, "big")
@@ -259,10 +288,3 @@ def _send_in_frames(stream: Stream, response: bytes) -> None:
             stream.send(prefix)  # apart from the response, which may be long: no copy of it
             stream.send(response)
         stream.end(ok_block(stream))
-
-
-def too_much_unsent() -> StatusError:
-    """The refusal of a call whose answer has no room."""
-    return StatusError(
-        Code.RESOURCE_EXHAUSTED, "too many bytes of responses wait on one connection"
-    )

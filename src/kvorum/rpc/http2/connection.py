@@ -5,7 +5,8 @@
 `receive`, so everything that is answered in one turn of the event loop leaves in one write.
 
 This file is the receiving side. The client's windows are renewed as data is taken in, for a stream
-only while its own sender may send (`Stream.refused`).
+only while its own sender may send (`Stream.refused`). While the connection is congested, new
+requests wait (`_WaitingRequest`) and its window is not renewed: the client gets backpressure.
 
 What a client can cost: each of its frames a few µs at most, as long as it goes on sending; requests
 that it resets are no cheaper for it than requests that it lets run, and what they left running is
@@ -57,6 +58,7 @@ from kvorum.rpc.http2.frames import (
     frame,
     unpadded,
 )
+from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.hpack import HeaderDecoder
 from kvorum.rpc.http2.pings import PingPolicy
 from kvorum.rpc.http2.sending import Sender
@@ -64,6 +66,8 @@ from kvorum.rpc.http2.streams import RequestHandler, Stream
 
 _RENEWED_BYTES: Final = CONNECTION_WINDOW // 2
 """So much of the connection's window is given back at a time."""
+WAITING_REQUEST_BYTES: Final = 1024
+"""What a waiting request counts for `Limits.held_bytes`, besides its headers and its data."""
 
 
 class Connection(Sender):
@@ -117,6 +121,7 @@ class Connection(Sender):
 
     def lost(self) -> None:
         """The connection is gone: every open request is cancelled."""
+        self.waiting.clear()
         for stream in tuple(self.streams.values()):
             self._forget(stream)
             if stream.receiver is not None:
@@ -172,8 +177,10 @@ class Connection(Sender):
         size = len(payload)
         self._unacknowledged += size
         if self._unacknowledged > _RENEWED_BYTES:
-            self.emit(frame(WINDOW_UPDATE, 0, 0, U32.pack(self._unacknowledged)))
-            self._unacknowledged = 0
+            if self.waiting:
+                self.waiting[self] = self._renew_connection_window
+            else:
+                self._renew_connection_window()
         stream = self.streams.get(stream_id)
         if stream is None:
             if not stream_id & 1 or stream_id > self._newest_id:
@@ -191,6 +198,10 @@ class Connection(Sender):
             return
         assert stream.receiver is not None
         stream.receiver.data(payload, ended)
+
+    def _renew_connection_window(self) -> None:
+        self.emit(frame(WINDOW_UPDATE, 0, 0, U32.pack(self._unacknowledged)))
+        self._unacknowledged = 0
 
     def _acknowledge(self, stream: Stream, size: int) -> bool:
         stream.unacknowledged += size
@@ -216,26 +227,30 @@ class Connection(Sender):
         self._block_stream, self._block_flags = stream_id, flags
 
     def _open(self, flags: int, stream_id: int, block: bytes) -> None:
-        headers = self._decoder.known.get(block) or self._decoder.decode(block)
+        headers, is_malformed = self._decoder.known.get(block), False
+        if headers is None:
+            headers = self._decoder.decode(block)
+            is_malformed = self._decoder.is_malformed
         if stream_id <= self._newest_id or not stream_id & 1:
             self._on_trailers(flags, stream_id)
             return
         self._newest_id = stream_id
-        if (
-            len(self.streams) >= self.limits.concurrent_streams
-            or self._going_away
-            or self.unsent_bytes > self.limits.unsent_bytes
-        ):
+        if is_malformed:  # 8.1.1
+            self._reset(stream_id, ErrorCode.PROTOCOL_ERROR)
+            return
+        if len(self.streams) >= self.limits.concurrent_streams or self._going_away:
             self._reset(stream_id, ErrorCode.REFUSED_STREAM)
             return
         stream = Stream(self, stream_id, self._initial_window)
         self.streams[stream_id] = stream
-        if not flags & END_STREAM:
+        if flags & END_STREAM:
+            stream.half_closed = True
+        if self.unsent_bytes > self.limits.unsent_bytes or self.waiting:
+            stream.receiver = _WaitingRequest(self._handler, stream, headers)
+        else:
             stream.receiver = self._handler.open(stream, headers)
-            return
-        stream.half_closed = True
-        stream.receiver = self._handler.open(stream, headers)
-        stream.receiver.data(b"", True)
+        if flags & END_STREAM:
+            stream.receiver.data(b"", True)
 
     def _on_trailers(self, flags: int, stream_id: int) -> None:
         """A header block for a stream id that is not new."""
@@ -273,8 +288,8 @@ class Connection(Sender):
         if kind != CONTINUATION or stream_id != self._block_stream:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
         self._block += payload
-        if len(self._block) > HEADER_BLOCK_BYTES_MAX or not payload:
-            # An empty one is legal and useless: a client that sends it means no good.
+        if len(self._block) > HEADER_BLOCK_BYTES_MAX or not (payload or flags & END_HEADERS):
+            # Empty frames that do not end the block could go on for ever.
             raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "the header block is too large")
         if flags & END_HEADERS:
             block, self._block = bytes(self._block), None
@@ -374,6 +389,45 @@ class Connection(Sender):
         self.reset_stream(stream, code)
         assert stream.receiver is not None
         stream.receiver.cancelled()
+
+
+class _WaitingRequest:
+    """Receives a request while its connection is congested, and hands it over afterwards."""
+
+    def __init__(self, handler: RequestHandler, stream: Stream, headers: DecodedHeaders) -> None:
+        self._handler = handler
+        self._stream = stream
+        self._headers = headers
+        self._body = bytearray()
+        stream.refused = True  # its window is not renewed
+        stream.connection.waiting[stream] = self._begin
+        self._hold(WAITING_REQUEST_BYTES + sum([len(name) + len(value) for name, value in headers]))
+
+    def data(self, chunk: bytes, ended: bool) -> None:
+        if self._stream.held:  # else it has been refused
+            self._body += chunk
+            self._hold(len(chunk))
+
+    def cancelled(self) -> None:
+        """The connection has dropped the request."""
+
+    def _hold(self, size: int) -> None:
+        stream = self._stream
+        if not stream.hold(stream.held + size):
+            stream.reset(ErrorCode.REFUSED_STREAM)  # 8.7: not processed, so safe to retry
+
+    def _begin(self) -> None:
+        stream, body = self._stream, self._body
+        connection, ended = stream.connection, stream.half_closed
+        stream.hold(0)
+        stream.refused = False
+        stream.receiver = self._handler.open(stream, self._headers)
+        for at in range(0, max(len(body), int(ended)), FRAME_BYTES_MAX):
+            if stream.id in connection.streams:
+                end = at + FRAME_BYTES_MAX
+                stream.receiver.data(bytes(body[at:end]), ended and end >= len(body))
+        if stream.id in connection.streams and not (ended or stream.refused):
+            connection.renew_window(stream)
 
 
 __all__ = ["Connection", "Limits"]

@@ -58,8 +58,7 @@ class Limits:
     stream_buffer_bytes: int = 4 * 1024 * 1024
     """Data that waits for one stream's client; above it the sender is told to wait."""
     unsent_bytes: int = 256 * 1024 * 1024
-    """Data that waits for the client on all streams; above it further streams are refused, and
-    long responses fail."""
+    """Data that waits for the client on all streams; above it further requests wait."""
     held_bytes: int = 256 * 1024 * 1024
     """Parts of requests whose rest has not come, on all streams; a call that goes above it
     fails."""

@@ -20,7 +20,7 @@ from hpack.exceptions import HPACKDecodingError
 from hpack.table import HeaderTable
 
 from kvorum.rpc.http2.errors import ErrorCode, Http2Error
-from kvorum.rpc.http2.headers import DecodedHeaders
+from kvorum.rpc.http2.headers import DecodedHeaders, find_forbidden_byte, is_well_formed
 from kvorum.rpc.http2.huffman import decode_huffman
 
 TABLE_BYTES_MAX: Final = 4096
@@ -61,7 +61,15 @@ def _bad(reason: str) -> Http2Error:
 class HeaderDecoder:
     """Decodes the header blocks of one connection, in the order in which they came."""
 
-    __slots__ = ("_dynamic", "_size", "_size_max", "known")
+    __slots__ = (
+        "_dynamic",
+        "_good_names",
+        "_saw_bad_value",
+        "_size",
+        "_size_max",
+        "is_malformed",
+        "known",
+    )
 
     def __init__(self) -> None:
         self._dynamic: deque[tuple[bytes, bytes]] = deque()
@@ -69,6 +77,10 @@ class HeaderDecoder:
         self._size_max = TABLE_BYTES_MAX
         self.known: dict[bytes, DecodedHeaders] = {}
         """What `decode` would give, by the block: to be looked at first, on the hot path."""
+        self.is_malformed = False
+        """No request may have the fields of the last block. Such a block is never `known`."""
+        self._good_names: list[bytes] = []
+        self._saw_bad_value = False
 
     def decode(self, block: bytes) -> DecodedHeaders:
         """The fields of a block, in order. The same object may come for equal blocks.
@@ -76,6 +88,7 @@ class HeaderDecoder:
         Raises:
             Http2Error: the block is malformed, or its fields are too many.
         """
+        self.is_malformed = False
         known = self.known.get(block)
         if known is not None:
             return known
@@ -85,8 +98,15 @@ class HeaderDecoder:
             raise _bad("a header block ends too early") from None
         except HPACKDecodingError as error:
             raise _bad(f"bad Huffman code: {error}") from error
+        # Calls with deadlines differ in one value alone: their names are checked once.
+        names = [field[0] for field in headers]
+        if names != self._good_names or self._saw_bad_value:
+            self.is_malformed = not is_well_formed(headers)
+            self._good_names = [] if self.is_malformed else names
         if changed:
             self.known.clear()
+        elif self.is_malformed:
+            pass
         elif len(self.known) < BLOCKS_REMEMBERED_MAX and len(block) <= BLOCK_REMEMBERED_BYTES_MAX:
             self.known[block] = headers
         return headers
@@ -147,6 +167,8 @@ class HeaderDecoder:
         else:
             name, offset = _string(name, block, offset)
         value, offset = _string(name, block, offset)
+        if not value.isalnum() and find_forbidden_byte(value):
+            self._saw_bad_value = True  # it may stay in the table
         return (name, value), offset
 
     def _insert(self, field: tuple[bytes, bytes]) -> None:

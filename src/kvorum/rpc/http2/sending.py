@@ -15,6 +15,7 @@ Source: RFC 9113; the numbers in comments are its sections.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
@@ -37,6 +38,8 @@ from kvorum.rpc.http2.streams import Stream
 
 LATE_STREAMS_MAX: Final = 1024
 """Streams that we ended before the client did, remembered for the trailers it may still send."""
+RESUMED_AT_ONCE_MAX: Final = 256
+"""Waiting requests that begin in one iteration of the event loop."""
 
 
 class Sender:
@@ -66,6 +69,8 @@ class Sender:
         """The client's header table has its default size, so that we may count on it."""
         self.hurry = wake
         """Called in place of `wake` when no request is left whose answer could join the output."""
+        self.waiting: OrderedDict[object, Callable[[], None]] = OrderedDict()
+        """What is called, in order, once the connection is not congested; by whoever waits."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
         self._receiving = False
@@ -74,6 +79,11 @@ class Sender:
         self._blocked: dict[int, Stream] = {}
         self._late: dict[int, None] = {}
         self.refill()
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether so much waits for the client that no further request may begin."""
+        return self.unsent_bytes > self.limits.unsent_bytes
 
     def emit(self, data: bytes | memoryview) -> None:
         self.output.append(data)
@@ -106,6 +116,15 @@ class Sender:
             if window == 0 and self._blocked:
                 # Above 0 whatever is blocked is so by the window of its stream.
                 self._send_blocked()
+        if self.waiting:
+            self._resume()
+
+    def _resume(self) -> None:
+        for _ in range(RESUMED_AT_ONCE_MAX):
+            if not self.waiting or self.is_congested:
+                return
+            self.waiting.popitem(last=False)[1]()
+        self._wake()  # the owner calls `refill` again
 
     def may_send(self, stream: Stream, size: int) -> bool:
         """Whether the windows allow `size` bytes; if so they are taken off."""
@@ -160,6 +179,7 @@ class Sender:
         if self.streams.pop(stream.id, None) is None:
             return False
         if stream.held:
+            self.waiting.pop(stream, None)
             self.held_bytes -= stream.held
             stream.held = 0
         if stream.pending is not None:

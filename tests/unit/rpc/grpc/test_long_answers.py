@@ -32,9 +32,9 @@ class Asked:
         self.client.h2.send_data(self.stream, message, end_stream=True)
         self.client.exchange()
 
-    async def answer(self) -> None:
+    async def answer(self, parts: list[bytes] = PARTS) -> None:
         future = self.client.server.methods.futures.pop()
-        future.set_result(LongAnswer(PARTS, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
+        future.set_result(LongAnswer(parts, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
         del future
         await asyncio.sleep(0)
         self.client.exchange()
@@ -113,3 +113,14 @@ async def test_a_client_that_hangs_up_gives_the_memory_back() -> None:
     await lost.answer()
     lost.client.server.connection.lost()
     assert lost.held_bytes == 0
+
+
+async def test_short_answer_counts_for_the_budget_until_it_is_sent() -> None:
+    asked = Asked(reads=False)
+    asked.held_bytes = 2 * PART_BYTES
+    await asked.answer(PARTS[:2])
+    assert asked.held_bytes == 2 * PART_BYTES
+    asked.client.h2.increment_flow_control_window(SIZE)
+    asked.client.h2.increment_flow_control_window(SIZE, asked.stream)
+    asked.client.exchange()
+    assert (asked.client.responses[asked.stream].status[0], asked.held_bytes) == ("0", 0)

@@ -288,3 +288,40 @@ async def test_a_lost_connection_cancels_what_is_open() -> None:
     assert server.methods.futures[0].cancelled()
     assert client.receive(b"") == []
     assert (server.connection.held_bytes, server.connection.streams) == (0, {})
+
+
+def test_header_block_may_end_with_an_empty_continuation() -> None:
+    client = RawClient()
+    data = http2_frame(HEADERS, 0, 1, client.block(ECHO)) + http2_frame(CONTINUATION, 4, 1)
+    data += http2_frame(DATA, 1, 1, grpc_frame(b"\x0a\x01k"))
+    assert [kind for kind, *_ in client.receive(data)] == [HEADERS, DATA, HEADERS]
+
+
+@pytest.mark.parametrize(
+    ("place", "field"),
+    [
+        (2, (":path", STREAM)),
+        (5, (":authority", "late")),
+        (2, (":unknown", "x")),
+        (2, (":status", "200")),
+        (5, ("Upper", "x")),
+        (5, ("with blank", "x")),
+        (5, ("", "x")),
+        (5, ("connection", "close")),
+        (5, ("transfer-encoding", "chunked")),
+        (5, ("note", "line\r\nbreak")),
+    ],
+    ids=str,
+)
+def test_malformed_headers_reset_the_stream_each_time(place: int, field: tuple[str, str]) -> None:
+    client = RawClient()
+    assert client.reset(client.open(1, STREAM, note="same names")) == []
+    fields = [(":method", "POST"), (":scheme", "http"), (":path", STREAM)]
+    fields += [("content-type", "application/grpc"), ("te", "trailers")]
+    fields.insert(place, field)
+    for stream in (3, 5, 7):  # as literals, from the table, and as a block seen before
+        data = http2_frame(HEADERS, 4, stream, client.encoder.encode(fields))
+        data += http2_frame(DATA, 1, stream, grpc_frame(b"\x0a\x01k"))
+        assert client.reset(data) == [(stream, ErrorCode.PROTOCOL_ERROR)]
+    assert len(client.server.methods.calls) == 1
+    assert client.is_well(9)

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import random
 import struct
 
+from kvorum.errors import AnswerDroppedError, Code
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.http2.streams import Pending
+from tests.seeds import seeds
 from tests.unit.rpc.peer import (
     DATA,
     ECHO,
     HEADERS,
+    LATER,
     RST,
     SETTINGS,
     SIZED,
@@ -182,17 +187,85 @@ def test_a_wide_window_does_not_make_the_output_grow() -> None:
     assert not stream.refused
 
 
-def test_many_responses_that_wait_turn_further_calls_away() -> None:
-    client = RawClient(Limits(unsent_bytes=100_000))
+def congested(limits: Limits) -> RawClient:
+    """A client that has taken nothing of the responses on streams 1, 3 and 5."""
+    client = RawClient(limits)
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 0)))
-    for stream in range(1, 9, 2):
+    for stream in (1, 3, 5):
         client.receive(sized(client, stream, 40_000))
-    assert client.reset(client.open(9, ECHO)) == [(9, ErrorCode.REFUSED_STREAM)]
-    for stream in range(1, 9, 2):
+    return client
+
+
+def test_congested_connection_delays_further_calls_until_there_is_room() -> None:
+    client = congested(Limits(unsent_bytes=100_000))
+    calls = client.server.methods.calls
+    for stream in (7, 9, 11):
+        assert client.receive(client.request(stream, STREAM, b"%d" % stream)) == []
+    client.receive(http2_frame(RST, 0, 9, u32(8)))
+    assert not calls
+    for stream in (1, 3, 5):
         client.receive(http2_frame(RST, 0, stream, u32(8)))
-    assert client.server.connection.unsent_bytes == 0
+    assert [(call.keys, call.halves) for call in calls] == [([b"7"], 1), ([b"11"], 1)]
+    assert client.server.connection.held_bytes == 0
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 1000)))
-    assert client.is_well(11)
+    assert client.server.connection.unsent_bytes == 0
+    assert client.is_well(13)
+
+
+def test_congested_connection_renews_no_window_until_there_is_room() -> None:
+    client = congested(Limits(unsent_bytes=100_000))
+    piece = grpc_frame(RangeRequest(range_end=b"x" * 16_000).SerializeToString())
+    for stream in (7, 9, 11):
+        data = client.open(stream, STREAM) + http2_frame(DATA, 0, stream, piece) * 200
+        assert client.receive(data) == []
+    frames = client.receive(http2_frame(RST, 0, 1, u32(8)))
+    assert {stream for kind, _, stream, _ in frames if kind == UPDATE} == {0, 7, 9, 11}
+    assert [len(call.keys) for call in client.server.methods.calls] == [200] * 3
+
+
+def test_congested_connection_refuses_calls_beyond_its_queue_unprocessed() -> None:
+    client = congested(Limits(unsent_bytes=100_000, held_bytes=3000))
+    data = b"".join(client.request(stream, STREAM) for stream in (7, 9, 11))
+    assert client.reset(data) == [(11, ErrorCode.REFUSED_STREAM)]
+    client.receive(http2_frame(RST, 0, 1, u32(8)))
+    assert len(client.server.methods.calls) == 2
+
+
+def test_congested_connection_answers_every_call_of_a_random_burst() -> None:
+    for seed in seeds(5):
+        rng = random.Random(seed)
+        client = H2Client(Limits(unsent_bytes=100_000, output_bytes=30_000))
+        sizes = {}
+        opened = [client.open(SIZED) for _ in range(rng.choice([0, 30]))]  # their data comes late
+        for _ in range(60):
+            stream = opened.pop() if opened else client.open(SIZED)
+            sizes[stream] = rng.choice([1, 20_000, rng.randrange(90_000)])
+            client.send(stream, limit=sizes[stream], end=True)
+            if rng.random() < 0.05:
+                client.exchange()
+        client.server.connection.receive(client.h2.data_to_send())
+        assert client.server.connection.unsent_bytes < 200_000
+        client.exchange()
+        for stream, size in sizes.items():
+            response = client.responses[stream]
+            assert (response.status[0], response.body) == ("0", grpc_frame(b"x" * size))
+
+
+async def test_congested_connection_never_reports_an_applied_write_as_rejected() -> None:
+    client = H2Client(Limits(unsent_bytes=50_000), window=0)
+    streams = [client.open(LATER) for _ in range(6)]
+    for stream in streams:
+        client.send(stream, end=True)
+    client.exchange()
+    for future, size in zip(client.server.methods.futures, [40_000] * 5 + [30], strict=True):
+        future.set_result(b"x" * size)
+    await asyncio.sleep(0)
+    client.h2.update_settings({4: 65_535})
+    client.exchange()
+    dropped = (str(int(Code.UNAVAILABLE)), AnswerDroppedError().message)
+    statuses = [client.responses[stream].status for stream in streams]
+    assert statuses == [("0", "")] * 3 + [dropped] * 2 + [("0", "")]
+    assert AnswerDroppedError.maybe_done
 
 
 def test_unfinished_messages_share_a_limit() -> None:
