@@ -24,6 +24,7 @@ from kvorum.config.values import NS_PER_S, parse_duration_ns
 from kvorum.errors import ConfigError
 from kvorum.option import Kind
 
+MAX_FILE_BYTES = 1 << 20
 _STRUCT = "configYAML"
 _SECURITY = {
     "client-transport-security": {
@@ -158,10 +159,14 @@ def read_config_file(path: str) -> FileSettings:
     """Read a file.
 
     Raises:
-        ConfigError: it cannot be read, is no YAML, or a value has the wrong type.
+        ConfigError: it cannot be read, is too large, is no YAML, or a value has the wrong type.
     """
     try:
-        text = Path(path).read_text(encoding="utf-8")
+        with Path(path).open("rb") as file:
+            content = file.read(MAX_FILE_BYTES + 1)
+        if len(content) > MAX_FILE_BYTES:
+            raise ConfigError(f"{path} is no configuration file: it is larger than 1 MiB")
+        text = content.decode()
     except UnicodeDecodeError:
         raise ConfigError("error converting YAML to JSON: yaml: invalid UTF-8") from None
     except OSError as error:

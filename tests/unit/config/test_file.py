@@ -208,3 +208,10 @@ peer-transport-security:
     assert (config.peer_cert_file, config.peer_cert_allowed_cn) == ("f", ("g",))
     assert config.peer_auto_tls
     assert config.peer_skip_client_san_verification
+
+
+def test_config_file_above_the_size_limit_is_refused(tmp_path: Path) -> None:
+    largest = "name: a\n#".ljust(1 << 20, "x")
+    assert load(tmp_path, largest).name == "a"
+    with pytest.raises(ConfigError, match="larger than 1 MiB"):
+        load(tmp_path, largest + "x")
