@@ -53,7 +53,8 @@ def missing_log(wal_dir: Path) -> CorruptionError:
         wal_dir,
         None,
         "the log is missing beside a database that has been in use",
-        "put the log back, or restore the member from a backup of the whole directory",
+        "check --wal-dir and that its disk is mounted; put the log back, or restore the member from"
+        " a backup of the whole directory",
     )
 
 

@@ -7,6 +7,7 @@ Source: docs/facts/disk.md, "Reading the log" and "Versions of a directory".
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,11 +19,11 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from kvorum.cluster import v2store
 from kvorum.cluster.ids import hex_id
 from kvorum.datadir.stopped import StoppedMember
-from kvorum.errors import ConfigError, CorruptionError, DecodeError, KvorumError
+from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType, HardState, Snapshot
 from kvorum.storage.buckets import CONSISTENT_INDEX, MEMBERS, META, decode_u64
-from kvorum.storage.files import DatabaseFile
+from kvorum.storage.files import DatabaseFile, NotADatabaseError
 from kvorum.wal import WalSnapshot, read_snapshot
 from kvorum.wal.reader import ADVICE, read_segments
 from kvorum.wal.records import ENTRY, METADATA, SNAPSHOT, STATE
@@ -43,7 +44,7 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
         What is wrong, each with the file's name and the reason; nothing: all is well.
 
     Raises:
-        ConfigError: this is no data directory, or a member runs on it.
+        ConfigError: this is no data directory, a member runs on it, or a file cannot be read.
     """
     problems: list[str] = []
 
@@ -52,11 +53,7 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
 
     with StoppedMember(data_dir) as member:
         wal_dir = wal_dir or data_dir / "member" / "wal"
-        for segment in list_segments(wal_dir) if wal_dir.is_dir() else []:
-            if is_locked(segment.path):
-                raise ConfigError(
-                    f"{segment.path} is in use by a running member; stop that member first"
-                )
+        _attempt(lambda: _require_idle_wal(wal_dir), wal_dir, report)
         log = _attempt(lambda: summarize_log(wal_dir), wal_dir, report)
         snapshot = _check_snapshots(member.snap_dir, log, report)
         known = set() if snapshot is None else _members_of(snapshot)
@@ -77,15 +74,36 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
     return problems
 
 
+def _require_idle_wal(wal_dir: Path) -> None:
+    try:
+        segments = list_segments(wal_dir)
+    except FileNotFoundError:
+        raise ConfigError(
+            f"{wal_dir} does not exist; if the member runs with --wal-dir, give that flag here too"
+        ) from None
+    for segment in segments:
+        if is_locked(segment.path):
+            raise ConfigError(
+                f"{segment.path} is in use by a running member; stop that member first"
+            )
+
+
 def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
-    """What `act` gives; None, and a report, where it fails."""
+    """What `act` gives; None, and a report, where it finds damage."""
     try:
         return act()
     except CorruptionError as error:
         where = Path(str(error.path))
         at = "" if error.offset is None else f"at offset {error.offset}: "
         report(where, f"{at}{error.reason}")
-    except (KvorumError, OSError) as error:
+    except (DecodeError, NotADatabaseError) as error:
+        report(path, str(error))
+    except OSError as error:
+        # Callers advise replacing a member that has problems: a refusal by the system is none.
+        if error.errno != errno.EIO:
+            raise ConfigError(
+                f"{error.filename or path} cannot be read: {error.strerror}"
+            ) from error
         report(path, str(error))
     return None
 

@@ -37,6 +37,7 @@ from kvorum.storage.environment import (
     Row,
     lock_table,
 )
+from kvorum.storage.lmdb_open import HAS_TWO_ENGINES, is_format_3, translate_error
 from kvorum.storage.refusal import Closed, Refusal
 from kvorum.storage.rewriting import Rewrite
 
@@ -139,7 +140,7 @@ class Backend:
         """
         lock = FileLock(path, wait_s=lock_wait_s)
         try:
-            if fsync and path.stat().st_size == 0:
+            if (fsync and path.stat().st_size == 0) or (HAS_TWO_ENGINES and is_format_3(path)):
                 lock = make_database(path, lock)
             return cls(
                 path,
@@ -203,7 +204,7 @@ class Backend:
                 if room_bytes <= 0:
                     break
         except lmdb.Error as error:
-            raise self._environment.damaged(error) from error
+            raise translate_error(self.path, error) from error
         return values
 
     def range(self, bucket: Bucket, start: bytes, end: bytes | None, limit: int = 0) -> list[Row]:
@@ -392,7 +393,11 @@ class Backend:
             self._sealed = EMPTY
             self.settled_count += 1
         elif isinstance(error, lmdb.MapFullError):
-            self._environment.grow()
+            try:
+                self._environment.grow()
+            except OSError as failure:
+                self._refuse(failure)
+                self._raise_refusal()
             self._committer.submit(self._sealed)
         else:
             self._raise_refusal()

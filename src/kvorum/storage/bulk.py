@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Self
 
@@ -27,9 +27,12 @@ from kvorum.storage.environment import (
     LONG_KEYS_TABLE,
     MAP_BYTES_DEFAULT,
     MIB,
+    lock_table,
     long_row,
+    split_long_row,
 )
 from kvorum.storage.files import DatabaseFile, Progress, Row
+from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
 
 COMMIT_BYTES: Final = 32 * MIB
 COMMIT_ROWS: Final = 200_000
@@ -53,8 +56,8 @@ class BulkWriter:
         map_bytes: address space to begin with; more is taken when it is needed.
 
     Raises:
-        ConfigError: the file exists, or there is not so much address space.
-        OSError: the disk is full, or the like.
+        ConfigError: the file exists.
+        OSError: the disk is full, there is not enough address space, or the like.
     """
 
     def __init__(self, path: Path, *, map_bytes: int = MAP_BYTES_DEFAULT) -> None:
@@ -67,24 +70,21 @@ class BulkWriter:
         self._finished = False
         self._env: lmdb.Environment | None = None
         try:
-            self._env = lmdb.open(
-                os.fspath(path),
-                subdir=False,
-                mode=_MODE,
-                map_size=map_bytes,
+            self._env = open_lmdb(
+                path,
+                map_bytes,
                 max_dbs=len(TABLES) + 1,
                 lock=False,  # nobody else knows the file yet
                 sync=False,
                 metasync=False,
             )
-            self._map_bytes = map_bytes
             with self._env.begin(write=True) as txn:
                 self._tables = [self._env.open_db(bucket.name, txn=txn) for bucket in TABLES]
                 self._long_table = self._env.open_db(LONG_KEYS_TABLE, txn=txn)
             self._begin()
-        except (lmdb.MemoryError, OverflowError) as error:
+        except lmdb.Error as error:
             self._discard()
-            raise ConfigError(f"{map_bytes} bytes of memory cannot be mapped: {error}") from error
+            raise self._failed(error) from error
         except BaseException:
             self._discard()
             raise
@@ -120,7 +120,10 @@ class BulkWriter:
         """Make everything durable, file and name."""
         assert self._env is not None
         self._commit()
-        self._env.sync(True)
+        try:
+            self._env.sync(True)
+        except lmdb.Error as error:
+            raise self._failed(error) from error
         self._env.close()
         self._env = None
         fsync_directory(self.path.parent)
@@ -151,12 +154,11 @@ class BulkWriter:
         used = (self._env.info()["last_pgno"] + 1) * page_bytes
         # A value of half a page or more has pages of its own: at worst twice its bytes.
         wanted = used + 4 * (self._size + size_bytes) + 16 * MIB
-        if wanted <= self._map_bytes:
+        mapped = self._env.info()["map_size"]
+        if wanted <= mapped:
             return
         self._commit()
-        while self._map_bytes < wanted:
-            self._map_bytes += max(self._map_bytes, GIB)
-        self._env.set_mapsize(self._map_bytes)
+        self._env.set_mapsize(fit_map(self.path, wanted, wanted + max(mapped, GIB), mapped))
         self._begin()
 
     def _failed(self, error: lmdb.Error) -> OSError:
@@ -241,14 +243,17 @@ def copy_database(
 
 
 def make_database(path: Path, lock: FileLock) -> FileLock:
-    """Let a new database take the place of the empty file `path`; its lock, `lock` is released.
+    """Replace `path`, which is empty or in LMDB data format 3, with a database in format 1.
 
-    It is made beside, and renamed when it is durable: power loss leaves an empty file, which is
-    taken for new again, or a whole database.
+    It is made beside, and renamed when it is durable: power loss leaves the old file or a whole
+    database. Returns the lock of the new file, and releases `lock`.
     """
     beside = path.with_name(f"{path.name}.tmp.new")
     beside.unlink(missing_ok=True)
     with BulkWriter(beside) as writer:
+        if path.stat().st_size:
+            _copy_format_3(path, writer)
+            lock_table(path).unlink(missing_ok=True)  # its layout differs between the formats
         writer.finish()
     new = FileLock(beside, wait_s=0)
     try:
@@ -259,3 +264,28 @@ def make_database(path: Path, lock: FileLock) -> FileLock:
         raise
     lock.release()
     return new
+
+
+def _copy_format_3(path: Path, writer: BulkWriter) -> None:
+    """Copy a database that version 0.1.0 created under `LMDB_DEFAULT_LIB_VERSION=1`."""
+    try:
+        # Without `lib_version`, py-lmdb takes the engine that wrote the file.
+        with lmdb.open(
+            os.fspath(path), subdir=False, readonly=True, lock=False, max_dbs=len(TABLES) + 1
+        ) as source:
+            for bucket in TABLES:
+                for row in _read_table(source, bucket.name):
+                    writer.add(bucket, [row])
+            for name, value in _read_table(source, LONG_KEYS_TABLE):
+                writer.add(TABLES[name[0]], [split_long_row(value)])
+    except lmdb.Error as error:
+        raise translate_error(path, error) from error
+
+
+def _read_table(source: lmdb.Environment, name: bytes) -> Iterator[Row]:
+    try:
+        table = source.open_db(name, create=False)
+    except lmdb.NotFoundError:
+        return  # older databases have no `kvorum.marks`
+    with source.begin(db=table) as txn:
+        yield from txn.cursor()

@@ -49,12 +49,14 @@ from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage.batch import Batch, Rows
 from kvorum.storage.buckets import KEY, TABLES, Bucket
+from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30
 
 # Address space, not memory and not disk: twice the largest quota that etcd advises (8 GiB), so
-# that a usual member never remaps. A map that does get full is doubled.
+# that a usual member never remaps. A map that does get full is doubled. Under `ulimit -v` a map
+# starts smaller and grows by less.
 MAP_BYTES_DEFAULT: Final = 16 * GIB
 MAP_GROWTH_FACTOR: Final = 2
 
@@ -104,6 +106,7 @@ class Environment:
         Raises:
             ConfigError: the file is a bbolt database.
             CorruptionError: the file is no LMDB database, or is damaged.
+            OSError: the system refused.
         """
         self.path = path
         self._fsync = fsync
@@ -111,27 +114,22 @@ class Environment:
         """When the rows of the newest `write` were in their pages, by the monotonic clock."""
         if path.exists():
             refuse_bbolt(path)
-        try:
-            self._env = lmdb.open(
-                os.fspath(path),
-                subdir=False,
-                mode=0o600,
-                map_size=max(map_bytes, path.stat().st_size if path.exists() else 0),
-                max_dbs=len(TABLES) + 1,
-                max_readers=READERS_MAX,
-                max_spare_txns=1,
-                sync=fsync,
-                metasync=False,
-            )
-        except lmdb.Error as error:
-            raise self.damaged(error) from error
+        self._env = open_lmdb(
+            path,
+            map_bytes,
+            max_dbs=len(TABLES) + 1,
+            max_readers=READERS_MAX,
+            max_spare_txns=1,
+            sync=fsync,
+            metasync=False,
+        )
         try:
             if fsync:
                 self._flush_meta()
             self._open_tables()
         except lmdb.Error as error:
             self._env.close()
-            raise self.damaged(error) from error
+            raise translate_error(self.path, error) from error
         except BaseException:
             self._env.close()
             raise
@@ -197,7 +195,7 @@ class Environment:
                 return self._get_long(bucket, key)
             return self._txn.get(key, None, self._tables[bucket.index])
         except lmdb.Error as error:
-            raise self.damaged(error) from error
+            raise translate_error(self.path, error) from error
 
     def get_many(self, bucket: Bucket, keys: Sequence[bytes]) -> list[bytes | None]:
         """The rows' values, None where there is none. Keys have at most `KEY_BYTES_MAX` bytes.
@@ -209,7 +207,7 @@ class Environment:
                 return list(map(self._txn.get, keys))
             return [self.get(bucket, key) for key in keys]
         except lmdb.Error as error:
-            raise self.damaged(error) from error
+            raise translate_error(self.path, error) from error
 
     def revisions(self, keys: Sequence[bytes]) -> Iterator[bytes | None]:
         """As `get_many` of the bucket `key`, each read when it is taken. Raises `lmdb.Error`."""
@@ -231,7 +229,7 @@ class Environment:
                 rows += self._long_rows(bucket, long_keys, start, stop)
                 rows.sort(key=_first)
         except lmdb.Error as error:
-            raise self.damaged(error) from error
+            raise translate_error(self.path, error) from error
         return rows, done
 
     def _chunk(
@@ -323,10 +321,18 @@ class Environment:
             self._env.sync(True)
 
     def grow(self) -> None:
-        """Enlarge the map. No batch may be under way; the reader starts anew."""
+        """Enlarge the map. No batch may be under way; the reader starts anew.
+
+        Raises:
+            OSError: there is no address space left; the map is as it was.
+        """
+        mapped = self._env.info()["map_size"]
+        map_bytes = fit_map(
+            self.path, mapped + min(mapped, MIB), mapped * MAP_GROWTH_FACTOR, mapped
+        )
         self._cursors = []
         self._txn.abort()
-        self._env.set_mapsize(self._env.info()["map_size"] * MAP_GROWTH_FACTOR)
+        self._env.set_mapsize(map_bytes)
         self._begin()
 
     def forget_dead_readers(self) -> None:
@@ -356,10 +362,9 @@ class Environment:
 
     def _load_long_keys(self) -> None:
         for stored, value in self._txn.cursor(self._long_table):
-            (length,) = _KEY_LENGTH.unpack_from(value)
-            key = value[_KEY_LENGTH.size : _KEY_LENGTH.size + length]
+            key, _ = split_long_row(value)
             index = stored[0]
-            if len(key) != length or index >= len(TABLES):
+            if not key or index >= len(TABLES):
                 raise CorruptionError(self.path, None, f"row {stored.hex()} of the long keys")
             self._long_keys[index].append(key)
         for keys in self._long_keys:
@@ -407,15 +412,6 @@ class Environment:
         else:
             txn.put(*long_row(bucket, key, value), db=self._long_table)
 
-    def damaged(self, error: lmdb.Error) -> CorruptionError:
-        """What to raise for an error of LMDB while the file is read."""
-        return CorruptionError(
-            self.path,
-            None,
-            f"the database cannot be read ({error})",
-            "remove this member and add it anew, or restore the data directory from a snapshot",
-        )
-
 
 def _move_to(cursor: lmdb.Cursor[bytes], start: bytes) -> bool:
     """Place `cursor` on the first row at or behind `start`; False: there is none."""
@@ -435,6 +431,15 @@ def _long_name(bucket: Bucket, key: bytes) -> bytes:
 def long_row(bucket: Bucket, key: bytes, value: bytes) -> Row:
     """The row of the table of long keys that stands for a row of `bucket`."""
     return _long_name(bucket, key), _KEY_LENGTH.pack(len(key)) + key + value
+
+
+def split_long_row(value: bytes) -> Row:
+    """Key and value of a row of the long keys; an empty key if the row is broken."""
+    if len(value) < _KEY_LENGTH.size:
+        return b"", b""
+    (length,) = _KEY_LENGTH.unpack_from(value)
+    end = _KEY_LENGTH.size + length
+    return (value[_KEY_LENGTH.size : end], value[end:]) if end <= len(value) else (b"", b"")
 
 
 def lock_table(path: Path) -> Path:

@@ -32,6 +32,10 @@ _LOOKS_LIKE: Final = (
 )
 
 
+class NotADatabaseError(ConfigError):
+    """The file could be read, and its content is no database."""
+
+
 class DatabaseFile(Protocol):
     """A database file opened for reading. A context manager: it closes itself."""
 
@@ -83,14 +87,15 @@ def open_database(path: Path) -> DatabaseFile:
         ConfigError: there is no such file, it cannot be read, or it is no database.
         CorruptionError: it is a database, and damaged.
     """
-    from kvorum.storage import bbolt, lmdb_file  # noqa: PLC0415 - they know this module
+    from kvorum.storage import bbolt, lmdb_file, lmdb_open  # noqa: PLC0415 - they know this module
 
     head = _read_head(path)
     if lmdb_file.is_lmdb(head):
         return lmdb_file.LmdbFile.open(path)
     if bbolt.is_bolt(path):
         return bbolt.BoltFile.open(path)
-    raise ConfigError(
+    lmdb_open.refuse_format_3(path)
+    raise NotADatabaseError(
         f"{path} is no etcd database: expected a snapshot, or a copy of member/snap/db written by"
         f" Kvorum or stock etcd; it looks like {_looks_like(head)}"
     )

@@ -11,13 +11,11 @@ read (`lmdb_pages`) and, by `check`, that rows are what their bucket should hold
 
 from __future__ import annotations
 
-import os
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from struct import Struct
 from typing import Final, Literal, Self
 
 import lmdb
@@ -25,7 +23,15 @@ import lmdb
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.storage import lmdb_pages
 from kvorum.storage.buckets import BUCKETS, MARKS, parse_revision_key
-from kvorum.storage.environment import LONG_KEYS_TABLE, MAP_BYTES_DEFAULT, MIB, READERS_MAX, Row
+from kvorum.storage.environment import (
+    LONG_KEYS_TABLE,
+    MAP_BYTES_DEFAULT,
+    MIB,
+    READERS_MAX,
+    Row,
+    split_long_row,
+)
+from kvorum.storage.lmdb_open import open_lmdb
 from kvorum.storage.lmdb_pages import Pages, Table
 
 LIST_BYTES: Final = MIB
@@ -34,7 +40,6 @@ PROBLEMS_MAX: Final = 100
 _LIST_ROWS: Final = 8192
 """... or so many rows: small ones cost more memory than their bytes."""
 _PIN_TRIES: Final = 100
-_LENGTH = Struct(">I")
 _META_BYTES: Final = {
     b"consistent_index": 8,
     b"term": 8,
@@ -184,7 +189,7 @@ class LmdbFile:
         if self._long_table is None:
             return found
         for stored, value in chain.from_iterable(self._stored_rows(self._long_table, b"")):
-            key, rest = _split_long(value)
+            key, rest = split_long_row(value)
             if stored[0] >= len(BUCKETS) or not key:
                 raise CorruptionError(self.path, None, f"row {stored.hex()} of the long keys")
             found.setdefault(stored[0], []).append((key, rest))
@@ -212,15 +217,14 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
     """
     environment: lmdb.Environment | None = None
     try:
-        environment = lmdb.open(
-            os.fspath(path),
-            subdir=False,
+        environment = open_lmdb(
+            path,
+            max(MAP_BYTES_DEFAULT, 2 * path.stat().st_size),
             readonly=True,
             max_dbs=0,
             max_readers=READERS_MAX,
             readahead=False,
             create=False,
-            map_size=max(MAP_BYTES_DEFAULT, 2 * path.stat().st_size),
         )
         for _ in range(_PIN_TRIES):
             reader = environment.begin()
@@ -241,8 +245,8 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
             environment.close()
         raise ConfigError(f"{path} cannot be read beside its member: {error}") from error
     except CorruptionError:
-        assert environment is not None
-        environment.close()
+        if environment is not None:
+            environment.close()
         raise
 
 
@@ -264,15 +268,6 @@ def _merged(found: Iterator[list[Row]], extra: list[Row], start: bytes) -> Itera
         yield rows
     if at < len(extra):
         yield extra[at:]
-
-
-def _split_long(value: bytes) -> tuple[bytes, bytes]:
-    """Key and value of a row of the long keys; an empty key if the row is broken."""
-    if len(value) < _LENGTH.size:
-        return b"", b""
-    (length,) = _LENGTH.unpack_from(value)
-    end = _LENGTH.size + length
-    return (value[_LENGTH.size : end], value[end:]) if end <= len(value) else (b"", b"")
 
 
 # What rows should be.

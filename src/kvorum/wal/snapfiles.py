@@ -89,15 +89,18 @@ class SnapshotFiles:
     def load_newest(self, valid: Collection[WalSnapshot]) -> Snapshot | None:
         """The newest snapshot that the log has a record of, or None.
 
-        A file that cannot be read is renamed to `*.broken` and the next one tried.
+        A damaged file is renamed to `*.broken` and the next one tried.
 
         Args:
             valid: from `valid_snapshot_entries`.
+
+        Raises:
+            OSError: a file cannot be read. It may be sound and needed, so it keeps its name.
         """
         for path in reversed(self._names()):
             try:
                 snapshot = read_snapshot(path)
-            except (DecodeError, OSError) as error:
+            except DecodeError as error:
                 broken = path.with_name(path.name + ".broken")
                 log.warning("cannot read snapshot %s (%s), renaming to %s", path, error, broken)
                 path.rename(broken)

@@ -161,3 +161,20 @@ def test_a_running_member_is_refused(data_dir: Path) -> None:
     ):
         verify_data_dir(data_dir)
     assert verify_data_dir(data_dir) == []
+
+
+@pytest.mark.parametrize("name", [SEGMENT, SNAP])
+def test_verify_file_that_the_system_refuses_to_read_is_no_damage(
+    name: str, data_dir: Path
+) -> None:
+    (data_dir / name).unlink()
+    (data_dir / name).symlink_to(data_dir / name)  # unlike a permission, this stops root too
+    with pytest.raises(ConfigError, match="cannot be read: Too many levels"):
+        verify_data_dir(data_dir)
+
+
+def test_verify_without_the_wal_dir_flag_names_the_flag(data_dir: Path, tmp_path: Path) -> None:
+    wal_dir = (data_dir / "member/wal").rename(tmp_path / "wal")
+    with pytest.raises(ConfigError, match="--wal-dir"):
+        verify_data_dir(data_dir)
+    assert verify_data_dir(data_dir, wal_dir) == []

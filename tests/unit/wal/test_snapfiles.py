@@ -118,3 +118,14 @@ def test_a_snapshot_that_cannot_be_written_leaves_nothing(tmp_path: Path) -> Non
     with pytest.raises(OSError, match=r"directory|Directory"):
         files.save(snapshot(5))
     assert os.listdir(tmp_path) == [target.name]
+
+
+def test_snapshot_that_the_system_refuses_to_read_keeps_its_name(
+    files: SnapshotFiles, tmp_path: Path
+) -> None:
+    path = files.save(snapshot(5))
+    path.unlink()
+    path.symlink_to(path)  # unlike a permission, this stops root too
+    with pytest.raises(OSError, match="symbolic links"):
+        files.load_newest([WalSnapshot(5, 1)])
+    assert list(tmp_path.iterdir()) == [path]

@@ -37,6 +37,7 @@ from kvorum.server.upkeep.space import SpaceWatch
 from kvorum.server.workers.pool import DatabaseWorkers
 
 INDEX_ROUND_S: Final = 1.0
+READER_CHECK_INTERVAL_S: Final = 1.0
 HASH_WORKER: Final = "kvorum.server.workers.hash"
 
 Every = Callable[[float, Callable[[], object]], None]
@@ -134,6 +135,8 @@ class Upkeep:
         options = self._options
         every(INDEX_ROUND_S, self.index_saver.round)
         every(INDEX_ROUND_S, lambda: untrack(self._state.store.index))
+        # LMDB reuses no page while the reader of a killed process is in its lock table.
+        every(READER_CHECK_INTERVAL_S, self._state.backend.forget_dead_readers)
         every(SPACE_LOOK_S, self._space.look)
         if self.defrag_rounds is not None:
             every(DEFRAG_LOOK_S, self.defrag_rounds.look)

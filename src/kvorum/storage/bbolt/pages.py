@@ -11,6 +11,7 @@ of a page may not overlap, so what is taken out of a page is never more than the
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 from typing import Final
@@ -142,12 +143,15 @@ def read_at(path: Path, fd: int, offset: int, size: int) -> bytes:
 
     Raises:
         CorruptionError: the disk gives an error.
+        OSError: the system refused for another reason.
     """
     parts = []
     while size > 0:
         try:
             part = os.pread(fd, size, offset)
         except OSError as error:
+            if error.errno != errno.EIO:
+                raise
             raise CorruptionError(path, offset, f"cannot be read: {error.strerror}") from error
         if not part:
             break

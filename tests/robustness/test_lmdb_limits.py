@@ -1,0 +1,61 @@
+"""A running member copes with killed readers of its database and with `ulimit -v`."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from urllib.request import urlopen
+
+from kvorum.client import Client
+from tests.robustness.calls import Calls
+from tests.servers import POLL_INTERVAL_S, Server, server_environment, start_server
+
+DEADLINE_S = 30.0
+READER = """
+import pathlib, sys
+from kvorum.storage.lmdb_file import LmdbFile
+with LmdbFile.open(pathlib.Path(sys.argv[1]), live=True):
+    print("reading", flush=True)
+    sys.stdin.read()
+"""
+
+
+def count_readers(server: Server) -> int:
+    with urlopen(f"{server.client_url}/metrics", timeout=DEADLINE_S) as response:
+        metrics = response.read().decode()
+    (count,) = re.findall(r"^etcd_mvcc_db_open_read_transactions (\d+)", metrics, re.MULTILINE)
+    return int(count)
+
+
+def test_stale_reader_of_a_killed_process_is_cleared() -> None:
+    with start_server() as server, Calls(server.target) as calls:
+        calls.put(b"key")
+        with subprocess.Popen(
+            [sys.executable, "-c", READER, server.data_dir / "member/snap/db"],
+            env=server_environment(),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as reader:
+            assert reader.stdout is not None
+            assert reader.stdout.readline() == b"reading\n"
+            assert count_readers(server) == 2
+            reader.kill()
+        deadline_s = time.monotonic() + DEADLINE_S
+        while count_readers(server) > 1:
+            assert time.monotonic() < deadline_s, "the reader stays in the lock table"
+            time.sleep(POLL_INTERVAL_S)
+
+
+async def test_address_space_limit_allows_start_defrag_and_snapshot(tmp_path: Path) -> None:
+    with start_server(data_dir=tmp_path / "data") as server:
+        with Calls(server.target) as calls:
+            calls.put(b"key", b"value")
+        server.command = ["sh", "-c", f'ulimit -v {4 << 20}; exec "$@"', "-", *server.command]
+        server.restart()
+        async with Client([server.target]) as client:
+            await client.maintenance.defragment(timeout_s=DEADLINE_S)
+            assert [part async for part in client.maintenance.snapshot()]
+            assert (await client.kv.get(b"key")).kvs[0].value == b"value"
