@@ -29,6 +29,7 @@ from kvorum.config.tls import TlsOptions
 from kvorum.logs.options import LogOptions
 from kvorum.option import listed
 from kvorum.peer.options import PeerConfig, TransportOptions
+from kvorum.proto.versions import Version
 from kvorum.rpc.options import CallOptions, ConnectionOptions, RpcConfig
 from kvorum.server.options import (
     V2_KEEP_ASIDE,
@@ -89,6 +90,11 @@ class Config(
         check(self)
         if self.v2_deprecation != V2_KEEP_ASIDE:
             self._set("v2_deprecation", V2_REFUSE)
+
+    @property
+    def server_version(self) -> Version:
+        """Alias of `version`, kept for compatibility."""
+        return self.version
 
 
 def _urls(given: Iterable[str]) -> tuple[str, ...]:
