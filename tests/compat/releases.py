@@ -1,0 +1,75 @@
+"""The released commits. Their code comes from the git history, so no data file is checked in."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from tests.servers import server_environment
+
+ROOT = Path(__file__).parents[2]
+DEADLINE_S = 120.0
+
+
+@dataclass(frozen=True)
+class Release:
+    """A version of Kvorum, and what it can write."""
+
+    commit: str
+    has_auth: bool = True
+    has_backup_store: bool = True
+    has_saved_index: bool = True
+    folder: Path = ROOT
+
+    def extract(self, folder: Path) -> Release:
+        """Return this release with its files in `folder`. Skips the test without the history."""
+        try:
+            archive = subprocess.run(
+                ["git", "-C", ROOT, "archive", self.commit], capture_output=True, check=True
+            )
+        except (OSError, subprocess.CalledProcessError):
+            pytest.skip(f"needs a git clone whose history has the release {self.commit[:7]}")
+        subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+        release = replace(self, folder=folder)
+        # Or today's code would be compared with itself.
+        assert release.python("-c", "import kvorum; print(kvorum.__file__)").startswith(str(folder))
+        return release
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that make Python import this release."""
+        return {} if self.folder == ROOT else {"PYTHONPATH": str(self.folder / "src")}
+
+    def python(self, *arguments: str | Path, cwd: Path | None = None) -> str:
+        """Run Python with this release on its path, and return the output."""
+        done = subprocess.run(
+            [sys.executable, *map(str, arguments)],
+            cwd=cwd,
+            env=server_environment(self.variables),
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def run(self, program: str, *arguments: str | Path) -> str:
+        """Run `etcdctl`, `etcdutl` or `kvorum`, and return the output."""
+        return self.python("-m", f"kvorum.cli.{program}", *arguments)
+
+
+TODAY = Release("HEAD")
+RELEASES = (
+    Release(
+        "db80e843db56714a53d421c5cb903d4a7c82f2fc",
+        has_auth=False,
+        has_backup_store=False,
+        has_saved_index=False,
+    ),
+    Release("eaea29ac893312b386e715a33b38009b00ee44d4"),
+)

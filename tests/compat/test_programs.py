@@ -1,0 +1,104 @@
+"""The programs that each release shows in its README, docs and examples run on today's code."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import Certificates
+from tests.compat.releases import TODAY, Release
+from tests.servers import Server, free_port, start_server
+from tests.test_examples import started
+
+# A fragment with a bare `await` continues a page that has a client, and a key to read.
+AROUND_FRAGMENT = """
+from kvorum.client import Client
+
+async def main():
+    async with Client(["127.0.0.1:2379"]) as client:
+        await client.kv.put(b"counter", b"1")
+{}
+"""
+USE_FIXTURE = """
+async def test_fixture(etcd):
+    from kvorum.client import Client
+    async with Client([etcd]) as client:
+        await client.kv.put(b"key")
+"""
+EXAMPLES = {
+    "backup.py": (["{folder}", "{endpoint}"], r".*/etcd-.*\.db"),
+    "election.py": (["one", "{endpoint}"], "one leads"),
+    "embedded.py": (["{folder}/data"], "start 1 at http://.*"),
+    "list_and_watch.py": (["pods/", "{endpoint}"], "listed 0 keys"),
+    "lock.py": (["2", "{endpoint}"], "done"),
+    "watch.py": (["jobs/", "{endpoint}"], "watching"),
+}
+"""The arguments of each program, and the first line that it prints."""
+
+
+@pytest.fixture
+def server() -> Iterator[Server]:
+    with start_server() as running:
+        yield running
+
+
+def run_block(code: str, server: Server, folder: Path) -> None:
+    """Run a block of Python from a page, with local addresses and paths in place of its own."""
+    if re.search(r"^\S.*\bawait\b", code, re.MULTILINE):
+        code = AROUND_FRAGMENT.format(textwrap.indent(code, " " * 8))
+    embeds_member = "Member(" in code
+    code = re.sub(
+        r"\d+\.\d+\.\d+\.\d+:[1-9]\d*",
+        lambda _: f"127.0.0.1:{free_port()}" if embeds_member else server.target,
+        code.replace("/var/lib/", ""),
+    )
+    arguments = ["test_block.py"]
+    if "@pytest.fixture" in code:
+        code += USE_FIXTURE
+        arguments = ["-m", "pytest", "--asyncio-mode=auto", "--basetemp=tmp", *arguments]
+    elif "async def main" in code and "asyncio.run" not in code:
+        code += "\nimport asyncio\nasyncio.run(main())\n"
+    folder.mkdir()
+    if "TlsOptions" in code:
+        certificates = Certificates(folder / "pki")
+        for name, path in zip(
+            ("ca.crt", "app.crt", "app.key"), (certificates.ca, *certificates.client), strict=True
+        ):
+            (folder / name).symlink_to(path)
+    (folder / "test_block.py").write_text(code)
+    TODAY.python(*arguments, cwd=folder)
+
+
+def test_python_blocks_of_readme_and_docs_run(
+    release: Release, server: Server, tmp_path: Path
+) -> None:
+    pages = [release.folder / "README.md", *sorted(release.folder.glob("docs/**/*.md"))]
+    blocks = [
+        code
+        for page in pages
+        if page.parent.name != "internals"
+        for code in re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
+    ]
+    assert len(blocks) >= 3
+    for number, code in enumerate(blocks):
+        run_block(code, server, tmp_path / str(number))
+
+
+def test_etcdctl_session_of_readme_prints_the_same(release: Release, server: Server) -> None:
+    readme = (release.folder / "README.md").read_text()
+    session = re.findall(r"^\$ \S*etcdctl (.*)\n((?:[^$`].*\n)+)", readme, re.MULTILINE)
+    assert session
+    for command, output in session:
+        assert TODAY.run("etcdctl", f"--endpoints={server.target}", *command.split()) == output
+
+
+def test_example_programs_run(release: Release, server: Server, tmp_path: Path) -> None:
+    for path in sorted(release.folder.glob("examples/*.py")):
+        templates, first_line = EXAMPLES[path.name]
+        arguments = [one.format(folder=tmp_path, endpoint=server.target) for one in templates]
+        with started(str(path), *arguments) as program:
+            assert re.fullmatch(first_line, program.line()), path.name

@@ -1,0 +1,237 @@
+"""What each release has stored opens whole in today's code."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+import pytest
+
+from kvorum.client import Client, from_key_range, op_put, prefix_range
+from kvorum.proto.auth_pb2 import Permission
+from tests.compat.releases import DEADLINE_S, TODAY, Release
+from tests.servers import POLL_INTERVAL_S, free_port, is_healthy, server_environment, start_server
+
+Contents = dict[str, Any]
+
+EVERYTHING = from_key_range(b"")
+LONG_ROLE = "role" * 200  # longer than a key of LMDB
+PASSWORD = "secret"
+LEASE_TTL_S = 3600
+SAVED_INDEX_ROWS = 21_000  # `db.keys` is written from 20,000 revisions on
+# So that there are Raft snapshots, and the WAL is replayed from one.
+FLAGS = ("--snapshot-count=50", "--snapshot-catchup-entries=10", "--max-txn-ops=1000")
+
+
+@dataclass
+class Written:
+    """The files that a release has written, and what its member served from each."""
+
+    folder: Path
+    release: Release
+    at_snapshot: Contents
+    at_stop: Contents
+    at_kill: Contents
+
+
+def connect(endpoint: str, release: Release) -> Client:
+    if release.has_auth:
+        return Client([endpoint], user="root", password=PASSWORD)
+    return Client([endpoint])
+
+
+async def write_first(endpoint: str, release: Release, rows: int) -> None:
+    """Write many keys, compacted history, users and roles."""
+    async with Client([endpoint]) as client:
+        for first in range(0, rows, 100):
+            puts = (op_put(b"bulk/%05d" % n, b"%d" % n) for n in range(first, first + 100))
+            await client.kv.txn().then(*puts).commit()
+        await client.kv.put(b"bulk/00000", b"overwritten")
+        deleted = await client.kv.delete(b"bulk/00001")
+        await client.kv.compact(deleted.header.revision, physical=True)
+        if release.has_auth:
+            for user, role in (("root", "root"), ("app", LONG_ROLE)):
+                await client.auth.user_add(user, PASSWORD)
+                await client.auth.role_add(role)
+                await client.auth.user_grant_role(user, role)
+            await client.auth.role_grant_permission(
+                LONG_ROLE, Permission.READ, *prefix_range(b"bulk/")
+            )
+            await client.auth.enable()
+
+
+async def write_history(endpoint: str, release: Release, prefix: bytes) -> int:
+    """Write versions, deletions, a lease and odd keys. Returns the revision."""
+    async with connect(endpoint, release) as client:
+        for n in range(60):
+            await client.kv.put(b"%b/%d" % (prefix, n % 7), b"%d" % n)
+        await client.kv.delete(prefix + b"/2", prefix + b"/5")
+        await client.kv.put(prefix + b"/3", b"again")
+        await client.kv.put(prefix + b"\x00\xff" * 400, bytes(range(256)) * 400)
+        lease = await client.leases.grant(LEASE_TTL_S)
+        return (await client.kv.put(prefix + b"/leased", lease=lease.ID)).header.revision
+
+
+async def read_contents(endpoint: str, release: Release) -> Contents:
+    async with connect(endpoint, release) as client:
+        now = await client.kv.get(*EVERYTHING)
+        revision = now.header.revision
+        hashed = await client.maintenance.hash_kv(revision=revision)
+        contents: Contents = {
+            "revision": revision,
+            "keys": [kv.SerializeToString() for kv in now.kvs],
+            "hash": (hashed.hash, hashed.compact_revision),
+            "history": [],
+            "leases": {},
+        }
+        async with client.watch(*EVERYTHING, start_revision=hashed.compact_revision + 1) as watch:
+            async for response in watch:
+                contents["history"] += [event.SerializeToString() for event in response.events]
+                if response.events and response.events[-1].kv.mod_revision == revision:
+                    break
+        for lease in (await client.leases.list()).leases:
+            status = await client.leases.time_to_live(lease.ID, keys=True)
+            contents["leases"][lease.ID] = (status.grantedTTL, sorted(status.keys))
+        assert contents["leases"]
+        if release.has_auth:
+            auth = client.auth
+            status = await auth.status()
+            contents["auth"] = (status.enabled, status.authRevision)
+            for user in (await auth.user_list()).users:
+                contents[f"user {user}"] = list((await auth.user_get(user)).roles)
+            for role in (await auth.role_list()).roles:
+                contents[f"role {role}"] = list(map(str, (await auth.role_get(role)).perm))
+        return contents
+
+
+def contents_at(endpoint: str, release: Release) -> Contents:
+    return asyncio.run(asyncio.wait_for(read_contents(endpoint, release), DEADLINE_S))
+
+
+def wait_until(is_done: Callable[[], object], process: subprocess.Popen[bytes]) -> None:
+    deadline_s = time.monotonic() + DEADLINE_S
+    while not is_done():
+        assert process.poll() is None, f"{process.args} has exited"
+        assert time.monotonic() < deadline_s, f"{process.args} makes no progress"
+        time.sleep(5 * POLL_INTERVAL_S)
+
+
+@contextlib.contextmanager
+def kvorum_service(release: Release, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    command = [sys.executable, "-m", "kvorum.cli.kvorum", *arguments]
+    process = subprocess.Popen(command, env=server_environment(release.variables))
+    try:
+        yield process
+    finally:
+        process.terminate()
+        try:
+            process.wait(DEADLINE_S)
+        finally:
+            process.kill()
+
+
+def write_backup_store(endpoint: str, release: Release, store: Path) -> None:
+    """Store a full backup, and incremental backups after it."""
+    store.mkdir()
+    port = free_port()
+    flags = [f"--endpoints={endpoint}", f"--user=root:{PASSWORD}", "--changes-period=200ms"]
+    flags += [f"--store={store}", f"--listen-status-url=http://127.0.0.1:{port}"]
+
+    def covered_revision() -> int:
+        with contextlib.suppress(OSError), urlopen(f"http://127.0.0.1:{port}/") as response:
+            return json.load(response)["covered_revision"]
+        return 0
+
+    with kvorum_service(release, "backup", *flags) as service:
+        wait_until(covered_revision, service)
+        revision = asyncio.run(write_history(endpoint, release, b"incremental"))
+        wait_until(lambda: covered_revision() >= revision, service)
+
+
+@pytest.fixture(scope="module")
+def written(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Written:
+    folder = tmp_path_factory.mktemp("written")
+    data_dir = folder / "killed"
+    flags = [*FLAGS, "--bcrypt-cost=4"] if release.has_auth else FLAGS
+    with start_server(data_dir=data_dir, extra_flags=flags, env=release.variables) as server:
+        endpoint = server.target
+        asyncio.run(write_first(endpoint, release, SAVED_INDEX_ROWS))
+        asyncio.run(write_history(endpoint, release, b"first"))
+        at_snapshot = contents_at(endpoint, release)
+        login = [f"--user=root:{PASSWORD}"] if release.has_auth else []
+        save = ("snapshot", "save", folder / "snapshot.db")
+        release.run("etcdctl", f"--endpoints={endpoint}", *login, *save)
+        if release.has_backup_store:
+            write_backup_store(endpoint, release, folder / "store")
+        at_stop = contents_at(endpoint, release)
+        server.terminate()
+        assert list(data_dir.glob("member/snap/*.snap"))
+        assert (data_dir / "member/snap/db.keys").exists() == release.has_saved_index
+        shutil.copytree(data_dir, folder / "stopped")
+        # With commits held back, the last writes are in the WAL alone when the member is killed.
+        server.extra_flags += ["--backend-batch-interval=1h", "--snapshot-count=10000"]
+        server.restart()
+        asyncio.run(write_history(endpoint, release, b"last"))
+        at_kill = contents_at(endpoint, release)
+        server.kill9()
+    return Written(folder, release, at_snapshot, at_stop, at_kill)
+
+
+def check_served(data_dir: Path, release: Release, expected: Contents) -> None:
+    """Check that today's member serves `expected` from the directory, and takes writes."""
+    with start_server(data_dir=data_dir) as server:
+        assert contents_at(server.target, release) == expected
+        assert asyncio.run(write_history(server.target, release, b"new")) > expected["revision"]
+    TODAY.run("etcdutl", "verify", f"--data-dir={data_dir}")
+
+
+def test_data_directory_after_a_clean_stop_opens_whole(written: Written) -> None:
+    check_served(written.folder / "stopped", written.release, written.at_stop)
+
+
+def test_data_directory_after_kill_9_opens_whole(written: Written) -> None:
+    check_served(written.folder / "killed", written.release, written.at_kill)
+
+
+def test_snapshot_file_restores_whole(written: Written, tmp_path: Path) -> None:
+    snapshot, data_dir = written.folder / "snapshot.db", tmp_path / "data"
+    TODAY.run("etcdutl", "snapshot", "restore", snapshot, f"--data-dir={data_dir}")
+    check_served(data_dir, written.release, written.at_snapshot)
+
+
+def test_backup_store_restores_whole(written: Written, tmp_path: Path) -> None:
+    store, data_dir = written.folder / "store", tmp_path / "data"
+    assert store.exists() == written.release.has_backup_store
+    if store.exists():
+        TODAY.run("kvorum", "restore", f"--store={store}", f"--data-dir={data_dir}")
+        check_served(data_dir, written.release, written.at_stop)
+
+
+@contextlib.contextmanager
+def local_cluster(release: Release, ports: list[int], *flags: str) -> Iterator[list[str]]:
+    with kvorum_service(release, "local-cluster", *flags) as service:
+        wait_until(lambda: all(map(is_healthy, ports)), service)
+        yield [f"127.0.0.1:{port}" for port in ports]
+
+
+def test_local_cluster_folder_opens_whole(release: Release, tmp_path: Path) -> None:
+    ports = [free_port() for _ in range(3)]
+    folder = f"--folder={tmp_path}"
+    client_ports = f"--client-ports={','.join(map(str, ports))}"
+    peer_ports = f"--peer-ports={','.join(str(free_port()) for _ in ports)}"
+    with local_cluster(release, ports, folder, client_ports, peer_ports) as endpoints:
+        asyncio.run(write_first(endpoints[0], release, 100))
+        asyncio.run(write_history(endpoints[0], release, b"first"))
+        expected = contents_at(endpoints[0], release)
+    with local_cluster(TODAY, ports, folder) as endpoints:
+        assert [contents_at(endpoint, release) for endpoint in endpoints] == [expected] * 3
