@@ -29,11 +29,18 @@ BUILD := $(if $(COMPILED),build/compiled)
 ifneq ($(COMPILED),)
 export PYTHONPATH := $(CURDIR)/$(BUILD)
 endif
-PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# `make test RETRIED=FILE`, as in CI: a few failed tests get a second try, and are listed in FILE.
+RETRIED ?=
+PYTEST = $(BIN)/python -m $(if $(RETRIED),tools.retry_failed $(RETRIED),pytest) \
+	-n $(JOBS) --dist loadfile --no-loadscope-reorder
+LOWEST := build/lowest
+# Between them these use every dependency but the clients of remote backup stores.
+LOWEST_TESTS := tests/compat/test_smoke.py tests/unit/cli/shared/test_progress.py \
+	tests/unit/config/test_file.py tests/unit/embed/test_discovery_srv.py tests/unit/embed/test_tracing.py
 # Tests start thousands of Python programs: none is to compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help up check test interop wheel lint format bench robustness soak stock stock36 clean
+.PHONY: help up check test lowest interop wheel lint format bench robustness soak stock stock36 clean
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -46,6 +53,10 @@ check: lint  ## for in between: lint, and the unit tests that start no program (
 
 test: $(VENV)/.dev $(BUILD)  ## run the tests; in the end it says what was skipped, and what would be needed
 	$(PYTEST) -m "$(MARKS)$(if $(COMPILED), and not pure)" $(TESTS)
+
+lowest: $(LOWEST)/.done  ## a smoke test with every dependency at its lowest declared version
+	$(LOWEST)/bin/python -c 'import adlfs, gcsfs, paramiko, s3fs'
+	$(LOWEST)/bin/python -m pytest -q $(LOWEST_TESTS)
 
 interop: $(VENV)/.interop  ## install other people's clients: `make test` then runs their tests too
 
@@ -79,7 +90,7 @@ stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock, to test and measur
 stock36: $(STOCK36)/.done  ## build stock etcd 3.6 into .stock, to test against (2 minutes; needs Go)
 
 clean:  ## remove everything that was made here, but not .kvorum (your data)
-	rm -rf $(VENV) .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf $(VENV) $(LOWEST) .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
 $(VENV)/bin/python:
 	@test -n "$(PYTHON)" || { echo "Kvorum needs Python 3.11 or newer; none was found." >&2; exit 1; }
@@ -100,6 +111,13 @@ $(VENV)/.dev: $(VENV)/bin/python pyproject.toml
 $(VENV)/.interop: $(VENV)/bin/python pyproject.toml
 	$(BIN)/python -m pip install --quiet --editable '.[interop]'
 	@touch $@ $(VENV)/.dev $(VENV)/.run
+
+$(LOWEST)/.done: $(VENV)/bin/python pyproject.toml tools/lowest_versions.py
+	$(BIN)/python -m venv --clear $(LOWEST)
+	$(BIN)/python tools/lowest_versions.py > $(LOWEST)/requirements.txt
+	$(LOWEST)/bin/python -m pip install --quiet --no-compile --editable . \
+		--requirement $(LOWEST)/requirements.txt hypothesis pytest pytest-asyncio
+	@touch $@
 
 COMPILE = HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BIN)/python -m hatchling build --target wheel
 
