@@ -30,7 +30,7 @@ KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"
 ALARM: Final = "Maintenance/Alarm"
 TOUCHES_MAX: Final = 128
-"""Ranges of keys in a line: a transaction may have thousands."""
+"""Ranges of keys in a line, besides those that may have been written: these are all listed."""
 _REFUSALS: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
 """The last is the answer to who shows neither token nor certificate."""
 _NAMES: Final[dict[int, str]] = {code: code.go_name for code in Code}
@@ -90,9 +90,10 @@ class AuditLog:
         if revision:
             line += f'"revision":{revision},'
         if touches:
-            line += f'"keys":[{",".join(map(_shown, touches[:TOUCHES_MAX]))}],'
-            if len(touches) > TOUCHES_MAX:
-                line += f'"more_keys":{len(touches) - TOUCHES_MAX},'
+            listed = _listed(touches, call.status)
+            line += f'"keys":[{",".join(map(_shown, listed))}],'
+            if len(touches) > len(listed):
+                line += f'"more_keys":{len(touches) - len(listed)},'
         if not (touches and method.startswith(KEYS)):
             told = told_fields(request)
             if told:
@@ -116,6 +117,12 @@ def _nobody(_: Client) -> bytes:
 def _method(path: str) -> str:
     """`KV/Put` of `/etcdserverpb.KV/Put`."""
     return path.rpartition(".")[2]
+
+
+def _listed(touches: Sequence[Touch], status: int) -> Sequence[Touch]:
+    if len(touches) <= TOUCHES_MAX or status in _REFUSALS:
+        return touches[:TOUCHES_MAX]
+    return [touch for at, touch in enumerate(touches) if at < TOUCHES_MAX or touch.is_write]
 
 
 def _shown(touch: Touch) -> str:

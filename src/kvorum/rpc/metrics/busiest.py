@@ -20,7 +20,6 @@ ALL_LOOKED_AT: Final = 2_000
 """After so many calls every second one counts, after twice as many every third."""
 NAMES_MAX: Final = 20_000
 """Keys, folders or clients that are counted apart. Who comes later is left out."""
-_WRITES: Final = frozenset({"put", "delete"})
 
 
 class Counts(dict[bytes, list[int]]):
@@ -59,11 +58,11 @@ class Busiest:
         for touch in touches:
             self._count(touch, weight)
         if touches:
-            is_write = any(touch.action in _WRITES for touch in touches)
+            is_write = any(touch.is_write for touch in touches)
             self._clients.add(self._name(call.client), weight, is_write=is_write)
 
     def _count(self, touch: Touch, weight: int) -> None:
-        is_write = touch.action in _WRITES
+        is_write = touch.is_write
         self._folders.add(touch.key[: touch.key.rfind(b"/") + 1], weight, is_write=is_write)
         if not touch.range_end:
             self._keys.add(touch.key, weight, is_write=is_write)

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
+from kvorum.proto.txns import txn_parts
 
 READS: Final = frozenset(
     {
@@ -63,6 +64,7 @@ LISTED_MAX: Final = 16
 """URLs of a member. Also who is nobody can send a request full of them."""
 
 _ACTIONS: Final = {
+    "Compare": "compare",
     "PutRequest": "put",
     "RangeRequest": "range",
     "DeleteRangeRequest": "delete",
@@ -72,15 +74,20 @@ _ACTIONS: Final = {
 }
 """What is done to the key that a message has, by the message's name: requests about users have two
 classes, the client's and the log's."""
+_LEADER_ACTIONS: Final = {"ProclaimRequest": "put", "ResignRequest": "delete"}
 
 
 class Touch(NamedTuple):
     """What is done to a range of keys."""
 
     action: str
-    """One of `_ACTIONS`, `compare`, or `grant`."""
+    """One of `_ACTIONS`, or `grant`."""
     key: bytes
     range_end: bytes = b""
+
+    @property
+    def is_write(self) -> bool:
+        return self.action in {"put", "delete"}
 
     def overlaps(self, prefix: bytes) -> bool:
         """Whether keys with this prefix are in the range."""
@@ -99,18 +106,23 @@ def touched(request: Any) -> Iterator[Touch]:
     if action is not None:
         yield Touch(action, request.key, getattr(request, "range_end", b""))
     elif name == "TxnRequest":
-        for compare in request.compare:
-            yield Touch("compare", compare.key, compare.range_end)
-        for operation in (*request.success, *request.failure):
-            kind = operation.WhichOneof("request")
-            if kind is not None:
-                yield from touched(getattr(operation, kind))
+        for kind, part in txn_parts(request):
+            if kind != "request_txn":
+                yield from touched(part)
+    elif name in _LEADER_ACTIONS:
+        yield Touch(_LEADER_ACTIONS[name], request.leader.key)
+    elif name in {"LockRequest", "CampaignRequest"}:
+        prefix = request.name + b"/"
+        if request.lease:
+            yield Touch("put", b"%b%x" % (prefix, request.lease))
+        else:  # the key is named after a lease that the member grants
+            yield Touch("put", prefix, prefix_end(prefix))
     elif name == "AuthRoleGrantPermissionRequest":
         yield Touch("grant", request.perm.key, request.perm.range_end)
 
 
 def changes_keys(touches: Iterable[Touch]) -> bool:
-    return any(touch.action in {"put", "delete"} for touch in touches)
+    return any(touch.is_write for touch in touches)
 
 
 def told_fields(request: Any) -> dict[str, object]:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvorum.errors import Code
-from kvorum.proto import raft_auth_pb2, rpc_pb2
+from kvorum.proto import election_pb2, lock_pb2, raft_auth_pb2, rpc_pb2
 from kvorum.proto.rpc_pb2 import (
     PutRequest,
     PutResponse,
@@ -124,8 +124,32 @@ def test_a_failed_login_is_told_without_its_password() -> None:
 def test_a_line_has_a_limit() -> None:
     told = Lines()
     puts = [RequestOp(request_put=PutRequest(key=b"k")) for _ in range(TOUCHES_MAX + 5)]
-    told.tell(TXN, TxnRequest(success=puts))
+    told.tell(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
     assert (len(told.lines[0]["keys"]), told.lines[0]["more_keys"]) == (TOUCHES_MAX, 5)
+
+
+def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:
+    told, written = Lines(), [f"k{number}" for number in range(TOUCHES_MAX + 5)]
+    puts = [{"request_put": {"key": key.encode()}} for key in written]
+    compares = [{"key": b"c"}] * (TOUCHES_MAX + 1)
+    told.tell(TXN, TxnRequest(compare=compares, success=[{"request_txn": {"success": puts}}]))
+    assert [one["put"] for one in told.lines[0]["keys"] if "put" in one] == written
+    assert told.lines[0]["more_keys"] == 1
+
+
+@pytest.mark.parametrize(
+    ("request_", "listed"),
+    [
+        (election_pb2.ProclaimRequest(leader={"key": b"/k"}), {"put": "/k"}),
+        (election_pb2.ResignRequest(leader={"key": b"/k"}), {"delete": "/k"}),
+        (election_pb2.CampaignRequest(name=b"/e", lease=31), {"put": "/e/1f"}),
+        (lock_pb2.LockRequest(name=b"/l"), {"put": "/l/", "range_end": "/l0"}),
+    ],
+)
+def test_locks_and_elections_list_the_key_that_they_write(request_, listed) -> None:
+    told = Lines()
+    told.tell("/v3electionpb.Election/Any", request_)
+    assert told.lines[0]["keys"] == [listed]
 
 
 @pytest.mark.parametrize("response", [b"", b"\x12\x00"])
