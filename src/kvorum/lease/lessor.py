@@ -350,13 +350,13 @@ class Lessor:
         return lease.ttl, int(lease.expiry - self._clock())
 
     def keys(self, lease_id: int) -> list[bytes]:
-        """The attached keys, in their order.
+        """The attached keys, in no set order.
 
         Raises:
             LeaseNotFoundError: there is no such lease.
         """
         lease = self._lease(lease_id)
-        return sorted(lease.keys or ())
+        return list(lease.keys or ())
 
     def has_keys(self, lease_id: int) -> bool:
         lease = self._leases.get(lease_id)
@@ -388,8 +388,8 @@ class Lessor:
         return True
 
     def leases(self) -> list[Lease]:
-        """All leases, the one that expires soonest first. On a follower, in no set order."""
-        return sorted(self._leases.values(), key=lambda lease: lease.expiry)
+        """All leases, in no set order."""
+        return list(self._leases.values())
 
     def statistics(self) -> LessorStatistics:
         return LessorStatistics(

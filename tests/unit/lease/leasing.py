@@ -44,7 +44,7 @@ class Bench:
         return self.lessor.time_to_live(lease_id)[1]
 
     def ids(self) -> list[int]:
-        return [lease.id for lease in self.lessor.leases()]
+        return [lease.id for lease in sorted(self.lessor.leases(), key=lambda one: one.expiry)]
 
     def apply_checkpoints(self) -> list[tuple[int, int]]:
         """What the server does with due checkpoints, the log left out."""

@@ -164,7 +164,7 @@ class Run:
         lessor = self.b.lessor
         assert set(self.b.ids()) == set(self.known)
         for lease_id, lease in self.known.items():
-            assert lessor.keys(lease_id) == sorted(lease.keys)
+            assert sorted(lessor.keys(lease_id)) == sorted(lease.keys)
             if self.is_leader:
                 assert lessor.time_to_live(lease_id) == (lease.ttl, int(lease.expiry - self.now))
         if self.is_leader:

@@ -22,6 +22,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
 from kvorum.server.ports.clients import InfoPort, LeasePort, Response
+from kvorum.server.workers.steps import in_steps
 
 FORWARDED_MAX: Final = 16
 """Renewals of one call that are asked of the leader at the same time."""
@@ -43,14 +44,21 @@ def methods(server: LeaseServer) -> UnaryMethods:
     async def time_to_live(request: LeaseTimeToLiveRequest, _: bytes) -> bytes:
         life = await server.lease_time_to_live(request.ID, with_keys=request.keys)
         response = LeaseTimeToLiveResponse(
-            ID=request.ID, TTL=life.remaining_s, grantedTTL=life.granted_s, keys=life.keys
+            ID=request.ID, TTL=life.remaining_s, grantedTTL=life.granted_s
         )
-        return server.header() + response.SerializeToString()
+        # Encoded messages concatenate, and their repeated fields with them.
+        keys = [
+            LeaseTimeToLiveResponse(keys=batch).SerializeToString()
+            async for batch in in_steps(life.keys)
+        ]
+        return b"".join((server.header(), response.SerializeToString(), *keys))
 
     async def leases(_: LeaseLeasesRequest, __: bytes) -> bytes:
-        ids = await server.lease_ids()
-        response = LeaseLeasesResponse(leases=[LeaseStatus(ID=lease_id) for lease_id in ids])
-        return server.header() + response.SerializeToString()
+        parts = [
+            LeaseLeasesResponse(leases=[LeaseStatus(ID=one) for one in batch]).SerializeToString()
+            async for batch in in_steps(await server.lease_ids())
+        ]
+        return b"".join((server.header(), *parts))
 
     return {
         "/etcdserverpb.Lease/LeaseGrant": (LeaseGrantRequest, grant),

@@ -34,13 +34,11 @@ from kvorum.server.ports.clients import Caller, GatePort, ReadResponse
 from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.ports.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import Ask, Propose, canonical
+from kvorum.server.workers.steps import in_steps
 
 Answer = Callable[[Any], bytes | LongRead]
 Read = Callable[[bool, Answer, Any], ReadResponse]
 """See `Reads.read`."""
-
-CHECKS_PER_STEP: Final = 1000
-"""Keys or leases that are checked in one turn of the event loop."""
 
 _TRANSIENT: Final = (AuthOldRevisionError, PermissionDeniedError, UserEmptyError, UserNotFoundError)
 """Denials that a committed entry may lift, once this member has applied it."""
@@ -203,13 +201,11 @@ class CallerAccess:
     async def _check_each(
         self, check: Callable[[AuthInfo, Any], None], items: Sequence[Any]
     ) -> None:
-        for start in range(0, len(items), CHECKS_PER_STEP):
-            if start:
-                await asyncio.sleep(0)
+        async for batch in in_steps(items):
             who = self.who()
             if self.guard.is_root(who):
                 return
-            for item in items[start : start + CHECKS_PER_STEP]:
+            for item in batch:
                 check(who, item)
 
     # What an admitted request does.

@@ -12,6 +12,7 @@ from kvorum.server.api.access import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.ports.clients import LeaseLife, Response
+from kvorum.server.workers.steps import in_steps, sorted_in_steps
 
 
 class LeasesApi:
@@ -76,6 +77,9 @@ class LeasesApi:
             return LeaseLife(0, -1)
 
     async def lease_ids(self) -> list[int]:
-        lease_ids = [lease.id for lease in self._state.lessor.leases()]
+        """The lease that expires soonest comes first; on a follower the order is arbitrary."""
+        leases = self._state.lessor.leases()
+        ordered = await sorted_in_steps((lease.expiry, lease.id) for lease in leases)
+        lease_ids = [lease_id async for batch in in_steps(ordered) for _, lease_id in batch]
         await self._access.check_leases(lease_ids)
         return lease_ids

@@ -38,6 +38,7 @@ from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
 from kvorum.server.options import ServerOptions
 from kvorum.server.ports.clients import LeaseLife
+from kvorum.server.workers.steps import sorted_in_steps
 
 ROUND_S: Final = 0.5
 REVOKES_PER_ROUND_MAX: Final = int(REVOKES_PER_S_MAX * ROUND_S)
@@ -154,7 +155,8 @@ class LeaseKeeper:
         await self._wait_linearizable()
         lessor = self._lessor
         granted_s, remaining_s = lessor.time_to_live(lease_id)
-        return LeaseLife(granted_s, remaining_s, lessor.keys(lease_id) if with_keys else ())
+        keys = await sorted_in_steps(lessor.keys(lease_id)) if with_keys else ()
+        return LeaseLife(granted_s, remaining_s, keys)
 
     async def _confirm_lead(self) -> None:
         """Ask the others whether this member leads, and apply everything committed before.

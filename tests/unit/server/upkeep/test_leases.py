@@ -27,6 +27,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     monkeypatch.setattr("kvorum.server.replication.proposals.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.member.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.apply.state.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.lease.clock.STEP_S_MAX", float("inf"))  # a leap is no stall
     # Rounds are made by the tests alone.
     monkeypatch.setattr("kvorum.server.member.ROUND_S", 3600.0)
     return clock

@@ -1,0 +1,29 @@
+"""Work on long lists that yields to the event loop between steps."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from heapq import merge
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T", bound=Any)
+
+STEP_ITEMS: Final = 2000
+"""Items per turn of the event loop: a few milliseconds."""
+
+
+async def in_steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
+    """Yield the items in batches. Other requests are served between two of them."""
+    remaining = iter(items)
+    while batch := list(islice(remaining, STEP_ITEMS)):
+        yield batch
+        if len(batch) == STEP_ITEMS:
+            await asyncio.sleep(0)
+
+
+async def sorted_in_steps(items: Iterable[T]) -> list[T]:
+    """As `sorted`. `items` must not change meanwhile."""
+    runs = [sorted(batch) async for batch in in_steps(items)]
+    return [item async for batch in in_steps(merge(*runs)) for item in batch]

@@ -1,0 +1,43 @@
+"""Long lists of leases and of a lease's keys are sorted and encoded in steps."""
+
+import asyncio
+from random import Random
+
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.rpc.services import lease
+from kvorum.server.workers.steps import STEP_ITEMS
+from tests.unit.server.members import running
+
+COUNT = 5 * STEP_ITEMS + 1
+
+
+async def call(server, name, request):
+    """The response, and in how many turns of the event loop it was made."""
+    method = lease.methods(server.api)[f"/etcdserverpb.Lease/{name}"][1]
+    task, turns = asyncio.ensure_future(method(request, b"")), 0
+    while not task.done():
+        turns += 1
+        await asyncio.sleep(0)
+    return getattr(rpc, f"{name}Response").FromString(task.result()), turns
+
+
+async def test_lease_list_is_ordered_by_expiry_and_made_in_steps(tmp_path):
+    ids = Random(1).sample(range(1, COUNT + 1), COUNT)
+    async with running(tmp_path) as server:
+        for lease_id in ids:
+            server.state.lessor.grant(lease_id, 100 * lease_id)
+        response, turns = await call(server, "LeaseLeases", rpc.LeaseLeasesRequest())
+    assert [one.ID for one in response.leases] == sorted(ids)
+    assert turns > 15
+
+
+async def test_lease_keys_are_sorted_and_encoded_in_steps(tmp_path):
+    keys = [b"%d" % number for number in range(COUNT)]
+    async with running(tmp_path) as server:
+        server.state.lessor.grant(1, 600)
+        for key in keys:
+            server.state.lessor.attach(1, key)
+        request = rpc.LeaseTimeToLiveRequest(ID=1, keys=True)
+        response, turns = await call(server, "LeaseTimeToLive", request)
+    assert (response.ID, response.grantedTTL, response.keys) == (1, 600, sorted(keys))
+    assert turns > 15
