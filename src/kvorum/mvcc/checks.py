@@ -10,7 +10,9 @@ as stock 3.5.1 and 3.4.23 answer.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
+from kvorum.clock import let_threads_run
 from kvorum.errors import (
     DuplicateKeyError,
     EmptyKeyError,
@@ -34,16 +36,21 @@ from kvorum.proto.rpc_pb2 import (
 MAX_TXN_OPS_DEFAULT = 128
 """Source: etcd --max-txn-ops."""
 
-WRITES, READS_AT_REVISION = 1, 2
+WRITES, READS_AT_REVISION, UNCHECKED = 1, 2, 4
 """What a transaction does, as bits of a number."""
 Look = Compare | RangeRequest
 """What a transaction looks at."""
+NESTED_INLINE_BYTES_MAX = 4096
+"""A larger transaction with nested ones is not checked on the event loop: see `check_txn`."""
+SINGLE_KEYS_MAX = 16
+"""Single keys that a transaction may read without counting its work, however large they are."""
 
 _SORT_ORDERS = range(3)
 _SORT_TARGETS = range(5)
 
 # The range_end of "every key from here on".
 _FROM_KEY = b"\0"
+_BY_VALUE: Final = Compare.VALUE
 
 
 def check_range(request: RangeRequest, rules: Rules = V3_6) -> None:
@@ -89,6 +96,7 @@ def check_txn(
     rules: Rules = V3_6,
     max_ops: int = MAX_TXN_OPS_DEFAULT,
     looks: list[Look] | None = None,
+    nested: bool = True,
 ) -> int:
     """Refuse a transaction with a bad operation, too many, or two changes of one key.
 
@@ -97,7 +105,9 @@ def check_txn(
         rules: which sort options are checked.
         max_ops: bound on its longest list (compares, success, failure). What that leaves is the
             bound of the transactions nested in it.
-        looks: gets what may look at more than one key; see `reach`.
+        looks: gets the ranges, and the compares that read more than one key of the index.
+        nested: False: stop at a nested transaction, and return `UNCHECKED`. Nesting multiplies
+            `max_ops`, so the whole check can take long.
 
     Returns:
         0 when it only reads. Else it has to go through the log: `WRITES`, and `READS_AT_REVISION`
@@ -108,7 +118,9 @@ def check_txn(
         TooManyOpsError, EmptyKeyError, KeyNotFoundError (an operation that is none),
         DuplicateKeyError, and what the checks of the operations raise.
     """
-    does = _check_operations(request, rules, max_ops, [] if looks is None else looks)
+    does = _check_operations(request, rules, max_ops, [] if looks is None else looks, nested)
+    if does & UNCHECKED:
+        return UNCHECKED
     if does & WRITES:
         for branch in (request.success, request.failure):
             # One operation by itself changes no key twice; kube-apiserver's have no more.
@@ -118,7 +130,19 @@ def check_txn(
     return 0
 
 
-def _check_operations(request: TxnRequest, rules: Rules, max_ops: int, looks: list[Look]) -> int:
+def is_small(looks: Sequence[Look]) -> bool:
+    """Whether `looks` are a few single keys, so that their work is bounded whatever is stored."""
+    if len(looks) > SINGLE_KEYS_MAX:
+        return False
+    for look in looks:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
+        if look.range_end:
+            return False
+    return True
+
+
+def _check_operations(
+    request: TxnRequest, rules: Rules, max_ops: int, looks: list[Look], nested: bool
+) -> int:
     compares, success, failure = request.compare, request.success, request.failure
     count = max(len(compares), len(success), len(failure))
     if count > max_ops:
@@ -126,7 +150,7 @@ def _check_operations(request: TxnRequest, rules: Rules, max_ops: int, looks: li
     for compare in compares:
         if not compare.key:
             raise EmptyKeyError
-        if compare.range_end:
+        if compare.range_end or compare.target == _BY_VALUE:
             looks.append(compare)
     does = 0
     for branch in (success, failure):
@@ -137,8 +161,7 @@ def _check_operations(request: TxnRequest, rules: Rules, max_ops: int, looks: li
                 check_range(wanted, rules)
                 if wanted.revision:
                     does |= READS_AT_REVISION
-                if wanted.range_end:
-                    looks.append(wanted)
+                looks.append(wanted)
                 continue
             does |= WRITES
             if kind == "request_put":
@@ -146,9 +169,13 @@ def _check_operations(request: TxnRequest, rules: Rules, max_ops: int, looks: li
             elif kind == "request_delete_range":
                 check_delete_range(operation.request_delete_range)
             elif kind == "request_txn":
+                if not nested:
+                    return UNCHECKED
+                let_threads_run()
                 # `entries.canonical` does it for the whole, but the library stops 64 messages down.
-                operation.request_txn.DiscardUnknownFields()
-                does |= _check_operations(operation.request_txn, rules, max_ops - count, looks)
+                inner = operation.request_txn
+                inner.DiscardUnknownFields()
+                does |= _check_operations(inner, rules, max_ops - count, looks, nested)
             else:
                 raise KeyNotFoundError
     return does

@@ -62,11 +62,11 @@ def holds(store: Store, compare: Compare) -> bool:
     return holds_for_none(compare)
 
 
-def holds_for(compare: Compare, kv: KeyValue) -> bool:
-    """Whether a compare holds for one key."""
-    field = _FIELDS.get(compare.target)
+def predicate(compare: Compare) -> Callable[[KeyValue], bool]:
+    """Return the function that tells whether `compare` holds for one key."""
+    field, wanted = _FIELDS.get(compare.target), _wanted(compare)
     is_so = _OPERATORS.get(compare.result, _always)
-    return is_so(0 if field is None else getattr(kv, field), _wanted(compare))
+    return lambda kv: is_so(0 if field is None else getattr(kv, field), wanted)
 
 
 def holds_for_none(compare: Compare) -> bool:

@@ -257,6 +257,12 @@ class KeyIndex:
         low: int = live.bisect_left(start)
         return max(0, high - low)
 
+    def count_dead(self, start: bytes, end: bytes) -> int:
+        """Number of deleted keys in a range that are not compacted yet. Cost: O(log n)."""
+        high: int = self.dead.bisect_left(end) if end else len(self.dead)
+        low: int = self.dead.bisect_left(start)
+        return max(0, high - low)
+
     # Reads at an older revision, which is not below the compaction revision.
 
     def row_at(self, key: bytes, revision: int) -> bytes | None:
@@ -292,7 +298,7 @@ class KeyIndex:
         found: list[bytes] = []
         next_start: bytes | None = start
         while next_start is not None:
-            rows, next_start = self.rows_from(next_start, end, revision, walk)
+            rows, next_start, _ = self.rows_from(next_start, end, revision, walk)
             found += rows
             if 0 < limit <= len(found):
                 return found[:limit]
@@ -300,21 +306,21 @@ class KeyIndex:
 
     def rows_from(
         self, start: bytes, end: bytes, revision: int, count: int
-    ) -> tuple[list[bytes], bytes | None]:
+    ) -> tuple[list[bytes], bytes | None, int]:
         """One step of a walk through a range at `revision`: it looks at `count` keys.
 
         Returns:
             Row keys of those that were alive then, in the order of the keys; where the next step
-            starts, None: this was the last one.
+            starts, None: this was the last one; how many keys it visited.
         """
         bound = first_row(revision + 1)
         keys, next_start = self.known_keys(start, end, count)
         found = self.records_of(keys)
         dead = next(self.dead.irange(start, next_start or end or None, (True, False)), None)
         if dead is None and max(found, default=b"") < bound:  # all are as they were then
-            return [record[:PUT_ROW_BYTES] for record in found], next_start
+            return [record[:PUT_ROW_BYTES] for record in found], next_start, len(keys)
         rows = [self._row_before(key, one, bound) for key, one in zip(keys, found, strict=True)]
-        return [row for row in rows if row is not None], next_start
+        return [row for row in rows if row is not None], next_start, len(keys)
 
     def known_keys(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], bytes | None]:
         """Some first keys of a range, alive or dead, in order; where to go on, None: at its end."""
@@ -331,11 +337,18 @@ class KeyIndex:
 
     def count_at(self, start: bytes, end: bytes | None, revision: int) -> int:
         """Number of keys that were alive in a range at `revision`. Cost: see `liveness`."""
+        count, nets = self.count_terms(start, end, revision)
+        return count - sum(net for net, _ in nets)
+
+    def count_terms(
+        self, start: bytes, end: bytes | None, revision: int
+    ) -> tuple[int, Iterator[tuple[int, int]]]:
+        """Return `count_at` in steps: a count, and what to subtract (`LivenessLog.nets_after`)."""
         if end is None:
-            return 1 if self.row_at(start, revision) is not None else 0
+            return (1 if self.row_at(start, revision) is not None else 0), iter(())
         if end and end <= start:
-            return 0
-        return self.count(start, end) - self.liveness.net_after(revision, start, end)
+            return 0, iter(())
+        return self.count(start, end), self.liveness.nets_after(revision, start, end)
 
     def _row_before(self, key: bytes, record: bytes, bound: bytes) -> bytes | None:
         """The newest row of a key below `bound`; None when it is a tombstone, or there is none."""

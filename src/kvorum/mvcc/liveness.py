@@ -90,14 +90,29 @@ class _Chunk:
             )
         return _count(born, start, end) - _count(self._died, start, end)
 
-    def net_after(self, revision: int, start: bytes, end: bytes) -> int:
-        """As `net`, of the changes with a revision above `revision`, one by one."""
+    def net_and_work(self, revision: int, start: bytes, end: bytes, size: int) -> tuple[int, int]:
+        """Return the net of the first `size` changes that are above `revision`, and its work."""
+        if size == CHUNK_CHANGES and self.revisions[0] > revision:
+            work = size // 4 if self._born is None else 4
+            return self.net(start, end), work
         keys, net = self._names(), 0
-        for place in range(bisect_right(self.revisions, revision), len(keys)):
+        for place in range(bisect_right(self.revisions, revision), size):
             key = keys[place]
             if start <= key and (not end or key < end):
                 net += 1 if self.births[place] else -1
-        return net
+        return net, size // 4
+
+
+def _newest_revision(chunk: _Chunk) -> int:
+    return chunk.revisions[-1]
+
+
+def _nets(
+    chunks: list[_Chunk], last_size: int, revision: int, start: bytes, end: bytes
+) -> Iterator[tuple[int, int]]:
+    for chunk in chunks:
+        size = last_size if chunk is chunks[-1] else len(chunk)
+        yield chunk.net_and_work(revision, start, end, size)
 
 
 def _count(keys: list[bytes], start: bytes, end: bytes) -> int:
@@ -147,15 +162,18 @@ class LivenessLog:
 
     def net_after(self, revision: int, start: bytes, end: bytes) -> int:
         """Births minus deaths in `[start, end)` after `revision`; an end of b"" is none."""
-        net = 0
-        for chunk in reversed(self._chunks):
-            if not chunk.births or chunk.revisions[-1] <= revision:
-                break
-            if chunk.revisions[0] > revision and len(chunk) == CHUNK_CHANGES:
-                net += chunk.net(start, end)
-            else:
-                net += chunk.net_after(revision, start, end)
-        return net
+        return sum(net for net, _ in self.nets_after(revision, start, end))
+
+    def nets_after(self, revision: int, start: bytes, end: bytes) -> Iterator[tuple[int, int]]:
+        """Return the terms of `net_after`, chunk by chunk, each with the work that it took.
+
+        Later changes and compactions do not affect the iterator.
+        """
+        chunks, last = self._chunks, self._chunks[-1]
+        if not last.births or last.revisions[-1] <= revision:
+            return iter(())
+        first = bisect_right(chunks, revision, key=_newest_revision)
+        return _nets(chunks[first:], len(last), revision, start, end)
 
     def forget(self, revision: int) -> None:
         """Drop what no count at `revision` or later needs."""

@@ -17,14 +17,13 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import chain, islice
+from itertools import islice
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from kvorum.errors import WireError
-from kvorum.mvcc.compares import holds_for, holds_for_none
+from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.reach import VALUE_KEYS, keys_of
 from kvorum.mvcc.requests import (
     SORT_BY_KEY,
     SORT_DESCEND,
@@ -41,6 +40,7 @@ from kvorum.mvcc.requests import (
     txn_head,
 )
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 
@@ -63,8 +63,8 @@ RUN_KEYS: Final = 16 * STEP_KEYS
 """Keys sorted in one go; sorted runs are merged in steps."""
 SORTED_KEY_BYTES: Final = 150
 """What a key takes while it waits to be sorted."""
-TXN_KEYS_AT_ONCE_MAX: Final = 16
-"""Keys that a transaction may read in one go; see `requests.KEYS_AT_ONCE_MAX`."""
+
+_T = TypeVar("_T")
 
 
 def long_range(store: Store, request: RangeRequest) -> Steps:
@@ -75,7 +75,7 @@ def long_range(store: Store, request: RangeRequest) -> Steps:
     """
     revision = request.revision if request.revision > 0 else store.revision
     store.check_readable(revision, store.revision)
-    return _held(store, revision, _begin_range(store, request, revision))
+    return pinned(store, revision, begin_range(store, request, revision))
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
@@ -91,7 +91,7 @@ def range_within(store: Store, request: RangeRequest, newest: int, room: int) ->
     answer would have more than `room` bytes.
     """
     store.counters.ranges += 1
-    steps = _begin_range(store, request, request.revision if request.revision > 0 else newest)
+    steps = begin_range(store, request, request.revision if request.revision > 0 else newest)
     try:
         while room >= 0:
             room -= next(steps)
@@ -100,11 +100,17 @@ def range_within(store: Store, request: RangeRequest, newest: int, room: int) ->
     return None
 
 
-def is_long_txn(store: Store, request: TxnRequest) -> bool:
-    """Whether a transaction that only reads takes more than one step."""
-    branches = chain(request.success, request.failure)
-    ranges = (operation.request_range for operation in branches)
-    return keys_of(store, chain(request.compare, ranges)) > TXN_KEYS_AT_ONCE_MAX * VALUE_KEYS
+def txn_briefly(store: Store, request: TxnRequest) -> bytes | None:
+    """Return the answer to a read-only transaction, or None once it has taken too much work."""
+    steps = long_txn(store, request)
+    work_max = store.work + INLINE_WORK_MAX
+    try:
+        while store.work <= work_max:
+            next(steps)
+    except StopIteration as end:
+        return b"".join(end.value.parts)
+    steps.close()
+    return None
 
 
 def long_txn(store: Store, request: TxnRequest) -> Steps:
@@ -112,7 +118,7 @@ def long_txn(store: Store, request: TxnRequest) -> Steps:
     # Begun before it is known which is taken: a compaction may come meanwhile.
     success, failure = _begin_branch(store, request.success), _begin_branch(store, request.failure)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
-    return _held(store, store.compact_revision, steps)  # some ranges may want the oldest revision
+    return pinned(store, store.compact_revision, steps)  # some ranges may want the oldest revision
 
 
 def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | WireError:
@@ -125,11 +131,13 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | Wi
         except WireError as error:
             return error
         revision = wanted.revision if wanted.revision > 0 else store.revision
-        ranges.append(_begin_range(store, wanted, revision))
+        ranges.append(begin_range(store, wanted, revision))
     return ranges
 
 
-def _held(store: Store, revision: int, steps: Steps) -> Steps:
+def pinned(
+    store: Store, revision: int, steps: Generator[int, None, _T]
+) -> Generator[int, None, _T]:
     """`steps`, while no row is removed that is there at `revision` or later."""
     store.revisions_read.append(revision)
     try:
@@ -149,14 +157,16 @@ def _txn_steps(
     ranges = success if succeeded else failure
     if isinstance(ranges, WireError):
         raise ranges
-    store.counters.txns += len(ranges) > 1
-    store.counters.ranges += len(ranges)
     parts, keys, range_head = [txn_head(succeeded)], 0, revision_header(revision)
     for steps in ranges:
         found = yield from steps
         size = len(range_head) + sum(map(len, found.parts))
         parts += (response_head(b"\x0a", size), range_head, *found.parts)
         keys += found.keys
+        store.work += OPERATION_WORK
+        yield 0
+    store.counters.txns += len(ranges) > 1
+    store.counters.ranges += len(ranges)
     return Pieces(parts, keys)
 
 
@@ -166,6 +176,7 @@ def _all_hold(
     """As `compares.all_hold`, at a revision, in steps."""
     held = set()
     for compare in compares:
+        store.work += OPERATION_WORK
         name = compare.SerializeToString()
         if name not in held:
             if not (yield from _holds(store, compare, revision)):
@@ -175,38 +186,54 @@ def _all_hold(
 
 
 def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None, bool]:
-    found = size = 0
-    for rows in _rows(store, compare, revision, 0):
-        for row in rows:
-            stored = store.value(row)
-            if not holds_for(compare, parse(stored)):
-                return False
-            size += len(stored)
-            if size >= STEP_BYTES:
-                yield 0
-                size = 0
-        found += len(rows)
+    holds_for, found = predicate(compare), False
+    rows = scan_rows(store, compare.key, range_bound(compare.range_end), revision, 0)
+    for _, values in scan_values(store, rows):
+        if not all(map(holds_for, map(parse, values))):
+            return False
+        found = found or bool(values)
         yield 0
-    return found > 0 or holds_for_none(compare)
+    return found or holds_for_none(compare)
 
 
-def _begin_range(store: Store, request: RangeRequest, revision: int) -> Steps:
-    # Counted now: a compaction that begins later lets the index forget how many there were.
-    count = store.index.count_at(request.key, range_bound(request.range_end), revision)
-    return _range_steps(store, request, revision, count)
+def begin_range(store: Store, request: RangeRequest, revision: int) -> Steps:
+    """Return the steps of a range. The caller keeps `revision` from being compacted."""
+    counting = begin_count(store, request.key, range_bound(request.range_end), revision)
+    return _range_steps(store, request, revision, counting)
 
 
-def _range_steps(store: Store, request: RangeRequest, revision: int, count: int) -> Steps:
-    if request.count_only:
+def begin_count(
+    store: Store, start: bytes, end: bytes | None, revision: int
+) -> Generator[int, None, int]:
+    """Return the steps that count the keys of a range at `revision`."""
+    # The terms are taken now: a later compaction lets the index forget them.
+    count, nets = store.index.count_terms(start, end, revision)
+
+    def steps(count: int) -> Generator[int, None, int]:
+        for net, work in nets:
+            count -= net
+            store.work += work
+            yield 0
+        return count
+
+    return steps(count)
+
+
+def _range_steps(
+    store: Store, request: RangeRequest, revision: int, counting: Generator[int, None, int]
+) -> Steps:
+    count = yield from counting
+    if request.count_only or not count:
         return Pieces([range_tail(count, more=False)], 0)
     selected = selection(request, count)
-    rows = _rows(store, request, revision, selected.fetch_max)
+    end = range_bound(request.range_end)
+    rows = scan_rows(store, request.key, end, revision, selected.fetch_max or count)
     matching = count
     if selected.filtered or selected.reorders:
         chosen, matching = yield from _chosen(store, rows, request, selected)
         rows = (chosen[at : at + STEP_KEYS] for at in range(0, len(chosen), STEP_KEYS))
     parts, keys = [], 0
-    for _, values in _values(store, rows):
+    for _, values in scan_values(store, rows):
         keys += len(values)
         part = b"".join(encoded_kvs(values, keys_only=request.keys_only))
         parts.append(part)
@@ -215,36 +242,38 @@ def _range_steps(store: Store, request: RangeRequest, revision: int, count: int)
     return Pieces(parts, keys)
 
 
-def _rows(
-    store: Store, request: RangeRequest | Compare, revision: int, keys_max: int
+def scan_rows(
+    store: Store, start: bytes, end: bytes | None, revision: int, keys_max: int
 ) -> Iterator[Sequence[bytes]]:
-    """Row keys of a range at a revision, in the order of the keys; a list for each step."""
-    end = range_bound(request.range_end)
+    """Yield the row keys of a range at a revision, in key order, a list for each step.
+
+    It stops after `keys_max` rows; 0: at the end of the range.
+    """
     if end is None:
-        yield store.index.rows_at(request.key, None, revision)
+        yield store.index.rows_at(start, None, revision)
         return
-    next_start: bytes | None = request.key
-    found = 0
+    next_start: bytes | None = start
+    found, count = 0, min(keys_max or STEP_KEYS, STEP_KEYS)
     while next_start is not None:
-        rows, next_start = store.index.rows_from(next_start, end, revision, STEP_KEYS)
+        rows, next_start = store.rows_from(next_start, end, revision, count)
         found += len(rows)
         if 0 < keys_max <= found:
             yield rows[: len(rows) - (found - keys_max)]
             return
         yield rows
+        count = min(2 * count, STEP_KEYS)
 
 
-def _values(
+def scan_values(
     store: Store, lists: Iterable[Sequence[bytes]]
 ) -> Iterator[tuple[Sequence[bytes], list[bytes]]]:
-    """Lists of row keys with their stored values, cut where these are long."""
+    """Yield lists of row keys with their stored values, cut where these are long."""
     for rows in lists:
         if not rows:
             yield rows, []  # to pass dead keys is a step too
         left = rows
         while left:
-            # `value` tells of a row that is missing.
-            values = store.backend.revisions_within(left, STEP_BYTES) or [store.value(left[0])]
+            values = store.first_values(left, STEP_BYTES)
             yield left[: len(values)], values
             left = left[len(values) :]
 
@@ -259,13 +288,14 @@ def _chosen(
     if target == SORT_BY_KEY and not selected.filtered:
         for rows in lists:
             chosen += rows
+            store.work += len(rows)
             yield 0
         chosen.reverse()
         return chosen[: limit or None], len(chosen)
     runs: list[list[tuple[Any, bytes]]] = []
     run: list[tuple[Any, bytes]] = []
     matching = held = run_bytes = 0
-    for rows, values in _values(store, lists):
+    for rows, values in scan_values(store, lists):
         grown = 0
         for row, stored in zip(rows, values, strict=True):
             kv = parse(stored)
@@ -288,6 +318,11 @@ def _chosen(
     in_order = islice(merge(*runs, key=itemgetter(0), reverse=descending), limit or None)
     while rows := [row for _, row in islice(in_order, STEP_KEYS)]:
         chosen += rows
+        store.work += len(rows)
+        yield 0
+    del in_order
+    while runs:  # freeing a million sort keys at once would be a long step
+        store.work += len(runs.pop()) // 16
         yield 0
     yield -held
     return chosen, matching

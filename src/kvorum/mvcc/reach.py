@@ -1,55 +1,143 @@
-"""How many keys a transaction looks at, as far as the index tells before it runs.
+"""Measures the reads of a writing transaction, in steps, before it is proposed.
 
-A few bytes can name every key there is, and 128 times so. A transaction that writes looks at them
-in one go, and its compares on all members at the same time; so there is a bound.
+Apply cannot yield, and must not refuse an entry by one member's limit. A few bytes can name every
+key, or a large value, thousands of times. So the proposing member first does a dry run of every
+compare and range, in both branches, and refuses the transaction if that takes too much work.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Generator, Sequence
+from itertools import accumulate
 from typing import Final
 
 from kvorum.errors import TooManyKeysError
 from kvorum.mvcc.checks import Look
 from kvorum.mvcc.compares import BY_VALUE
-from kvorum.mvcc.requests import range_bound, selection
+from kvorum.mvcc.long_reads import begin_range, pinned, scan_rows, scan_values
+from kvorum.mvcc.requests import WRITE_ANSWER_BYTES_MAX, range_bound
 from kvorum.mvcc.store import Store
-from kvorum.proto.rpc_pb2 import RangeRequest
+from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, value_work
+from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 
-VALUE_KEYS: Final = 4
-"""To read a key's value takes as long as to look at so many keys in the index: 2 to 4 µs."""
 WRITE_KEYS_MAX: Final = 1_000_000
-"""Keys that a transaction that writes may look at: 0.5 to 1 s. A value read counts `VALUE_KEYS`."""
+"""Work (see `mvcc.work`) that the reads of a writing transaction may take: 0.5 to 1 s."""
+
+_Steps = Generator[int, None, None]
+"""Each step yields the work that apply would do beyond what the step did."""
 
 
-def check_reach(store: Store, looks: Iterable[Look]) -> None:
-    """Refuse a transaction that writes when all its compares and ranges look at too many keys.
+class DryRun:
+    """Adds up the work of `looks`, the compares and ranges of `request`, in bounded steps."""
 
-    Raises:
-        TooManyKeysError
-    """
-    if keys_of(store, looks) > WRITE_KEYS_MAX:
-        raise TooManyKeysError
+    def __init__(self, store: Store, request: TxnRequest, looks: Sequence[Look]) -> None:
+        self._store = store
+        self._request = request
+        self._looks = looks
+        self._restart()
+
+    def step(self) -> bool:
+        """Take one step. Return whether the transaction has passed.
+
+        Raises:
+            TooManyKeysError: it has failed.
+        """
+        store = self._store
+        if self._reloads != store.reloads:  # a snapshot has replaced the store
+            self.close()
+            self._restart()
+        started = store.work
+        for predicted in self._steps:
+            self.work += predicted
+            if store.work - started >= INLINE_WORK_MAX:
+                passed = False
+                break
+        else:
+            passed = True
+        self.work += store.work - started
+        if self.work > WRITE_KEYS_MAX:
+            self.close()
+            raise TooManyKeysError
+        return passed
+
+    def close(self) -> None:
+        """Give up, so that it no longer delays compactions."""
+        self._steps.close()
+
+    def _restart(self) -> None:
+        store = self._store
+        self._reloads = store.reloads
+        steps = _measure(store, self._request, self._looks)
+        self._steps = pinned(store, store.compact_revision, steps)
+        self.work = 0
 
 
-def keys_of(store: Store, looks: Iterable[Look]) -> int:
-    """Keys that are looked at, one whose value is read counted `VALUE_KEYS` times."""
-    keys = 0
-    compares = set()
+def _measure(store: Store, request: TxnRequest, looks: Sequence[Look]) -> _Steps:
+    seen = set()
+    ranges = []
     for look in looks:
+        store.work += OPERATION_WORK
         if isinstance(look, RangeRequest):
-            if not look.count_only:
-                count = _count(store, look)
-                keys += (selection(look, count).fetch_max or count) * VALUE_KEYS
-        elif (name := look.SerializeToString()) not in compares:
-            compares.add(name)  # equal ones are looked at once
-            count = store.index.count(look.key, range_bound(look.range_end))
-            keys += count * VALUE_KEYS if look.target == BY_VALUE else count
-    return keys
+            ranges.append(look)
+            yield from _measure_range(store, look)
+        elif not look.range_end:
+            yield from _measure_compare(store, look)
+        elif (name := look.SerializeToString()) not in seen:
+            seen.add(name)  # apply evaluates equal range compares once
+            yield from _measure_compare(store, look)
+        yield 0
+    if ranges:
+        yield from _measure_own_puts(store, request, ranges)
 
 
-def _count(store: Store, request: RangeRequest) -> int:
-    start, end, revision = request.key, range_bound(request.range_end), request.revision
-    if 0 < revision < store.revision and revision >= store.compact_revision:
-        return store.index.count_at(start, end, revision)
-    return store.index.count(start, end)
+def _measure_compare(store: Store, compare: Compare) -> _Steps:
+    """Visit the whole range: a key that ends the compare early now may change before apply."""
+    key, end = compare.key, range_bound(compare.range_end)
+    if compare.target != BY_VALUE:
+        yield store.index.count(key, end)  # apply visits exactly these index keys
+        return
+    for _ in scan_values(store, scan_rows(store, key, end, store.revision, 0)):
+        yield 0
+
+
+def _measure_range(store: Store, request: RangeRequest) -> _Steps:
+    if 0 < request.revision < store.compact_revision:
+        return  # apply rejects it unread
+    revision = request.revision if 0 < request.revision < store.revision else store.revision
+    end = range_bound(request.range_end)
+    if request.revision >= revision and end is not None and not request.count_only:
+        yield store.index.count_dead(request.key, end)  # by apply, this is an older revision
+    without_values = RangeRequest()
+    without_values.CopyFrom(request)
+    without_values.keys_only = True  # the same reads, without keeping the values
+    held_bytes = 0
+    for grown_bytes in begin_range(store, without_values, revision):
+        held_bytes += grown_bytes
+        if held_bytes > WRITE_ANSWER_BYTES_MAX:
+            return  # apply stops reading here too
+        yield 0
+
+
+def _measure_own_puts(store: Store, request: TxnRequest, ranges: list[RangeRequest]) -> _Steps:
+    """Ranges also read what the transaction itself puts, which is not in the store yet."""
+    put_work: dict[bytes, int] = {}
+    nested = [request]
+    for txn in nested:
+        for operation in (*txn.success, *txn.failure):
+            if operation.HasField("request_txn"):
+                nested.append(operation.request_txn)
+            elif operation.HasField("request_put"):
+                put = operation.request_put
+                work = value_work(1, len(put.key) + len(put.value))
+                put_work[put.key] = max(work, put_work.get(put.key, 0))
+        store.work += 1 + len(txn.success) + len(txn.failure)
+        yield 0
+    keys = sorted(put_work)
+    yield 0
+    sums = [0, *accumulate(map(put_work.__getitem__, keys))]
+    for wanted in ranges:
+        end = range_bound(wanted.range_end or wanted.key + b"\0")
+        low, high = bisect_left(keys, wanted.key), bisect_left(keys, end) if end else len(keys)
+        store.work += 1
+        yield 0 if wanted.count_only else max(0, sums[high] - sums[low])

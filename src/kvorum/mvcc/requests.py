@@ -25,11 +25,11 @@ from kvorum.errors import (
     LeaseNotFoundError,
 )
 from kvorum.mvcc.compaction import Compaction
-from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse, value_of, without_value
 from kvorum.mvcc.record import is_alive
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.mvcc.write import WriteTxn
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
@@ -47,9 +47,6 @@ KEYS_AT_ONCE_MAX: Final = 1000
 """Keys that a range may look at in one go: 2 to 3 ms. `long_reads` reads more, in steps."""
 BYTES_AT_ONCE_MAX: Final = 8 * 1024 * 1024
 """As `KEYS_AT_ONCE_MAX`, of values."""
-VALUES_AT_ONCE: Final = 32
-"""Values read before their size is looked at."""
-
 
 WRITE_ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
 """Of the answer to a write, which is put together in one go: 0.1 to 0.3 s, and three times its size
@@ -181,7 +178,16 @@ def _range_many(
     """The answer to a range. `revision` is 0 for the newest. See `range_briefly`."""
     start, end = request.key, range_bound(request.range_end)
     index = store.index
-    count = index.count_at(start, end, revision) if revision else index.count(start, end)
+    if revision:
+        count, nets = index.count_terms(start, end, revision)
+        work_max = store.work + INLINE_WORK_MAX
+        for net, work in nets:
+            count -= net
+            store.work += work
+            if briefly and store.work > work_max:
+                return None
+    else:
+        count = index.count(start, end)
     if request.count_only:
         return head + range_tail(count, more=False)
     selected = selection(request, count)
@@ -192,7 +198,7 @@ def _range_many(
     if not revision:
         rows = index.newest_rows(start, end, fetch_max)
     elif briefly and end is not None:
-        rows = _rows_briefly(index, start, end, revision, fetch_max)
+        rows = _rows_briefly(store, start, end, revision, fetch_max)
     else:
         rows = index.rows_at(start, end, revision, fetch_max)
     if rows is None:
@@ -213,12 +219,12 @@ def _range_many(
 
 
 def _rows_briefly(
-    index: KeyIndex, start: bytes, end: bytes, revision: int, fetch_max: int
+    store: Store, start: bytes, end: bytes, revision: int, fetch_max: int
 ) -> list[bytes] | None:
     """As `KeyIndex.rows_at`; None: too many keys have died between those that were alive."""
     found: list[bytes] = []
     for looks in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
-        rows, next_start = index.rows_from(start, end, revision, looks)
+        rows, next_start = store.rows_from(start, end, revision, looks)
         found += rows
         if next_start is None or 0 < fetch_max <= len(found):
             return found[: fetch_max or None]
@@ -365,8 +371,8 @@ def delete_range_in(
 def _values_within(store: Store, rows: list[bytes], room: int) -> list[bytes] | None:
     """The values in some rows; None: they have more than `room` bytes."""
     values: list[bytes] = []
-    for at in range(0, len(rows), VALUES_AT_ONCE):
-        some = store.values(rows[at : at + VALUES_AT_ONCE])
+    while len(values) < len(rows):
+        some = store.first_values(rows[len(values) :], room + 1)
         room -= sum(map(len, some))
         if room < 0:
             return None

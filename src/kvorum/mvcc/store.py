@@ -27,8 +27,9 @@ from kvorum.mvcc.events import Event
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.history import HISTORY_CHUNK_ROWS, read_history
 from kvorum.mvcc.restore import StoredIndex, build_index, compact_revisions
-from kvorum.mvcc.revision import row_key
+from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
 from kvorum.mvcc.rules import V3_6, Rules
+from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, META, SCHEDULED_COMPACT_REV
@@ -100,6 +101,7 @@ class Store:
         made_up_rows: how many rows the start had to add to the saved index, or take from it.
         reloads: how often the store was read anew.
         writer: the write transaction that is open.
+        work: how much reads have done so far; see `mvcc.work`.
         counters: for the metrics. The number of keys is `len(store.index.live)`.
     """
 
@@ -129,6 +131,7 @@ class Store:
         self.rules = rules
         self.writer: WriteTxn | None = None
         self.counters = Counters()
+        self.work = 0
         self.revisions_read: list[int] = []
         """The oldest that each read in steps under way may want (`long_reads`, `hashing`)."""
         self.compaction_hashes = CompactionHashes(enabled=rules.hash_compactions)
@@ -210,7 +213,33 @@ class Store:
         stored = self.backend.get(KEY, row)
         if stored is None:
             raise _lost_row(row)
+        self.work += value_work(1, len(stored))
         return stored
+
+    def first_values(self, rows: Sequence[bytes], size_max: int) -> list[bytes]:
+        """Return the values of the first rows, at least one, until they have `size_max` bytes."""
+        values = self.backend.revisions_within(rows, size_max)
+        if not values:
+            return [self.value(rows[0])]  # reports the missing row
+        self.work += value_work(len(values), sum(map(len, values)))
+        return values
+
+    def rows_from(
+        self, start: bytes, end: bytes, revision: int, count: int
+    ) -> tuple[list[bytes], bytes | None]:
+        """Return the rows of a range among its next `count` keys, and where to go on, if at all.
+
+        Only an older revision has to visit deleted keys. They count as work here, and the others
+        when their values are read.
+        """
+        index, writer = self.index, self.writer
+        if revision == (self.revision if writer is None else writer.revision):
+            keys = index.live_keys(start, end, count)
+            rows = [record[:PUT_ROW_BYTES] for record in index.records_of(keys)]
+            return rows, keys[-1] + b"\0" if len(keys) == count else None
+        rows, next_start, visited = index.rows_from(start, end, revision, count)
+        self.work += visited - len(rows)
+        return rows, next_start
 
     def values(self, rows: Sequence[bytes]) -> list[bytes]:
         """As `value`, of many rows."""

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc import long_reads
-from kvorum.mvcc.long_reads import Steps, is_long_txn, long_range, long_txn
+from kvorum.mvcc.long_reads import Steps, long_range, long_txn, txn_briefly
 from kvorum.mvcc.requests import apply_range, range_briefly
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
@@ -174,7 +174,7 @@ def test_sort_keys_count_with_their_size(client: Client) -> None:
 
 
 def test_a_transaction_in_steps_answers_as_in_one_go(client: Client) -> None:
-    fill(client, 700)
+    fill(client, 1100)
     request = TxnRequest(
         compare=[Compare(key=b"k00001", target=Compare.VERSION, version=1)],
         success=[
@@ -186,12 +186,12 @@ def test_a_transaction_in_steps_answers_as_in_one_go(client: Client) -> None:
         ],
         failure=[range_op(b"k00003", b"k00005")],
     )
-    assert is_long_txn(client.store, request)
+    assert txn_briefly(client.store, request) is None
     assert answer(long_txn(client.store, request)) == apply_txn(client.store, request)
     request.compare[0].version = 5
     assert answer(long_txn(client.store, request)) == apply_txn(client.store, request)
     few = TxnRequest(success=[range_op(b"k00003", b"k00009"), range_op(b"k", b"l", limit=5)])
-    assert not is_long_txn(client.store, few)
+    assert txn_briefly(client.store, few) == apply_txn(client.store, few)
 
 
 COMPARED: list[dict[str, Any]] = [
@@ -225,9 +225,9 @@ def test_a_transaction_that_compares_many_keys_is_done_in_steps(client: Client) 
     fill(client, 3000)
     created = Compare(key=b"k", range_end=b"l", target=Compare.CREATE, result=Compare.GREATER)
     request = TxnRequest(compare=[created], success=[range_op(b"k00001")])
-    assert is_long_txn(client.store, request)
+    assert txn_briefly(client.store, request) is None
     assert len(list(long_txn(client.store, request))) > 2900 / long_reads.STEP_KEYS
-    assert not is_long_txn(client.store, TxnRequest(compare=[Compare(key=b"k00001")]))
+    assert txn_briefly(client.store, TxnRequest(compare=[Compare(key=b"k00001")])) is not None
 
 
 def test_only_the_branch_that_is_taken_must_be_readable(client: Client) -> None:

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Sequence
 from kvorum.mvcc import checks, portable
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
-from kvorum.mvcc.reach import check_reach
 from kvorum.mvcc.rules import V3_6
 from kvorum.proto import entries, strict
 from kvorum.proto.plain import plain_put
@@ -25,7 +24,8 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.server.api.access import Access
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.api.policy import RANGE_STREAM
+from kvorum.server.api.policy import RANGE_STREAM, TXN
+from kvorum.server.api.preflight import Preflight
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.ports.clients import ReadResponse, Response, WatchHandle, WatchSink
 from kvorum.server.ports.proposal import ApplyMethod, Proposal
@@ -56,6 +56,7 @@ class KeysApi:
         self._read = access.read
         self._ask_all = parts.proposals.ask_all
         self._reading = parts.reading
+        self._preflight = Preflight(state.store, parts.reading)
         self._get_now = parts.reading.get
         self._put_alone = state.applier.put_alone
         self._is_stopping = parts.is_stopping
@@ -81,7 +82,12 @@ class KeysApi:
             self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
         pieces = RangePieces(self._store, request, self._options.max_request_bytes)
         for piece in pieces:
-            yield self._header_at(pieces.newest) + piece if pieces.is_last else piece
+            if pieces.is_last:
+                yield self._header_at(pieces.newest) + piece
+            elif piece:
+                yield piece
+            else:
+                await asyncio.sleep(0)
 
     def put(self, request: PutRequest, raw: bytes) -> Response:
         if isinstance(request, PlainPut) and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
@@ -108,27 +114,56 @@ class KeysApi:
                 return self._ask_canonical(entries.TXN, raw, self._applier.compare_and_put, request)
             request = request.message()
         looks: list[checks.Look] = []
-        does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
+        nested = len(raw) <= checks.NESTED_INLINE_BYTES_MAX
+        does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks, nested)
         if not does:
             serializable = transactions.is_serializable(request)
             return self._read(serializable, self._reading.txn, request)
-        if looks:
-            check_reach(self._store, looks)
+        if does == checks.UNCHECKED or (
+            looks and not self._preflight.passes_inline(request, looks)
+        ):
+            admitted_at = self._state.auth.revision
+            return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
+        if not self._has_room_for(request, raw):
+            return self._state.quota.refuse_nowait()
+        return self._ask_canonical(entries.TXN, *self._txn_entry(request, raw, does)).future()
+
+    async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
+        """As `txn`, of one that writes and whose checks would block the event loop."""
+        looks: list[checks.Look] = []
+
+        def prepare() -> tuple[bytes, ApplyMethod, TxnRequest]:
+            does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
+            return self._txn_entry(request, raw, does)
+
+        entry = await self._preflight.on_thread(prepare)
+        await self._preflight.check_reach(request, looks)
+        if self._state.auth.revision != admitted_at:
+            self._access.check(TXN, request)
+        if not self._has_room_for(request, raw):
+            return await self._state.quota.refuse_nowait()
+        return await self._ask_canonical(entries.TXN, *entry)
+
+    def _has_room_for(self, request: TxnRequest, raw: bytes) -> bool:
         # First what the largest one may cost at most: no look into it.
-        if not self._has_room(self._txn_overhead_bytes + len(raw)):
-            cost = txn_cost(request)
-            if cost and not self._has_room(cost):
-                return self._state.quota.refuse_nowait()
+        if self._has_room(self._txn_overhead_bytes + len(raw)):
+            return True
+        cost = txn_cost(request)
+        return not cost or self._has_room(cost)
+
+    def _txn_entry(
+        self, request: TxnRequest, raw: bytes, does: int
+    ) -> tuple[bytes, ApplyMethod, TxnRequest]:
+        """Return what goes into the log, and how it is applied. Reads no state: thread-safe."""
         raw = canonical(request, raw)
         if portable.OPEN_END in raw:
             portable.check_no_reuse_after_delete(request)
-        method: ApplyMethod = self._applier.txn
-        if does & checks.READS_AT_REVISION or _is_nested(request):
-            # Stock runs nested ranges on every member, and panics on an unknown sort option.
-            checks.check_txn(request, V3_6, self._options.max_txn_ops)
-            raw, method = portable.envelope(request, raw), self._applier.enveloped_txn
-            request = strict.parse(TxnRequest, raw)
-        return self._ask_canonical(entries.TXN, raw, method, request).future()
+        if not (does & checks.READS_AT_REVISION or _is_nested(request)):
+            return raw, self._applier.txn, request
+        # Stock runs nested ranges on every member, and panics on an unknown sort option.
+        checks.check_txn(request, V3_6, self._options.max_txn_ops)
+        raw = portable.envelope(request, raw)
+        return raw, self._applier.enveloped_txn, strict.parse(TxnRequest, raw)
 
     def compact(self, request: CompactionRequest, raw: bytes) -> Response:
         if not request.physical:

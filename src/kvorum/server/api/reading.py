@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import AnswerTooLargeError, WireError
 from kvorum.mvcc import requests
-from kvorum.mvcc.long_reads import Steps, is_long_txn, long_range, long_txn, range_keys
+from kvorum.mvcc.checks import SINGLE_KEYS_MAX
+from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_briefly
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.work import BYTES_PER_WORK, INLINE_WORK_MAX
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
@@ -21,9 +24,18 @@ from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.replication.reads import Reads
 
+TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
+"""Work (see `mvcc.work`) of the reads that are answered inline in one iteration of the loop."""
+SMALL_GET_BYTES_MAX: Final = 4096
+"""Gets up to this size cost no more than their request, and are not counted."""
+
 
 class Reading:
-    """Each method returns the encoded response, or a `LongRead` that will make it in steps."""
+    """Each method returns the encoded response, or a `LongRead` that will make it in steps.
+
+    One socket read, or one read index, can release thousands of reads. Those beyond
+    `TURN_WORK_MAX` become long reads too, which bounds both the time and the memory of a burst.
+    """
 
     def __init__(
         self, state: State, reads: Reads, slow: SlowRequests, counters: MemberCounters
@@ -35,11 +47,32 @@ class Reading:
         self._slow = slow
         self._ranges_s = counters.ranges_s
         self._failed_s = counters.ranges_failed_s
+        self._turn_work = 0
+        self.preflight_lock = asyncio.Lock()
+        """Shared by the `Preflight` objects of all callers."""
 
-    def get(self, request: PlainGet) -> bytes:
+    @property
+    def is_busy(self) -> bool:
+        """Whether further reads must wait for a later iteration of the loop."""
+        return self._turn_work > TURN_WORK_MAX
+
+    def charge(self, work: int) -> None:
+        """Count work that was done inline in this iteration of the loop."""
+        if work and not self._turn_work:
+            asyncio.get_running_loop().call_soon(self._end_turn)
+        self._turn_work += work
+
+    def _end_turn(self) -> None:
+        self._turn_work = 0
+
+    def get(self, request: PlainGet) -> bytes | LongRead:
         """As `range`, of a request for one key as it is. Hot."""
+        if self._turn_work > TURN_WORK_MAX:
+            return self.range(RangeRequest(key=request.key, serializable=request.serializable))
         store, begun_s = self._store, monotonic_s()
         response = requests.get_alone(store, request.key, self._headers.at(store.revision))
+        if len(response) > SMALL_GET_BYTES_MAX:
+            self.charge(len(response) // BYTES_PER_WORK)
         took_s = monotonic_s() - begun_s
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
@@ -48,21 +81,34 @@ class Reading:
 
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
         store, begun_s = self._store, monotonic_s()
-        if not self._reads.is_new_enough():
+        if self.is_busy or not self._reads.is_new_enough():
             return []
         header = self._headers.at(store.revision)
-        responses = [requests.get_alone(store, raw[2 : 2 + raw[1]], header) for raw in raws]
+        responses = []
+        for raw in raws:
+            response = requests.get_alone(store, raw[2 : 2 + raw[1]], header)
+            responses.append(response)
+            if len(response) > SMALL_GET_BYTES_MAX:
+                self.charge(len(response) // BYTES_PER_WORK)
+                if self.is_busy:
+                    store.counters.ranges -= len(responses)  # each is asked again by itself
+                    return []
         count = len(raws)
         self._ranges_s.observe_all((monotonic_s() - begun_s) / count, count)
         return responses
 
     def range(self, request: RangeRequest) -> bytes | LongRead:
         store, begun_s = self._store, monotonic_s()
+        if self.is_busy:
+            store.counters.ranges += 1
+            return self._long_read(request, (request,), long_range)
+        work = store.work
         try:
             response = requests.range_briefly(store, request, self._headers.at(store.revision))
         except WireError:
             self._failed_s.observe(monotonic_s() - begun_s)
             raise
+        self.charge(store.work - work)
         if response is None:
             return self._long_read(request, (request,), long_range)
         took_s = monotonic_s() - begun_s
@@ -72,12 +118,12 @@ class Reading:
         return response
 
     def txn(self, request: TxnRequest) -> bytes | LongRead:
-        begun_s = monotonic_s()
+        begun_s, work = monotonic_s(), self._store.work
         try:
-            if is_long_txn(self._store, request):
-                raise AnswerTooLargeError
-            response = self._applier.read_txn(request)
-        except AnswerTooLargeError:
+            response = None if self.is_busy else self._txn_inline(request)
+        finally:
+            self.charge(self._store.work - work)
+        if response is None:
             operations = (*request.success, *request.failure)
             ranges = (operation.request_range for operation in operations)
             return self._long_read(request, ranges, long_txn)
@@ -85,6 +131,16 @@ class Reading:
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
         return response
+
+    def _txn_inline(self, request: TxnRequest) -> bytes | None:
+        store = self._store
+        if _reads_few_single_keys(request):
+            try:
+                return self._applier.read_txn(request)
+            except AnswerTooLargeError:
+                return None
+        body = txn_briefly(store, request)
+        return None if body is None else self._headers.at(store.revision) + body
 
     def _long_read(
         self, request: Any, ranges: Iterable[RangeRequest], read: Callable[[Store, Any], Steps]
@@ -97,3 +153,12 @@ class Reading:
             sum(range_keys(store, one) for one in ranges),
             lambda: (self._headers.at(store.revision), read(store, request)),
         )
+
+
+def _reads_few_single_keys(request: TxnRequest) -> bool:
+    compares, success, failure = request.compare, request.success, request.failure
+    return (
+        len(compares) + max(len(success), len(failure)) <= SINGLE_KEYS_MAX
+        and not any(compare.range_end for compare in compares)
+        and not any(operation.request_range.range_end for operation in (*success, *failure))
+    )

@@ -7,7 +7,7 @@ Source: log lines of 3.5.1 with `--experimental-warning-apply-duration=1ns`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -22,7 +22,10 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 
-_ESCAPES = {
+TXN_PARTS_MAX = 512
+QUOTED_BYTES_MAX = 1024
+"""A log line shows no more of a transaction and of a key: it is made on the event loop."""
+_ESCAPES = {byte: f"\\{byte:03o}" for byte in range(256) if not 0x20 <= byte < 0x7F} | {
     ord("\n"): "\\n",
     ord("\r"): "\\r",
     ord("\t"): "\\t",
@@ -65,10 +68,13 @@ def _lease_text(request: LeaseGrantRequest | LeaseRevokeRequest) -> str:
     return f"{life}id:{request.ID & (2**64 - 1):016x}"
 
 
-def txn_text(request: TxnRequest) -> str:
-    compares = " ".join(map(_compare_text, request.compare))
+def txn_text(request: TxnRequest, room: Iterator[int] | None = None) -> str:
+    """A transaction, up to `TXN_PARTS_MAX` compares and operations: one per item of `room`."""
+    room = room or iter(range(TXN_PARTS_MAX))
+    compares = " ".join(_compare_text(one) for one, _ in zip(request.compare, room, strict=False))
     success, failure = (
-        " ".join(map(_operation_text, branch)) for branch in (request.success, request.failure)
+        " ".join(_operation_text(one, room) for one, _ in zip(branch, room, strict=False))
+        for branch in (request.success, request.failure)
     )
     return f"compare:<{compares}> success:<{success}> failure:<{failure}>"
 
@@ -77,11 +83,11 @@ def _compare_text(compare: Compare) -> str:
     return _with_size(compare, "value") if compare.HasField("value") else compact(compare)
 
 
-def _operation_text(operation: RequestOp) -> str:
+def _operation_text(operation: RequestOp, room: Iterator[int]) -> str:
     if operation.HasField("request_put"):
         return f"request_put:<{put_text(operation.request_put)}>"
     if operation.HasField("request_txn"):
-        return f"request_txn:<{txn_text(operation.request_txn)}>"
+        return f"request_txn:<{txn_text(operation.request_txn, room)}>"
     return compact(operation)
 
 
@@ -121,8 +127,5 @@ def _value_text(field: Any, value: Any) -> str:
 
 def quoted(text: bytes) -> str:
     """Bytes in quotes; what is no printable ASCII in octal."""
-    parts = (
-        _ESCAPES.get(byte) or (chr(byte) if 0x20 <= byte < 0x7F else f"\\{byte:03o}")
-        for byte in text
-    )
-    return f'"{"".join(parts)}"'
+    shown = text[:QUOTED_BYTES_MAX].decode("latin-1").translate(_ESCAPES)
+    return f'"{shown}"' if len(text) <= QUOTED_BYTES_MAX else f'"{shown}"...({len(text)} bytes)'

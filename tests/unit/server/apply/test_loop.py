@@ -18,8 +18,9 @@ from kvorum.errors import (
     UserEmptyError,
 )
 from kvorum.logs.logger import NO_LOG, Event, Logger
-from kvorum.mvcc import reach, requests
+from kvorum.mvcc import reach
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.work import OPERATION_WORK
 from kvorum.proto import entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import (
@@ -159,7 +160,7 @@ async def test_nothing_is_read_for_an_answer_that_nobody_here_waits_for(
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
         await asyncio.wait_for(server.api.txn(request, raw), DEADLINE_S)  # type: ignore[arg-type]
-        assert read == 6 * 16
+        assert read == 2 * 6 * 16, "once to measure the work, once for the answer"
         before = rows(server)
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
     read = 0
@@ -172,7 +173,7 @@ async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_th
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that another member let into the log is applied like any other."""
-    monkeypatch.setattr(reach, "WRITE_KEYS_MAX", 19)
+    monkeypatch.setattr(reach, "WRITE_KEYS_MAX", OPERATION_WORK + 19)
     compare = Compare(key=b"k", range_end=b"l", target=Compare.VERSION, version=1)
     request = TxnRequest(compare=[compare], success=[put_op(b"a")])
     raw = request.SerializeToString()
@@ -187,14 +188,10 @@ async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_th
         assert b"a" in rows(server)
 
 
-@pytest.mark.pure
-async def test_a_transaction_that_reads_long_values_is_answered_in_steps(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(requests, "BYTES_AT_ONCE_MAX", 10_000)
+async def test_a_transaction_that_reads_long_values_is_answered_in_steps(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         for number in range(5):
-            await put(server, b"k%d" % number, b"v" * 3000)
+            await put(server, b"k%d" % number, b"v" * 1_000_000)
         request = TxnRequest(success=[range_op(b"k", b"l")])
         response = server.api.txn(request, request.SerializeToString())
         assert isinstance(response, LongRead)

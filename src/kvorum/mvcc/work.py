@@ -1,0 +1,23 @@
+"""The unit in which reads count their work (`Store.work`): one index key visited, about 1 µs.
+
+Limits on reads apply to this count, not to an estimate: the number of live keys says nothing of
+tombstones, large values, or the changes since an older revision.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+VALUE_WORK: Final = 4
+"""Reading one small value."""
+BYTES_PER_WORK: Final = 1024
+"""Larger values count by their size."""
+OPERATION_WORK: Final = 16
+"""Setting up one range or compare."""
+INLINE_WORK_MAX: Final = 4096
+"""What one request may do before it yields to the event loop."""
+
+
+def value_work(count: int, size: int) -> int:
+    """Return the work of reading `count` values of `size` bytes in total."""
+    return max(count * VALUE_WORK, size // BYTES_PER_WORK)

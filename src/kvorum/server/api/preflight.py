@@ -1,0 +1,59 @@
+"""Runs the checks of a writing transaction that can take long, without blocking the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from typing import TypeVar
+
+from kvorum.mvcc import checks
+from kvorum.mvcc.reach import DryRun
+from kvorum.mvcc.store import Store
+from kvorum.proto.rpc_pb2 import TxnRequest
+from kvorum.server.api.reading import Reading
+
+_T = TypeVar("_T")
+
+
+class Preflight:
+    """Checks one transaction at a time, so that a burst of them costs the loop no more than one."""
+
+    def __init__(self, store: Store, reading: Reading) -> None:
+        self._store = store
+        self._reading = reading
+
+    async def on_thread(self, check: Callable[[], _T]) -> _T:
+        """Run a check that reads the request alone."""
+        async with self._reading.preflight_lock:
+            return await asyncio.to_thread(check)
+
+    def passes_inline(self, request: TxnRequest, looks: Sequence[checks.Look]) -> bool:
+        """Return whether `check_reach` passes in one step. If not, that method has to decide.
+
+        Raises:
+            TooManyKeysError
+        """
+        if checks.is_small(looks):
+            return True
+        if self._reading.is_busy:
+            return False
+        work = self._store.work
+        try:
+            with closing(DryRun(self._store, request, looks)) as dry_run:
+                return dry_run.step()
+        finally:
+            self._reading.charge(self._store.work - work)
+
+    async def check_reach(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
+        """Refuse a transaction whose compares and ranges would take apply too long.
+
+        Raises:
+            TooManyKeysError
+        """
+        async with self._reading.preflight_lock:
+            with closing(DryRun(self._store, request, looks)) as dry_run:
+                passed = not looks
+                while not passed:
+                    await asyncio.sleep(0)
+                    passed = dry_run.step()

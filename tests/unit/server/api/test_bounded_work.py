@@ -1,0 +1,83 @@
+"""Bursts of reads and huge transactions leave the event loop to others."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.errors import DuplicateKeyError, TooManyKeysError
+from kvorum.mvcc import checks
+from kvorum.mvcc.work import INLINE_WORK_MAX
+from kvorum.proto.plain import plain_get
+from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
+from kvorum.server.metrics.request_text import request_text
+from kvorum.server.ports.long_reads import answered
+from tests.unit.mvcc.stores import put_op, range_op, txn_op
+from tests.unit.server.members import put, rows, running
+
+MEGABYTE = b"v" * 1_000_000
+
+
+@pytest.mark.parametrize("kind", ["get", "range", "txn"])
+async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, kind: str) -> None:
+    async with running(tmp_path) as server:
+        await put(server, b"k", MEGABYTE)
+        txn = TxnRequest(success=[range_op(b"k")])
+
+        def read() -> Any:
+            if kind == "txn":
+                return server.api.txn(txn, txn.SerializeToString())
+            prefix = RangeRequest(key=b"k", range_end=b"l")
+            return server.api.range(plain_get(b"\x0a\x01k") if kind == "get" else prefix)
+
+        responses = [read() for _ in range(60)]
+        assert 0 < sum(isinstance(response, bytes) for response in responses) < 20
+        answers = await asyncio.gather(*(answered(response, "client") for response in responses))
+        assert all(bytes(answer) == responses[0] for answer in answers)
+        assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
+
+
+async def test_txn_of_huge_compares_is_refused_in_bounded_steps(tmp_path: Path) -> None:
+    compare = Compare(key=b"k", target=Compare.VALUE, result=Compare.NOT_EQUAL, value=b"x")
+    request = TxnRequest(success=[txn_op(compare=[compare] * 64)] * 64)
+    async with running(tmp_path) as server:
+        await put(server, b"k", MEGABYTE)
+        store, index = server.state.store, server.proposals.applied_index
+        work = store.work
+        response = asyncio.ensure_future(server.api.txn(request, request.SerializeToString()))
+        while not response.done():
+            assert store.work - work < 2 * INLINE_WORK_MAX
+            work = store.work
+            await asyncio.sleep(0)
+        assert isinstance(response.exception(), TooManyKeysError)
+        assert server.proposals.applied_index == index
+        assert not store.revisions_read
+
+
+@pytest.mark.pure
+async def test_large_nested_txn_is_validated_off_the_event_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads, check_put = set(), checks.check_put
+    monkeypatch.setattr(
+        checks, "check_put", lambda put: threads.add(threading.current_thread()) or check_put(put)
+    )
+    nested = [txn_op(*(put_op(b"%d/%d" % (i, j)) for j in range(40))) for i in range(40)]
+    async with running(tmp_path) as server:
+        request = TxnRequest(success=[*nested, nested[0]])
+        with pytest.raises(DuplicateKeyError):
+            await server.api.txn(request, request.SerializeToString())
+        request = TxnRequest(success=nested)
+        response = await server.api.txn(request, request.SerializeToString())
+        assert len(TxnResponse.FromString(response).responses) == 40
+        assert len(rows(server)) == 1600
+    assert threading.current_thread() not in threads
+
+
+def test_log_line_of_a_slow_request_shows_only_the_start_of_a_huge_one() -> None:
+    assert request_text(RangeRequest(key=b"k" * 1_000_000)).endswith('k"...(1000000 bytes) ')
+    assert len(request_text(TxnRequest(success=[txn_op(*[put_op(b"k")] * 64)] * 64))) < 20_000
