@@ -138,8 +138,10 @@ def _describe(name: str, value: Any) -> Entries:
     if hasattr(descriptor := getattr(value, "DESCRIPTOR", None), "fields"):
         yield name, ["*", *(f"{field.name}=" for field in descriptor.fields)]
     elif inspect.isclass(value):
-        is_returned = value.__name__ in RETURNED_ONLY
-        yield name, [] if is_returned else _arguments(value.__init__, is_method=True)
+        # The constructors of Enum and Protocol differ between versions of Python.
+        is_ours = str(getattr(value.__init__, "__module__", "")).startswith("kvorum")
+        is_public = is_ours and value.__name__ not in RETURNED_ONLY
+        yield name, _arguments(value.__init__, is_method=True) if is_public else []
         yield from _members(name, value)
     else:
         yield name, _arguments(value)
