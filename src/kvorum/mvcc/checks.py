@@ -36,7 +36,7 @@ from kvorum.proto.rpc_pb2 import (
 MAX_TXN_OPS_DEFAULT = 128
 """Source: etcd --max-txn-ops."""
 
-WRITES, READS_AT_REVISION, UNCHECKED = 1, 2, 4
+WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
 """What a transaction does, as bits of a number."""
 Look = Compare | RangeRequest
 """What a transaction looks at."""
@@ -111,8 +111,8 @@ def check_txn(
 
     Returns:
         0 when it only reads. Else it has to go through the log: `WRITES`, and `READS_AT_REVISION`
-        if a range of it names a revision. One that only nests others counts as one that writes, as
-        in stock.
+        if a range of it names a revision, and `NESTS`. One that only nests others counts as one
+        that writes, as in stock.
 
     Raises:
         TooManyOpsError, EmptyKeyError, KeyNotFoundError (an operation that is none),
@@ -124,7 +124,7 @@ def check_txn(
     if does & WRITES:
         for branch in (request.success, request.failure):
             # One operation by itself changes no key twice; kube-apiserver's have no more.
-            if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
+            if does & NESTS or len(branch) > 1:
                 _changes_of(branch)
         return does
     return 0
@@ -175,7 +175,7 @@ def _check_operations(
                 # `entries.canonical` does it for the whole, but the library stops 64 messages down.
                 inner = operation.request_txn
                 inner.DiscardUnknownFields()
-                does |= _check_operations(inner, rules, max_ops - count, looks, nested)
+                does |= NESTS | _check_operations(inner, rules, max_ops - count, looks, nested)
             else:
                 raise KeyNotFoundError
     return does

@@ -24,12 +24,13 @@ from kvorum.errors import (
     KeyNotFoundError,
     LeaseNotFoundError,
 )
+from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.keyvalue import parse, value_of, without_value
 from kvorum.mvcc.record import is_alive
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.work import INLINE_WORK_MAX
+from kvorum.mvcc.work import INLINE_WORK_MAX, value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
@@ -370,6 +371,11 @@ def delete_range_in(
 
 def _values_within(store: Store, rows: list[bytes], room: int) -> list[bytes] | None:
     """The values in some rows; None: they have more than `room` bytes."""
+    if len(rows) <= SINGLE_KEYS_MAX:  # few enough to be read before their size is known
+        few = store.values(rows)
+        size = sum(map(len, few))
+        store.work += value_work(len(few), size)
+        return few if size <= room else None
     values: list[bytes] = []
     while len(values) < len(rows):
         some = store.first_values(rows[len(values) :], room + 1)

@@ -20,4 +20,5 @@ INLINE_WORK_MAX: Final = 4096
 
 def value_work(count: int, size: int) -> int:
     """Return the work of reading `count` values of `size` bytes in total."""
-    return max(count * VALUE_WORK, size // BYTES_PER_WORK)
+    by_count, by_size = count * VALUE_WORK, size // BYTES_PER_WORK
+    return by_count if by_count > by_size else by_size  # hot: `max` takes twice as long

@@ -158,7 +158,7 @@ class KeysApi:
         raw = canonical(request, raw)
         if portable.OPEN_END in raw:
             portable.check_no_reuse_after_delete(request)
-        if not (does & checks.READS_AT_REVISION or _is_nested(request)):
+        if does == checks.WRITES:
             return raw, self._applier.txn, request
         # Stock runs nested ranges on every member, and panics on an unknown sort option.
         checks.check_txn(request, V3_6, self._options.max_txn_ops)
@@ -191,11 +191,3 @@ class KeysApi:
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle:
         return self._state.hub.new_stream(sink, self._access.watch_refusal)
-
-
-def _is_nested(request: TxnRequest) -> bool:
-    for branch in (request.success, request.failure):
-        for operation in branch:
-            if operation.HasField("request_txn"):
-                return True
-    return False

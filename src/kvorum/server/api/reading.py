@@ -99,7 +99,7 @@ class Reading:
 
     def range(self, request: RangeRequest) -> bytes | LongRead:
         store, begun_s = self._store, monotonic_s()
-        if self.is_busy:
+        if self._turn_work > TURN_WORK_MAX:
             store.counters.ranges += 1
             return self._long_read(request, (request,), long_range)
         work = store.work
