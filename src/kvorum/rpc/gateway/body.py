@@ -41,8 +41,8 @@ class Holding:
         self._exchange = exchange
         self._size = 0
 
-    def set(self, size: int) -> None:
-        """Note that `size` bytes are kept now.
+    def set(self, size: int, *, is_backlog: bool = False) -> None:
+        """Note that `size` bytes are kept now. A backlog may be of many messages.
 
         Raises:
             StatusError: that is too much for one, or for all together.
@@ -50,7 +50,7 @@ class Holding:
         budget = self._budget
         budget.held_bytes += size - self._size
         self._size = size
-        if size > budget.body_bytes_max:
+        if size > budget.body_bytes_max and not is_backlog:
             raise body_too_large()
         if not self._exchange.hold(size) or budget.held_bytes > budget.held_bytes_max:
             raise StatusError(
@@ -86,9 +86,9 @@ class Body:
             self._chunks.append(chunk)
 
     def take(self) -> bytes:
-        """The whole of it, which then is not kept any more."""
+        """The whole of it. It counts against the budget until `drop`."""
         body = b"".join(self._chunks)
-        self.drop()
+        self._chunks.clear()
         return body
 
     def drop(self) -> None:

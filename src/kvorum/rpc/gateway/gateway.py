@@ -8,6 +8,7 @@ from urllib.parse import unquote
 
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.body import BODY_BYTES_PER_MESSAGE_BYTE, Budget
+from kvorum.rpc.gateway.decoder import Decoder
 from kvorum.rpc.gateway.dialect import Dialect
 from kvorum.rpc.gateway.routes import prefixes, routes
 from kvorum.rpc.gateway.stream import StreamRequest
@@ -37,6 +38,7 @@ class Gateway:
     def __init__(self, services: GrpcApp, version: Version) -> None:
         self.services = services
         self.dialect = Dialect(version)
+        self.decoder = Decoder(version, services.size_max)
         self.budget = Budget(BODY_BYTES_PER_MESSAGE_BYTE * services.size_max)
         self._prefixes = prefixes(version)
         self._routes = routes(version)

@@ -30,7 +30,7 @@ _BASE64: Final = re.compile(r"[A-Za-z0-9+/]*")
 _FROM_URL: Final = str.maketrans("-_+/", "+/!!")
 _WITHOUT_BREAKS: Final = dict.fromkeys(map(ord, "\r\n"))
 _skip: Final = re.compile(rf"[{_SPACE}]*").match
-_parse: Final = json.JSONDecoder().raw_decode
+_parse: Final = json.JSONDecoder(parse_int=Number).raw_decode  # `int` refuses 4,301 digits
 _UNKNOWN: Final = object()
 """The name of an enum that is not known."""
 
@@ -82,9 +82,10 @@ def read_message(kind: Any, text: str) -> Any:
         return message
     path: list[int] = []
     try:
-        _fill(message, value, path)
-    except _Fault as fault:
-        raise JsonError(_told(fault, text, path)) from None
+        try:
+            _fill(message, value, path)
+        except _Fault as fault:
+            raise JsonError(_told(fault, text, path)) from None
     except RecursionError:
         raise JsonError(TOO_DEEP) from None
     return message

@@ -1,27 +1,30 @@
 """A request to a streaming method: values in, lines out, each as soon as it is there.
 
 The answer begins with its first line. While the client does not read, no more of its messages are
-read either (`_refused`), and the method is told.
+read either (`_refused`), and the method is told. Reading also pauses, with backpressure, after a
+time slice and while a large message is being decoded.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
-from kvorum.rpc.gateway.body import Holding, body_too_large, read_body
+from kvorum.rpc.gateway.body import Holding, body_too_large
 from kvorum.rpc.gateway.decode import JsonError
+from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
 from kvorum.rpc.gateway.dialect import EMPTY_STREAM, GOOD_STREAM
 from kvorum.rpc.gateway.encode import to_json
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
-from kvorum.rpc.gateway.unary import through_wire
 from kvorum.rpc.gateway.values import ValueReader
 from kvorum.rpc.grpc.calls import CallHandler
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader
 from kvorum.rpc.grpc.metadata import Metadata
-from kvorum.rpc.http.exchange import Exchange
+from kvorum.rpc.http.exchange import TIME_SLICE_S, Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
 
@@ -37,6 +40,7 @@ class StreamRequest:
 
     __slots__ = (
         "_broken",
+        "_decoding_bytes",
         "_ended",
         "_exchange",
         "_frames",
@@ -44,8 +48,10 @@ class StreamRequest:
         "_half_closed",
         "_handler",
         "_holding",
+        "_is_holding_back",
         "_on_writable",
         "_over",
+        "_paused",
         "_refused",
         "_request",
         "_route",
@@ -68,6 +74,10 @@ class StreamRequest:
         self._handler: CallHandler | None = None
         self._on_writable: Callable[[], None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._paused: asyncio.Handle | asyncio.Future[bytes] | None = None
+        """What reading waits for: the next turn of the loop, or a message from the decoder."""
+        self._decoding_bytes = 0
+        self._is_holding_back = False
         self._started = False
         self._refused = False
         """The client has enough to read for now."""
@@ -99,40 +109,70 @@ class StreamRequest:
 
     def _read(self) -> None:
         """Give the method what has come."""
-        while not self._refused and not self._over and not self._broken:
-            text = self._next()
-            if text is None:
+        until_s = monotonic_s() + TIME_SLICE_S
+        while not (self._paused or self._refused or self._over or self._broken):
+            body = self._next()
+            if body is not None:
+                self._decode(body)
+            elif not self._values.is_behind:
                 break
-            self._give(text)
+            if not (self._paused or self._over) and monotonic_s() > until_s:
+                self._paused = asyncio.get_running_loop().call_soon(self._resume)
         if self._over:
             return
-        self._holding.set(self._values.size)
-        if self._ended and not self._refused and not self._half_closed:
+        is_paused = self._paused is not None
+        is_backlog = is_paused or (self._refused and self._is_holding_back)
+        self._holding.set(self._values.size + self._decoding_bytes, is_backlog=is_backlog)
+        if is_backlog or self._is_holding_back:
+            self._is_holding_back = is_backlog
+            self._exchange.hold_back(is_backlog)
+        if self._ended and not (is_paused or self._refused or self._half_closed):
             self._half_closed = True
             self._open().half_closed()
 
-    def _next(self) -> str | None:
+    def _resume(self, decoded: asyncio.Future[bytes] | None = None) -> None:
+        self._paused, self._decoding_bytes = None, 0
+        if decoded is not None and decoded.cancelled():
+            return
+        try:
+            if decoded is not None:
+                self._give(decoded.result)
+            self._read()
+        except Exception as error:
+            self._fail(error)
+
+    def _next(self) -> bytes | None:
         """The next value. A method that takes one has the first of what has come at the end."""
         takes_one = not self._route.client_streams
         try:
-            text = self._values.take(ended=self._ended) if self._ended or not takes_one else None
+            body = self._values.take(ended=self._ended) if self._ended or not takes_one else None
         except JsonError:
             raise body_too_large() from None
-        return "" if text is None and takes_one and self._ended else text
+        is_empty = body is None and takes_one and self._ended and not self._values.is_behind
+        return b"" if is_empty else body
 
-    def _give(self, text: str) -> None:
-        first = self._handler is None
+    def _decode(self, body: bytes) -> None:
+        kind, decoder = self._route.request, self._gateway.decoder
+        if is_cheap(body):
+            self._give(partial(decoder.decode, kind, body))
+        else:
+            self._paused = task = decoder.decode_later(kind, body)
+            self._decoding_bytes = len(body)
+            task.add_done_callback(self._resume)
+
+    def _give(self, get_message: Callable[[], bytes]) -> None:
         try:
-            message = read_body(self._route.request, text, self._gateway.dialect)
-        except StatusError as error:
-            if not first:
+            raw = get_message()
+        except BodyError as error:
+            if self._handler is not None:
                 self._break()
-                return
-            code = Code.UNKNOWN if self._route.client_streams else Code.INVALID_ARGUMENT
-            self._respond(StatusError(code, error.message))
+            elif not self._over:
+                code = Code.UNKNOWN if self._route.client_streams else Code.INVALID_ARGUMENT
+                self._respond(StatusError(code, error.message))
             return
-        size_max = self._gateway.services.size_max
-        request, _ = through_wire(self._route.request, message, size_max)
+        if self._over:
+            return
+        request = from_protobuf(self._route.request, raw)
         handler = self._open()
         if not self._over:
             handler.message(request)
@@ -248,6 +288,10 @@ class StreamRequest:
         if self._over:
             return
         self._over = True
+        if self._paused is not None:
+            self._paused.cancel()
+        if self._is_holding_back:
+            self._exchange.hold_back(False)
         self._holding.drop()
         self._values = ValueReader(0)
         if self._timer is not None:

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any, Final
-
-from google.protobuf.message import Error as ProtobufError
+from typing import TYPE_CHECKING, Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
-from kvorum.rpc.gateway.body import Body, read_body
+from kvorum.rpc.gateway.body import Body
+from kvorum.rpc.gateway.decoder import from_protobuf, is_cheap
 from kvorum.rpc.gateway.encode import to_json
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
-from kvorum.rpc.grpc.calls import SettledMethod
-from kvorum.rpc.grpc.frames import too_large
 from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
@@ -64,19 +61,35 @@ class UnaryRequest:
         try:
             self._body.add(chunk)
             if ended:
-                self._call(self._body.take())
+                self._decode(self._body.take())
         except Exception as error:
             self._fail(self._gateway.services.as_wire_error(error))
 
     def cancelled(self) -> None:
         self._end()
 
-    def _call(self, body: bytes) -> None:
-        gateway, route = self._gateway, self._route
-        services = gateway.services
+    def _decode(self, body: bytes) -> None:
+        kind, decoder = self._route.request, self._gateway.decoder
+        if is_cheap(body):
+            self._call(decoder.decode(kind, body))
+        else:
+            self._future = task = decoder.decode_later(kind, body)
+            task.add_done_callback(self._decoded)
+
+    def _decoded(self, future: asyncio.Future[bytes]) -> None:
+        if self._over or future.cancelled() or future.exception() is not None:
+            self._resolved(future)
+            return
+        try:
+            self._call(future.result())
+        except Exception as error:
+            self._fail(self._gateway.services.as_wire_error(error))
+
+    def _call(self, raw: bytes) -> None:
+        self._body.drop()
+        route, services = self._route, self._gateway.services
         metadata = Metadata(to_metadata(self._request.headers))
         wait_s = timeout_s(self._request.header(b"grpc-timeout"))
-        message = read_body(route.request, body.decode("utf-8", "surrogateescape"), gateway.dialect)
         found = services.unary(route.grpc_path, metadata.headers)
         if found is None:
             raise services.unknown(route.grpc_path)
@@ -89,7 +102,7 @@ class UnaryRequest:
             method = audited_unary(
                 method, services.figures, route.grpc_path, client, services.as_wire_error
             )
-        response = _called(kind, method, message, services.size_max)
+        response = method(from_protobuf(kind, raw), raw)
         if isinstance(response, bytes) and len(response) <= INLINE_JSON_BYTES_MAX:
             self._respond(self._json(response))
             return
@@ -148,28 +161,3 @@ class UnaryRequest:
         future, self._future = self._future, None
         if future is not None:
             future.cancel()
-
-
-def _called(
-    kind: Any, method: SettledMethod, message: Any, size_max: int
-) -> bytes | Awaitable[bytes | LongAnswer]:
-    """What the method answers, called as gRPC calls it: with a message that was on the wire."""
-    request, raw = through_wire(kind, message, size_max)
-    return method(request, raw)
-
-
-def through_wire(kind: Any, message: Any, size_max: int) -> tuple[Any, bytes]:
-    """A message as it would come by gRPC, and its bytes.
-
-    What gRPC would refuse is refused: the log is to hold nothing that nobody can read back.
-
-    Raises:
-        StatusError: it is too large, or nested too deeply.
-    """
-    try:
-        raw: bytes = message.SerializeToString()
-        if len(raw) > size_max:
-            raise too_large(len(raw), size_max)
-        return kind.FromString(raw), raw
-    except (ProtobufError, RecursionError):
-        raise StatusError(Code.INVALID_ARGUMENT, "exceeded max depth") from None

@@ -10,7 +10,10 @@ from typing import Final
 
 from kvorum.rpc.gateway.decode import JsonError
 
-_SPACE: Final = b" \t\r\n"
+SCAN_BYTES: Final = 4096
+"""One call of `take` looks at no more than this."""
+
+_NO_SPACE: Final = re.compile(rb"[^ \t\r\n]")
 _STRUCTURE: Final = re.compile(rb'["{}\[\]]')
 _STRING_END: Final = re.compile(rb'["\\]')
 _SCALAR_END: Final = re.compile(rb"[ \t\r\n{}\[\]\",:]")
@@ -25,7 +28,7 @@ class ValueReader:
         size_max: bytes of one value, at most.
     """
 
-    __slots__ = ("_at", "_buffer", "_depth", "_in_string", "_size_max", "_start")
+    __slots__ = ("_at", "_buffer", "_depth", "_in_string", "_is_behind", "_size_max", "_start")
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
@@ -36,6 +39,12 @@ class ValueReader:
         """How far it has been looked at."""
         self._depth = 0
         self._in_string = False
+        self._is_behind = False
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the last `take` stopped at `SCAN_BYTES`, so that another may find a value."""
+        return self._is_behind
 
     @property
     def size(self) -> int:
@@ -43,14 +52,15 @@ class ValueReader:
         return len(self._buffer)
 
     def feed(self, chunk: bytes) -> None:
-        if self._start:
-            del self._buffer[: self._start]
-            self._at -= self._start
-            self._start = 0
         self._buffer += chunk
 
-    def take(self, *, ended: bool = False) -> str | None:
-        """The next value; None: it is not whole yet.
+    def _drop_taken(self) -> None:
+        del self._buffer[: self._start]  # O(1) in a bytearray
+        self._at -= self._start
+        self._start = 0
+
+    def take(self, *, ended: bool = False) -> bytes | None:
+        """The next value; None: it is not whole yet, or see `is_behind`.
 
         Args:
             ended: nothing more will come, so that what there is, if anything, is taken as it is.
@@ -59,45 +69,44 @@ class ValueReader:
             JsonError: the value is too long.
         """
         buffer = self._buffer
+        limit = min(len(buffer), self._at + SCAN_BYTES)
         if self._at == self._start:
-            self._skip_space()
-        end = self._end() if self._at < len(buffer) or self._depth else None
+            first = _NO_SPACE.search(buffer, self._at, limit)
+            self._start = self._at = limit if first is None else first.start()
+        end = self._end(limit) if self._at < limit else None
+        self._is_behind = end is None and limit < len(buffer)
         if end is None:
-            if len(buffer) - self._start > self._size_max:
+            if self._at - self._start > self._size_max:
                 raise JsonError("http: request body too large")
-            if not ended or self._start == len(buffer):
+            self._drop_taken()
+            if self._is_behind or not ended or not buffer:
                 return None
             end = len(buffer)
-        text = buffer[self._start : end].decode("utf-8", "surrogateescape")
+        value = bytes(memoryview(buffer)[self._start : end])
         self._start = self._at = end
+        self._drop_taken()
         self._depth = 0
         self._in_string = False
-        return text
+        return value
 
-    def _skip_space(self) -> None:
-        buffer, at = self._buffer, self._start
-        while at < len(buffer) and buffer[at] in _SPACE:
-            at += 1
-        self._start = self._at = at
-
-    def _end(self) -> int | None:
-        """Where the value ends; None: not here."""
+    def _end(self, limit: int) -> int | None:
+        """Where the value ends; None: not before `limit`."""
         buffer = self._buffer
         if not self._depth and not self._in_string:
             first = buffer[self._start]
             if first not in _OPENING and first != _QUOTE:
-                return self._scalar_end()
+                return self._scalar_end(limit)
         while True:
             pattern = _STRING_END if self._in_string else _STRUCTURE
-            match = pattern.search(buffer, self._at)
+            match = pattern.search(buffer, self._at, limit)
             if match is None:
-                self._at = len(buffer)
+                self._at = limit
                 return None
             at = self._at = match.end()
             found = buffer[at - 1]
             if self._in_string:
                 if found != _QUOTE:
-                    if at == len(buffer):
+                    if at == limit:
                         self._at -= 1  # what is escaped has not come
                         return None
                     self._at += 1
@@ -111,6 +120,7 @@ class ValueReader:
             if self._depth <= 0:
                 return self._at
 
-    def _scalar_end(self) -> int | None:
-        match = _SCALAR_END.search(self._buffer, self._start + 1)
+    def _scalar_end(self, limit: int) -> int | None:
+        match = _SCALAR_END.search(self._buffer, max(self._at, self._start + 1), limit)
+        self._at = limit
         return None if match is None else match.start()

@@ -19,6 +19,8 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 """Of a request whose body nobody wants."""
 BODY_KEPT_BYTES_MAX: Final = 1024
 """What a plain endpoint gets of it."""
+TIME_SLICE_S: Final = 0.002
+"""How long the messages of one stream are processed before the event loop serves others."""
 
 HeaderList = tuple[tuple[str, str], ...]
 

@@ -31,6 +31,8 @@ REQUEST_S_MAX: Final = 60.0
 IDLE_S_MAX: Final = 300.0
 WAITING_BYTES_MAX: Final = 256 * 1024
 """What a client may send while its last request is being answered."""
+MAX_CHUNKS_PER_TURN: Final = 256
+"""Of a chunked body, before the event loop serves others. A chunk may be a single byte."""
 LINGER_S: Final = 1.0
 """How long a client that is answered before it has sent all may take to see it. To close at once
 would let its system throw the answer away."""
@@ -64,6 +66,10 @@ class Http1Connection:
         self._lingering = False
         """All is said; what still comes is thrown away."""
         self._waiting_bytes = 0
+        self._is_held = False
+        """The service wants no more of the request for now."""
+        self._is_behind = False
+        """What has been received is not all parsed yet."""
         self.stuck = False
         """The socket does not take what was sent."""
         self.expect_end(IDLE_S_MAX)
@@ -90,7 +96,8 @@ class Http1Connection:
             self.expect_end(REQUEST_S_MAX)
             self._is_idle = False
         self._machine.receive_data(data)
-        self._advance()
+        if not self._is_behind:
+            self._advance()
 
     def ended(self) -> bool:
         """The client has sent its last byte. True: it has an answer to get still."""
@@ -112,6 +119,7 @@ class Http1Connection:
     def writable(self) -> None:
         """The socket takes more."""
         self.stuck = False
+        self._update_reading()
         exchange = self._websocket or self._exchange
         if exchange is not None and exchange.on_writable is not None:
             exchange.on_writable()
@@ -148,7 +156,13 @@ class Http1Connection:
             self._transport.write(b"".join(output) if len(output) > 1 else output[0])
 
     def hold_back(self, held: bool) -> None:
-        if held:
+        self._is_held = held
+        self._update_reading()
+
+    def _update_reading(self) -> None:
+        if self._transport.is_closing():
+            return
+        if self._is_held or self._is_behind or self.stuck:
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
@@ -199,7 +213,12 @@ class Http1Connection:
                 event = self._machine.next_event()
                 if isinstance(event, h11.Data):
                     body.append(bytes(event.data))
-                    continue
+                    if len(body) < MAX_CHUNKS_PER_TURN:
+                        continue
+                    self._pass_on(b"".join(body), ended=False)
+                    self._set_behind(True)
+                    asyncio.get_running_loop().call_soon(self._catch_up)
+                    return
                 if body and not isinstance(event, h11.EndOfMessage):
                     self._pass_on(b"".join(body), ended=False)
                     body.clear()
@@ -212,6 +231,15 @@ class Http1Connection:
                 body.clear()
         except h11.RemoteProtocolError as error:
             self._refuse(error)
+
+    def _catch_up(self) -> None:
+        if not self._transport.is_closing():
+            self._set_behind(False)
+            self._advance()
+
+    def _set_behind(self, is_behind: bool) -> None:
+        self._is_behind = is_behind
+        self._update_reading()
 
     def _take(self, event: object, body: bytes) -> None:
         if isinstance(event, h11.Request):

@@ -125,7 +125,8 @@ class PlainRequest:
 
     def hold_back(self, held: bool) -> None:
         stream = self._stream
-        if stream is not None and stream.refused is not held:
+        # While data waits to be sent, the flag stays: the sender clears it and calls `on_writable`.
+        if stream is not None and stream.refused is not held and (held or stream.pending is None):
             stream.refused = held
             if not held:
                 stream.connection.renew_window(stream)

@@ -23,7 +23,8 @@ from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessa
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
-from kvorum.rpc.http.exchange import FixedReceiver, HeaderList
+from kvorum.clock import monotonic_s
+from kvorum.rpc.http.exchange import TIME_SLICE_S, FixedReceiver, HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 
@@ -92,6 +93,10 @@ class WebSocket:
         self._over = False
         """Nothing more is sent."""
         self._line = b""
+        self._is_held = False
+        """The service wants no more messages for now."""
+        self._next_turn: asyncio.Handle | None = None
+        """Goes on with the frames that have been received."""
         self._deadline: asyncio.TimerHandle | None = None
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None
@@ -111,13 +116,32 @@ class WebSocket:
             self._receiver = receiver
 
     def receive(self, data: bytes) -> None:
+        self._machine.receive_data(data)
+        if not (self._is_held or self._next_turn):
+            self._read_frames()
+
+    def _read_frames(self) -> None:
+        self._next_turn = None
+        if self._is_held or self._transport.is_closing():
+            return
+        until_s = monotonic_s() + TIME_SLICE_S
         try:
-            self._machine.receive_data(data)
             for event in self._machine.events():
                 self._take(event)
+                if self._is_held:
+                    return
+                if monotonic_s() > until_s:
+                    self._read_frames_later()
+                    return
+            self._connection.hold_back(self._next_turn is not None)
         except RemoteProtocolError as error:
             self._close(error.event_hint or CloseConnection(CloseReason.PROTOCOL_ERROR))
             self._transport.close()
+
+    def _read_frames_later(self) -> None:
+        self._connection.hold_back(True)
+        if self._next_turn is None:
+            self._next_turn = asyncio.get_running_loop().call_soon(self._read_frames)
 
     def lost(self) -> None:
         self._over = True
@@ -178,7 +202,11 @@ class WebSocket:
         return True
 
     def hold_back(self, held: bool) -> None:
-        """What it asks comes in one piece."""
+        self._is_held = held
+        if held:
+            self._connection.hold_back(True)
+        else:
+            self._read_frames_later()
 
     def take_time(self) -> None:
         """It may take for ever from the beginning."""

@@ -22,7 +22,7 @@ VALUES = st.recursive(
 def all_of(reader: ValueReader, *, ended: bool = False) -> list[str]:
     found = []
     while (text := reader.take(ended=ended)) is not None:
-        found.append(text)
+        found.append(text.decode())
     return found
 
 
@@ -51,7 +51,7 @@ def test_a_value_is_there_with_its_last_byte() -> None:
         reader.feed(bytes([byte]))
         assert reader.take() is None
     reader.feed(body[-1:])
-    assert reader.take() == body.decode()
+    assert reader.take() == body
     assert reader.take(ended=True) is None
 
 
@@ -88,8 +88,8 @@ def test_values_that_were_taken_are_not_kept() -> None:
     reader = ValueReader(100)
     for _ in range(1000):
         reader.feed(b'{"a":1} {"b"')
-        assert reader.take() == '{"a":1}'
+        assert reader.take() == b'{"a":1}'
         assert reader.take() is None
         reader.feed(b":2}")
-        assert reader.take() == '{"b":2}'
+        assert reader.take() == b'{"b":2}'
     assert reader.size <= 20

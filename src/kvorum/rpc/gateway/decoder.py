@@ -1,0 +1,201 @@
+"""Turns JSON bodies into protobuf bytes, in a worker process if that may take long.
+
+A body of 4 MB can hold a million values and cost seconds. A thread would not protect the event
+loop: the JSON parser, the garbage collector and freeing the values all keep the GIL.
+
+Run as a module, this is the worker. It serves the socket on its standard input until that closes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+from google.protobuf.message import Error as ProtobufError
+
+from kvorum.errors import Code, StatusError, UnavailableError
+from kvorum.proto.versions import Version
+from kvorum.rpc.gateway.body import read_body
+from kvorum.rpc.gateway.decode import TOO_DEEP
+from kvorum.rpc.gateway.dialect import Dialect
+from kvorum.rpc.gateway.routes import routes
+from kvorum.rpc.grpc.frames import too_large
+
+MAX_INLINE_BYTES: Final = 32 * 1024
+MAX_INLINE_VALUES: Final = 2_000
+MAX_ERROR_CHARS: Final = 64 * 1024
+"""An error may quote a value of any length."""
+WORKER_IDLE_S: Final = 30.0
+_LENGTH_BYTES: Final = 4
+
+
+class BodyError(StatusError):
+    """The body is not the method's message, as opposed to a message that exceeds a limit."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(Code.INVALID_ARGUMENT, text)
+
+
+def is_cheap(body: bytes) -> bool:
+    """Whether `body` may be decoded on the event loop, whatever it holds."""
+    return len(body) <= MAX_INLINE_BYTES and sum(map(body.count, b",[{")) <= MAX_INLINE_VALUES
+
+
+def to_protobuf(kind: Any, body: bytes, dialect: Dialect, size_max: int) -> bytes:
+    """Return the message in `body` as gRPC would carry it.
+
+    Raises:
+        BodyError: it is no message of the class `kind`.
+        StatusError: it is too large, or nested too deeply.
+    """
+    try:
+        message = read_body(kind, body.decode("utf-8", "surrogateescape"), dialect)
+    except StatusError as error:
+        raise BodyError(error.message[:MAX_ERROR_CHARS]) from None
+    try:
+        raw: bytes = message.SerializeToString()
+    except (ProtobufError, RecursionError):
+        raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
+    if len(raw) > size_max:
+        raise too_large(len(raw), size_max)
+    return raw
+
+
+def from_protobuf(kind: Any, raw: bytes) -> Any:
+    """Parse `raw` as gRPC does, so that the log gets nothing that cannot be read back.
+
+    Raises:
+        StatusError: it is nested too deeply.
+    """
+    try:
+        return kind.FromString(raw)
+    except (ProtobufError, RecursionError):
+        raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
+
+
+class Decoder:
+    """Decodes the bodies of one gateway. Its worker starts on demand and exits when idle."""
+
+    def __init__(self, version: Version, size_max: int) -> None:
+        self._version = version
+        self._dialect = Dialect(version)
+        self._size_max = size_max
+        self._turn = asyncio.Lock()
+        self._worker: _Worker | None = None
+
+    def decode(self, kind: Any, body: bytes) -> bytes:
+        """Decode a body that `is_cheap`; see `to_protobuf`."""
+        return to_protobuf(kind, body, self._dialect, self._size_max)
+
+    def decode_later(self, kind: Any, body: bytes) -> asyncio.Task[bytes]:
+        """Decode any body in the worker. Cancel the task to give up."""
+        return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
+
+    async def _decode_in_worker(self, kind: Any, body: bytes) -> bytes:
+        arguments = kind.DESCRIPTOR.full_name, body, self._version, self._size_max
+        async with self._turn:
+            try:
+                if self._worker is None or not self._worker.is_usable:
+                    self._worker = _Worker()
+                result: bytes | str | tuple[int, str] = await self._worker.call(arguments)
+            except (OSError, EOFError) as error:
+                raise UnavailableError(f"the JSON decoder failed: {error}; try again") from None
+        if isinstance(result, bytes):
+            return result
+        raise BodyError(result) if isinstance(result, str) else StatusError(*result)
+
+
+class _Worker:
+    """One worker process, which takes one call at a time."""
+
+    def __init__(self) -> None:
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            try:
+                self._process = subprocess.Popen(
+                    [sys.executable, "-P", "-m", __name__],
+                    stdin=theirs.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+                )
+            except OSError:
+                self._socket.close()
+                raise
+        self._socket.setblocking(False)
+        self._loop = asyncio.get_running_loop()
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._is_over = asyncio.Event()
+        # A task, so that the process also ends when the loop shuts down.
+        self._owner = asyncio.create_task(self._end_when_over(), name="kvorum-json-worker")
+
+    @property
+    def is_usable(self) -> bool:
+        return not self._is_over.is_set() and self._process.poll() is None
+
+    async def call(self, arguments: tuple[Any, ...]) -> Any:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        try:
+            await self._loop.sock_sendall(self._socket, pickle.dumps(arguments))
+            size = int.from_bytes(await self._receive(_LENGTH_BYTES))
+            result = pickle.loads(await self._receive(size))
+        except BaseException:
+            self._is_over.set()  # its answer would go to the next caller
+            raise
+        self._idle_timer = self._loop.call_later(WORKER_IDLE_S, self._is_over.set)
+        return result
+
+    async def _receive(self, size: int) -> bytearray:
+        data = bytearray()
+        while len(data) < size:
+            chunk = await self._loop.sock_recv(self._socket, size - len(data))
+            if not chunk:
+                raise EOFError("its process has exited")
+            data += chunk
+        return data
+
+    async def _end_when_over(self) -> None:
+        try:
+            await self._is_over.wait()
+        finally:
+            self._is_over.set()
+            self._process.kill()
+            try:
+                await asyncio.to_thread(self._process.wait)
+            finally:
+                self._socket.close()
+
+
+def _serve(connection: socket.socket) -> None:
+    requests = connection.makefile("rb")
+    while True:
+        name, body, version, size_max = pickle.load(requests)
+        kind = next(
+            route.request
+            for route in routes(version).values()
+            if route.request.DESCRIPTOR.full_name == name
+        )
+        result: bytes | str | tuple[int, str]
+        try:
+            result = to_protobuf(kind, body, Dialect(version), size_max)
+        except BodyError as error:
+            result = error.message
+        except StatusError as error:
+            result = error.status, error.message
+        answer = pickle.dumps(result)
+        connection.sendall(len(answer).to_bytes(_LENGTH_BYTES) + answer)
+
+
+if __name__ == "__main__":
+    # Signals to the process group are meant for the member, which lets its requests finish.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    with suppress(EOFError, ConnectionError, pickle.UnpicklingError):  # the member has gone
+        _serve(socket.socket(fileno=0))
