@@ -82,6 +82,7 @@ class Http1Connection:
     # For the listener.
 
     def receive(self, data: bytes) -> None:
+        self._next_request()  # the client may be quicker than the callback from `answered`
         if self._websocket is not None:
             self._websocket.receive(data)
             return
@@ -194,7 +195,8 @@ class Http1Connection:
     # Requests.
 
     def _next_request(self) -> None:
-        if self._transport.is_closing() or self._machine.our_state is not h11.DONE:
+        is_done = self._machine.our_state is self._machine.their_state is h11.DONE
+        if not is_done or self._transport.is_closing():
             return
         self._waiting_bytes = 0
         self._machine.start_next_cycle()

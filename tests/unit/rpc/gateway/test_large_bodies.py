@@ -16,6 +16,7 @@ from wsproto.events import TextMessage
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway import decoder, stream, values
 from kvorum.rpc.gateway.values import ValueReader
+from kvorum.rpc.http.http1 import WAITING_BYTES_MAX
 from tests.seeds import seeds
 from tests.unit.rpc.gateway.test_websocket import opened
 from tests.unit.rpc.gateway_peer import (
@@ -106,7 +107,17 @@ async def test_the_worker_answers_as_the_event_loop_does(
     version: Version, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = base64.b64encode(b"k" * (SIZE_MAX + 1)).decode()
-    samples = [b'"a2V5"', b'"\xff"', b"7", b'"7"', b"null", b"[1]", b"{}", b"x", b'"%b"' % large.encode()]
+    samples = [
+        b'"a2V5"',
+        b'"\xff"',
+        b"7",
+        b'"7"',
+        b"null",
+        b"[1]",
+        b"{}",
+        b"x",
+        b'"%b"' % large.encode(),
+    ]
     async with serve(version) as server:
         for seed in seeds(40):
             rng = random.Random(seed)
@@ -168,3 +179,18 @@ async def test_a_number_of_5000_digits_is_a_bad_request(version: Version, body: 
     async with serve(version) as server:
         status, answer = await (await server.connect()).ask(RANGE, body % ("9" * 5000))
         assert (status, json.loads(answer)["code"]) == (400, 3)
+
+
+async def test_a_large_request_right_after_a_response_is_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(stream, "monotonic_s", lambda: 0.0)  # the first is answered at once
+    async with serve() as server:
+        client = await server.connect()
+        assert (await client.ask(RANGE, "{}"))[0] == 200
+        (connection,) = server.listener.connections
+        head = f"POST {KEEP_ALIVE} HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n"
+        for padding in (0, WAITING_BYTES_MAX):  # in one turn of the loop
+            body = '{"ID":1}' + " " * padding
+            connection.data_received((head % len(body) + body).encode())
+        assert [(await client.answer())[0] for _ in range(2)] == [200, 200]
