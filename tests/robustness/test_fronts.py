@@ -9,6 +9,7 @@ import resource
 import select
 import signal
 import socket
+import ssl
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,11 +17,12 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
+from tests.certificates import Certificates, Pair
 from tests.cluster import wait_for
 from tests.interop.test_front_processes import DEADLINE_S, FRONT, are_gone, fronts_of, handled
 from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import RawHttp2, grpc_frame
-from tests.servers import Server, is_healthy, start_server
+from tests.servers import Server, free_port, is_healthy, start_server
 
 ONE_FRONT = ["--front-processes=1"]
 RANGE = "/etcdserverpb.KV/Range"
@@ -241,3 +243,36 @@ def test_the_figures_of_the_process_count_its_fronts(server: Server) -> None:
         shown = dict(line.rsplit(" ", 1) for line in answer.read().decode().splitlines())
     resident = float(shown["process_resident_memory_bytes"])
     assert resident == pytest.approx(server.memory_bytes(), rel=0.1)
+
+
+def test_a_restarted_front_serves_tls_while_the_files_are_unusable(tmp_path: Path) -> None:
+    def is_served(pair: Pair) -> bool:
+        context = ssl.create_default_context(cafile=certificates.ca)
+        context.load_cert_chain(*pair)
+        url = f"https://127.0.0.1:{server.client_port}/version"
+        try:
+            with urllib.request.urlopen(url, context=context, timeout=DEADLINE_S):
+                return True
+        except OSError:
+            return False
+
+    certificates = Certificates(tmp_path)
+    (cert, key), crl = certificates.server, certificates.crl()
+    flags = [*ONE_FRONT, f"--cert-file={cert}", f"--key-file={key}", f"--client-crl-file={crl}"]
+    flags.append(f"--trusted-ca-file={certificates.ca}")
+    schemes = ("http", "https")
+    with start_server(extra_flags=flags, client_schemes=schemes, client_port=free_port()) as server:
+        wait_for(lambda: "ready to serve" in server.log_text() or None, DEADLINE_S, "no start")
+        certificates.crl(certificates.peer)
+        wait_for(lambda: "loaded TLS files" in server.log_text() or None, DEADLINE_S, "no reload")
+        key.write_text("half written")
+        crl.unlink()
+        (front,) = fronts_of(server.pid)
+        os.kill(front, signal.SIGKILL)
+        wait_for(lambda: are_gone([front]), DEADLINE_S, "the front stays")
+        assert is_served(certificates.client)
+        assert not is_served(certificates.peer)
+        certificates.pair("server")
+        certificates.crl(certificates.client)
+        assert is_served(certificates.peer)
+        assert not is_served(certificates.client)

@@ -199,7 +199,7 @@ class Serving:
 
     def _client_listeners(self, config: Config, api: MemberPort) -> list[Listener | Fronts]:
         app, log, sockets = self._endpoints.client, self._log, self._sockets
-        gateway = Gateway(self.services, config.version)
+        gateway = self._gateway = Gateway(self.services, config.version)
         enabled = gateway if config.enable_grpc_gateway else None
         access = Access(config.cors, config.host_whitelist)
         apart = bool(sockets.http)
@@ -238,7 +238,7 @@ class Serving:
         from kvorum.rpc.fronts.supervisor import Fronts  # noqa: PLC0415 - few members have them
 
         sockets = self._sockets
-        secured = map(sockets.secured.get, sockets.client)
+        secured = list(map(sockets.secured.get, sockets.client))
         setup = Setup(
             config=config,
             ports=[how and how.allows_plain for how in secured],
@@ -256,6 +256,7 @@ class Serving:
             server=api,
             listener=listener,
             log=self._log,
+            tls=next((how.server for how in secured if how), None),
         )
         self._endpoints.fronts_usage = fronts.usage
         return fronts
@@ -291,6 +292,7 @@ class Serving:
         self._endpoints.pauses.stop()
         for listener in (*self.client, self.metrics):
             await listener.stop()
+        await self._gateway.decoder.close()
         if self._tracing is not None:
             await self._tracing.close()
         if self._auditing is not None:

@@ -10,8 +10,12 @@ Source: etcd client/pkg/transport; checked against 3.5.1 and 3.6.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator
-from datetime import datetime
+from collections import OrderedDict
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
+from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from cryptography import x509
@@ -29,6 +33,8 @@ if TYPE_CHECKING:
 
 PROTOCOLS: Final = ("h2", "http/1.1")
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+MAX_REMEMBERED_CHAINS: Final = 65_536
+"""A client whose chain has been forgotten cannot resume its TLS 1.2 session."""
 
 
 class Loaded(NamedTuple):
@@ -39,19 +45,46 @@ class Loaded(NamedTuple):
     """Our own, and those of the CAs."""
 
 
+class _Chain(NamedTuple):
+    """What can change about a chain of certificates after a handshake has verified it."""
+
+    serials: tuple[int, ...]
+    valid_until: datetime
+
+
 class _Side:
     """What both sides have.
 
     The handshake checks with the CAs who is at the other end, and `admit` with the other rules.
     """
 
-    def __init__(self, info: TlsInfo, loaded: Reloaded[Loaded], log: Logger) -> None:
+    def __init__(
+        self,
+        info: TlsInfo,
+        files: tuple[str, ...],
+        load: Callable[[TlsInfo], Loaded],
+        log: Logger,
+        fallback: TlsInfo | None = None,
+    ) -> None:
         self.info = info
-        self._loaded = loaded
+        self._loaded = Reloaded(
+            files, partial(load, info), log, partial(load, fallback) if fallback else None
+        )
         self._revoked: Reloaded[dict[int, datetime]] | None = None
         if info.crl_file:
-            serials = Reloaded([info.crl_file], lambda: revoked_serials(info.crl_file), log)
-            self._revoked = serials
+            self._revoked = Reloaded(
+                [info.crl_file],
+                partial(revoked_serials, info.crl_file),
+                log,
+                partial(revoked_serials, fallback.crl_file) if fallback else None,
+            )
+
+    def usable_files(self) -> dict[str, bytes]:
+        """What the files held when they were last usable, by path."""
+        return self._loaded.contents() | (self._revoked.contents() if self._revoked else {})
+
+    def _chain(self, tls: ssl.SSLObject) -> _Chain:
+        return _read_chain(tls)
 
     def context(self) -> ssl.SSLContext:
         """For one handshake."""
@@ -78,7 +111,7 @@ class _Side:
             raise PermissionError("client certificate authentication failed")
         if self._revoked is not None:
             revoked = self._revoked.now()
-            for serial in _serials(tls):
+            for serial in self._chain(tls).serials:
                 if serial in revoked:
                     raise PermissionError(f"transport: certificate serial {serial:x} revoked")
         return holder
@@ -87,13 +120,46 @@ class _Side:
 class TlsServer(_Side):
     """What a listener speaks TLS with.
 
+    Args:
+        info: the files and the rules.
+        log: told of the files.
+        fallback: names copies of the files, which are used until those of `info` can be.
+
     Raises (when it is made):
         ConfigError: a file cannot be used.
     """
 
-    def __init__(self, info: TlsInfo, log: Logger) -> None:
+    def __init__(self, info: TlsInfo, log: Logger, fallback: TlsInfo | None = None) -> None:
         files = (info.cert_file, info.key_file, info.trusted_ca_file)
-        super().__init__(info, Reloaded(files, lambda: _load_server(info), log), log)
+        super().__init__(info, files, _load_server, log, fallback)
+        self._chains: OrderedDict[bytes, _Chain] = OrderedDict()
+        """Of clients that may resume a session, by the digest of their certificate."""
+        self._chains_lock = Lock()
+
+    def admit(self, tls: ssl.SSLObject) -> Holder:
+        """Who the client is.
+
+        Raises:
+            PermissionError: its certificate has expired, was revoked, or is somebody else's.
+        """
+        if tls.session_reused and self.info.wants_certificate:
+            if self._chain(tls).valid_until < datetime.now(UTC):
+                raise PermissionError("tls: the certificate of a resumed session has expired")
+        elif self.info.wants_certificate and tls.version() == "TLSv1.2":
+            # OpenSSL checks nothing on resumption, and `ssl` cannot turn its session cache off.
+            digest, chain = _digest(tls), _read_chain(tls)
+            with self._chains_lock:
+                self._chains[digest] = chain
+                self._chains.move_to_end(digest)
+                if len(self._chains) > MAX_REMEMBERED_CHAINS:
+                    self._chains.popitem(last=False)
+        return super().admit(tls)
+
+    def _chain(self, tls: ssl.SSLObject) -> _Chain:
+        chain = self._chains.get(_digest(tls)) if tls.session_reused else _read_chain(tls)
+        if chain is None:
+            raise PermissionError("tls: the session is too old to be resumed")
+        return chain
 
 
 class TlsClient(_Side):
@@ -105,7 +171,7 @@ class TlsClient(_Side):
 
     def __init__(self, info: TlsInfo, log: Logger) -> None:
         files = (*info.own_client_pair, info.trusted_ca_file)
-        super().__init__(info, Reloaded(files, lambda: _load_client(info), log), log)
+        super().__init__(info, files, _load_client, log)
 
 
 def _load_server(info: TlsInfo) -> Loaded:
@@ -119,7 +185,7 @@ def _load_server(info: TlsInfo) -> Loaded:
     context.options |= ssl.OP_NO_RENEGOTIATION
     # As in Go the client chooses. OpenSSL prefers AES-256, and takes longer for each handshake.
     context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
-    context.num_tickets = 0  # whoever comes again shows the certificate again
+    context.num_tickets = 0  # no resumption in TLS 1.3; `TlsServer.admit` checks that of TLS 1.2
     context.set_alpn_protocols(PROTOCOLS)
     cas = []
     if info.wants_certificate:
@@ -178,17 +244,27 @@ def _set_limits(context: ssl.SSLContext, info: TlsInfo) -> None:
         ) from None
 
 
-def _serials(tls: ssl.SSLObject) -> Iterator[int]:
-    """Serial numbers of the certificates that the other side has shown, its own first."""
-    side: Any = tls
-    if hasattr(side, "get_unverified_chain"):  # from Python 3.13 on
-        chain = side.get_unverified_chain()
-    else:
-        # None when a client of TLS 1.2 goes on with a session: it has shown nothing again.
-        chain = [one.public_bytes(_DER) for one in side._sslobj.get_unverified_chain() or ()]
-    for certificate in (tls.getpeercert(binary_form=True), *chain):
-        assert certificate is not None
-        yield x509.load_der_x509_certificate(certificate).serial_number
+def _digest(tls: ssl.SSLObject) -> bytes:
+    return sha256(tls.getpeercert(binary_form=True) or b"").digest()
+
+
+def _read_chain(tls: ssl.SSLObject) -> _Chain:
+    """Read what the other side has shown in a full handshake."""
+
+    own = tls.getpeercert(binary_form=True) or b""
+
+    def parse(method: str) -> list[x509.Certificate]:
+        side: Any = tls
+        if hasattr(side, method):  # from Python 3.13 on
+            chain = getattr(side, method)()
+        else:
+            chain = [cert.public_bytes(_DER) for cert in getattr(side._sslobj, method)() or ()]
+        return [x509.load_der_x509_certificate(cert) for cert in (own, *chain)]
+
+    return _Chain(
+        tuple(cert.serial_number for cert in parse("get_unverified_chain")),
+        min(cert.not_valid_after_utc for cert in parse("get_verified_chain")),
+    )
 
 
 _DER: Final = 2

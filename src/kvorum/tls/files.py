@@ -12,9 +12,8 @@ from tempfile import NamedTemporaryFile
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.errors import ConfigError
-from kvorum.tls.inspecting import Certificate, inspect
+from kvorum.tls.inspecting import Certificate, inspect, is_current, signers
 from kvorum.tls.pem import read_certs, read_crl, read_key
-from kvorum.tls.signing import is_signed_by
 
 
 def check_pair(
@@ -57,8 +56,8 @@ def load_pair(context: ssl.SSLContext, cert_file: str, key_file: str, ca_file: s
     """
     chain = read_certs(Path(cert_file))
     known = read_certs(Path(ca_file)) if ca_file and len(chain) == 1 else []
-    while found := [ca for ca in known if ca not in chain and is_signed_by(chain[-1], ca)]:
-        chain.append(found[0])
+    while found := [ca for ca in signers(chain[-1], known) if ca not in chain and is_current(ca)]:
+        chain.append(max(found, key=lambda ca: ca.not_valid_after_utc))
     if len(chain) > 1:
         # OpenSSL takes them from a file alone. (Not every Python has `os.memfd_create`.)
         with suppress(OSError), NamedTemporaryFile() as file:

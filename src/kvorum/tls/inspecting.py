@@ -114,19 +114,19 @@ def _problems(
 def _trust_problems(
     chain: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate] | None
 ) -> list[str]:
-    """Follow the signatures to a CA that is trusted."""
-    cert, between = chain[0], list(chain[1:])
+    """Follow the signatures to a trusted CA. As in a handshake, any valid one will do."""
+    cert = chain[0]
     if trusted is None or cert in trusted:
         return []
-    while True:
-        signer = _signer(cert, trusted)
-        if signer is not None:
-            return _time_problems(signer, f"the CA {_common_name(signer.subject)!r}")
-        signer = _signer(cert, between)
-        if signer is None:
-            break
-        between.remove(signer)
-        cert = signer
+    reached = [cert]
+    for signed in reached:
+        reached.extend(ca for ca in signers(signed, chain[1:]) if ca not in reached)
+    anchors = [ca for signed in reached for ca in signers(signed, trusted)]
+    if any(map(is_current, anchors)):
+        return []
+    if anchors:
+        return _time_problems(anchors[0], f"the CA {_common_name(anchors[0].subject)!r}")
+    cert = reached[-1]
     issuer = _common_name(cert.issuer)
     if any(ca.subject == cert.issuer for ca in trusted):
         return [f"it was signed by another CA that is called {issuer!r} too"]
@@ -134,8 +134,16 @@ def _trust_problems(
     return [f"it was signed by {issuer!r}, which is not trusted (trusted: {known})"]
 
 
-def _signer(cert: x509.Certificate, among: Sequence[x509.Certificate]) -> x509.Certificate | None:
-    return next((ca for ca in among if _usages(ca) == _CA and is_signed_by(cert, ca)), None)
+def signers(cert: x509.Certificate, among: Sequence[x509.Certificate]) -> list[x509.Certificate]:
+    """Return the CAs that signed `cert`. There are several if one was renewed with its key."""
+    # A certificate of version 1 has no extensions, so it cannot say that it is a CA.
+    cas = (ca for ca in among if _usages(ca) == _CA or ca.version is x509.Version.v1)
+    return [ca for ca in cas if is_signed_by(cert, ca)]
+
+
+def is_current(cert: x509.Certificate) -> bool:
+    """Whether the present is within its validity period."""
+    return not _time_problems(cert, "it")
 
 
 def _time_problems(cert: x509.Certificate, subject: str) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import datetime
 from pathlib import Path
 from typing import TypeAlias
@@ -20,6 +21,7 @@ from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 
 KEY_MODE = 0o600
+_PEM_CRL_START = re.compile(rb"(?=-----BEGIN X509 CRL-----)")
 
 SigningKey: TypeAlias = (
     ec.EllipticCurvePrivateKey
@@ -78,6 +80,8 @@ def write_certs(path: Path, certs: list[x509.Certificate]) -> None:
 def read_crl(path: Path) -> dict[int, datetime]:
     """Serial numbers of revoked certificates, and since when they are; none without a file.
 
+    A PEM file may hold several lists, one for each CA.
+
     Raises:
         ConfigError, OSError
     """
@@ -85,12 +89,12 @@ def read_crl(path: Path) -> dict[int, datetime]:
         content = path.read_bytes()
     except FileNotFoundError:
         return {}
-    is_pem = content.startswith(b"-----")
+    blocks = _PEM_CRL_START.split(content)[1:]
     try:
-        crl = x509.load_pem_x509_crl(content) if is_pem else x509.load_der_x509_crl(content)
+        crls = list(map(x509.load_pem_x509_crl, blocks)) or [x509.load_der_x509_crl(content)]
     except ValueError:
         raise ConfigError(f"{path}: this is no list of revoked certificates") from None
-    return {one.serial_number: one.revocation_date_utc for one in crl}
+    return {one.serial_number: one.revocation_date_utc for crl in crls for one in crl}
 
 
 def read_key(path: Path) -> SigningKey:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from hashlib import sha256
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
@@ -36,17 +35,29 @@ class Reloaded(Generic[T]):
         paths: the files; empty ones are left out.
         make: makes the value. Its errors name the file.
         log: told of what was loaded.
+        fallback: makes the first value if the files cannot be used.
 
     Raises:
         ConfigError: the first value cannot be made.
     """
 
-    def __init__(self, paths: Iterable[str], make: Callable[[], T], log: Logger) -> None:
+    def __init__(
+        self,
+        paths: Iterable[str],
+        make: Callable[[], T],
+        log: Logger,
+        fallback: Callable[[], T] | None = None,
+    ) -> None:
         self._paths = tuple(filter(None, paths))
         self._make = make
         self._log = log
-        self._digests = self._read()
-        self._value = self._made()
+        try:
+            self._contents = self._read()
+            self._value = self._made()
+        except ConfigError:
+            if fallback is None:
+                raise
+            self._contents, self._value = {}, fallback()
         self._stamps: Stamps | None = None
         self._refused: Stamps = ()
         self._retry_s = 0.0
@@ -61,12 +72,17 @@ class Reloaded(Generic[T]):
                 self._renew(stamps)
         return self._value
 
+    def contents(self) -> dict[str, bytes]:
+        """What the files held when they were last usable, by path."""
+        self.now()
+        return self._contents
+
     def _renew(self, stamps: Stamps) -> None:
         if stamps == self._refused and monotonic_s() < self._retry_s:
             return
         try:
-            digests = self._read()
-            if digests != self._digests:
+            contents = self._read()
+            if contents != self._contents:
                 self._value = self._made()
                 self._log.info("loaded TLS files anew", files=list(self._paths))
         except ConfigError as error:
@@ -75,8 +91,8 @@ class Reloaded(Generic[T]):
                 self._told = str(error)
                 self._log.warn("cannot load TLS files anew; what was loaded stays", error=error)
             return
-        self._digests, self._told = digests, ""
-        newest_ms = max(stamp[2] for stamp in stamps if stamp) // 1_000_000
+        self._contents, self._told = contents, ""
+        newest_ms = max((stamp[2] for stamp in stamps if stamp), default=0) // 1_000_000
         if unix_ms() - newest_ms > SETTLED_MS:
             self._stamps = stamps
 
@@ -92,8 +108,8 @@ class Reloaded(Generic[T]):
     def _look(self) -> Stamps:
         return tuple(map(_stamp, self._paths))
 
-    def _read(self) -> tuple[bytes, ...]:
-        return tuple(sha256(read_file(path)).digest() for path in self._paths)
+    def _read(self) -> dict[str, bytes]:
+        return {path: read_file(path) for path in self._paths}
 
 
 def read_file(path: str) -> bytes:

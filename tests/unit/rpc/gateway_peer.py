@@ -227,6 +227,7 @@ class GatewayServer:
         for writer in self._writers:
             writer.close()
         await self.listener.stop()
+        await self.gateway.decoder.close()
 
 
 async def _plain(request: HttpRequest) -> HttpResponse:

@@ -101,3 +101,8 @@ def test_whatever_a_library_makes_of_a_damaged_file_the_value_stays(
     assert value.now() == "made"
     with pytest.raises(ConfigError, match=f"{path}: it cannot be used"):
         Reloaded([str(path)], make, NO_LOG)
+
+
+def test_a_value_without_files_stays() -> None:
+    value = Reloaded(["", ""], object, NO_LOG)
+    assert value.now() is value.now()

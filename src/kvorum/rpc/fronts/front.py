@@ -294,7 +294,7 @@ class FrontListener(Listener):
         if any(allows_plain is not None for allows_plain in ports.values()):
             from kvorum.tls.contexts import TlsServer  # noqa: PLC0415 - 100 ms that only TLS needs
 
-            server = TlsServer(setup.tls, log)
+            server = TlsServer(setup.tls, log, setup.tls_fallback)
             secured = {
                 port: Secured(server, allows_plain=allows_plain)
                 for port, allows_plain in ports.items()

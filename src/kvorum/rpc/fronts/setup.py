@@ -37,3 +37,5 @@ class Setup(NamedTuple):
     connections_max: float
     unary: frozenset[bytes]
     """Paths of the methods whose calls can go as records; of all others they go as streams."""
+    tls_fallback: TlsInfo | None = None
+    """Names inherited copies of the TLS files, as they were when the member could last use them."""

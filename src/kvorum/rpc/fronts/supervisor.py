@@ -14,7 +14,10 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, cast
+from contextlib import ExitStack
+from dataclasses import replace
+from tempfile import TemporaryFile
+from typing import IO, TYPE_CHECKING, Any, Final, cast
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
@@ -39,8 +42,13 @@ from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
 from kvorum.rpc.unix_sockets import remove_file
 from kvorum.server.ports.clients import KeyValuePort
+from kvorum.tls.info import TlsInfo
+
+if TYPE_CHECKING:
+    from kvorum.tls.contexts import TlsServer
 
 FRONT: Final = "kvorum.rpc.fronts.front"
+SHARED_MEMORY: Final = "/dev/shm"
 AGAIN_S: Final = 1.0
 """Time between two starts of a front that dies again and again."""
 SILENT_S_MAX: Final = 10.0
@@ -60,6 +68,7 @@ class Fronts:
         server: answers plain requests many at a time.
         listener: serves what comes as streams; it has no port of its own.
         log: also of what the fronts have to say.
+        tls: of the ports. A front starts with what it has loaded if the files are unusable.
     """
 
     def __init__(
@@ -72,7 +81,9 @@ class Fronts:
         server: KeyValuePort,
         listener: Listener,
         log: Logger,
+        tls: TlsServer | None = None,
     ) -> None:
+        self._tls = tls
         self._count = count
         self._ports = ports
         self._setup = setup
@@ -100,6 +111,7 @@ class Fronts:
         """
         for _ in range(self._count):
             self._begin()
+        self._follow_tls_files()
         if not all(await asyncio.gather(*(front.ready for front in self._fronts))):
             raise ConfigError(
                 "a front process has ended at its start; see the standard error output, "
@@ -123,9 +135,30 @@ class Fronts:
     def _begin(self) -> None:
         if not self._is_stopping:
             calls = FrontCalls(self._app, self._server)
-            self._fronts.add(
-                Front(calls, self._listener, self._ports, self._setup, self._log, self._gone)
-            )
+            with ExitStack() as stack:
+                setup, copies = self._setup, {}
+                if self._tls is not None:
+                    files = self._tls.usable_files()
+                    copies = {path: _copy(content, stack) for path, content in files.items()}
+                    setup = setup._replace(tls_fallback=_with_copies(setup.tls, copies))
+                descriptors = tuple(copies.values())
+                self._fronts.add(
+                    Front(
+                        calls,
+                        self._listener,
+                        self._ports,
+                        setup,
+                        self._log,
+                        self._gone,
+                        descriptors,
+                    )
+                )
+
+    def _follow_tls_files(self) -> None:
+        # The fronts do the handshakes. A fallback older than theirs could undo a revocation.
+        if self._tls is not None and not self._is_stopping:
+            self._tls.usable_files()
+            asyncio.get_running_loop().call_later(BEAT_S, self._follow_tls_files)
 
     def _gone(self, front: Front) -> None:
         self._fronts.discard(front)
@@ -145,6 +178,33 @@ class Fronts:
             self._begin_later(AGAIN_S)
 
 
+def _unnamed_file() -> IO[bytes]:
+    """Open a file for a private key: in memory, if at all possible."""
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("tls"), "wb")
+    return TemporaryFile(dir=SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None)
+
+
+def _copy(content: bytes, stack: ExitStack) -> int:
+    file = stack.enter_context(_unnamed_file())
+    file.write(content)
+    file.flush()
+    return file.fileno()
+
+
+def _with_copies(info: TlsInfo, copies: Mapping[str, int]) -> TlsInfo:
+    paths = {path: f"/proc/self/fd/{descriptor}" for path, descriptor in copies.items()}
+    return replace(
+        info,
+        cert_file=paths[info.cert_file],
+        key_file=paths[info.key_file],
+        trusted_ca_file=paths.get(info.trusted_ca_file, ""),
+        crl_file=paths.get(info.crl_file, ""),
+        client_cert_file="",
+        client_key_file="",
+    )
+
+
 class Front:
     """One front process, as long as that lives. To start one costs 1 to 2 ms on the loop.
 
@@ -162,6 +222,7 @@ class Front:
         setup: Setup,
         log: Logger,
         on_gone: Callable[[Front], None],
+        files: Sequence[int] = (),
     ) -> None:
         self.began_s = monotonic_s()
         self.cpu_s = self.resident_bytes = 0.0
@@ -184,7 +245,7 @@ class Front:
                 [sys.executable, "-P", "-m", FRONT, *map(str, inherited)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                pass_fds=inherited,
+                pass_fds=(*inherited, *files),
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
             )
         self.pid = self._process.pid

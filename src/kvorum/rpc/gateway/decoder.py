@@ -98,6 +98,11 @@ class Decoder:
         """Decode any body in the worker. Cancel the task to give up."""
         return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
 
+    async def close(self) -> None:
+        """End the worker, if there is one."""
+        if self._worker is not None:
+            await self._worker.close()
+
     async def _decode_in_worker(self, kind: Any, body: bytes) -> bytes:
         arguments = kind.DESCRIPTOR.full_name, body, self._version, self._size_max
         async with self._turn:
@@ -151,6 +156,10 @@ class _Worker:
             raise
         self._idle_timer = self._loop.call_later(WORKER_IDLE_S, self._is_over.set)
         return result
+
+    async def close(self) -> None:
+        self._is_over.set()
+        await asyncio.wait([self._owner])
 
     async def _receive(self, size: int) -> bytearray:
         data = bytearray()

@@ -1,0 +1,150 @@
+"""Chains of certificates: renewed CAs, revocation lists, and resumed sessions."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import permutations
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from kvorum.errors import ConfigError
+from kvorum.logs.logger import NO_LOG
+from kvorum.tls import contexts
+from kvorum.tls.contexts import TlsServer
+from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
+from kvorum.tls.signing import Signer, new_key
+from tests.certificates import Certificates, Pair
+from tests.unit.tls.test_contexts import info
+
+
+class Identity:
+    """A name and a key, for which any number of certificates can be issued."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.key = x509.Name.from_rfc4514_string(f"CN={name}"), new_key()
+        self.is_ca = name != "leaf"
+
+    def certificate(self, issuer: Identity, days_left: int = 30) -> x509.Certificate:
+        now = datetime.now(UTC)
+        return (
+            x509.CertificateBuilder(issuer.name, self.name, self.key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(now - timedelta(days=9))
+            .not_valid_after(now + timedelta(days=days_left))
+            .add_extension(x509.BasicConstraints(self.is_ca, None), critical=True)
+            .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
+            .sign(issuer.key, SHA256())
+        )
+
+
+ROOT, INTERMEDIATE, LEAF = map(Identity, ("root", "intermediate", "leaf"))
+
+
+def write(
+    folder: Path, chain: list[x509.Certificate], cas: list[x509.Certificate]
+) -> tuple[Pair, Path]:
+    pair, ca = Pair(folder / "leaf.crt", folder / "leaf.key"), folder / "cas.crt"
+    write_certs(pair.cert, chain)
+    write_key(pair.key, LEAF.key)
+    write_certs(ca, cas)
+    return pair, ca
+
+
+def client_context(pair: Pair, ca: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(ca)
+    context.load_cert_chain(*pair)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return context
+
+
+def connect(
+    server: TlsServer, client: ssl.SSLContext, session: ssl.SSLSession | None = None
+) -> tuple[ssl.SSLObject, ssl.SSLObject]:
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = (
+        client.wrap_bio(down, up, server_hostname="localhost", session=session),
+        server.context().wrap_bio(up, down, server_side=True),
+    )
+    for end in ends * 4:
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    return ends
+
+
+def test_any_valid_chain_is_enough_whatever_the_order_of_the_cas(tmp_path: Path) -> None:
+    expired = [ROOT.certificate(ROOT, -1), INTERMEDIATE.certificate(ROOT, -1)]
+    chain = [LEAF.certificate(INTERMEDIATE), INTERMEDIATE.certificate(ROOT)]
+    for cas in permutations([*expired, ROOT.certificate(ROOT)]):
+        TlsServer(info(*write(tmp_path, chain, list(cas)), has_common_ca=True), NO_LOG)
+    with pytest.raises(ConfigError, match="has expired"):
+        TlsServer(info(*write(tmp_path, chain, expired), has_common_ca=True), NO_LOG)
+
+
+def test_a_server_does_not_send_the_expired_one_of_two_cas(tmp_path: Path) -> None:
+    root = ROOT.certificate(ROOT)
+    cas = [INTERMEDIATE.certificate(ROOT, -1), INTERMEDIATE.certificate(ROOT), root]
+    pair, ca = write(tmp_path, [LEAF.certificate(INTERMEDIATE)], cas)
+    write_certs(tmp_path / "root.crt", [root])
+    server = TlsServer(info(pair, ca), NO_LOG)
+    _, accepted = connect(server, client_context(pair, tmp_path / "root.crt"))
+    assert server.admit(accepted).common_name == "leaf"
+
+
+@pytest.mark.parametrize("has_ticket", [True, False], ids=["ticket", "session id"])
+@pytest.mark.parametrize("fault", ["leaf expired", "CA expired", "CA revoked"])
+def test_a_resumed_session_is_checked_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, has_ticket: bool
+) -> None:
+    class Later:
+        @staticmethod
+        def now(zone: Any) -> datetime:
+            return datetime.now(zone) + timedelta(days=2)
+
+    chain = [
+        LEAF.certificate(INTERMEDIATE, 1 if fault == "leaf expired" else 30),
+        INTERMEDIATE.certificate(ROOT, 1 if fault == "CA expired" else 30),
+    ]
+    pair, ca = write(tmp_path, chain, [ROOT.certificate(ROOT)])
+    crl = Certificates(tmp_path).crl()
+    server = TlsServer(replace(info(pair, ca), crl_file=str(crl)), NO_LOG)
+    client = client_context(pair, ca)
+    if not has_ticket:
+        client.options |= ssl.OP_NO_TICKET
+    first, accepted = connect(server, client)
+    server.admit(accepted)
+    _, resumed = connect(server, client, first.session)
+    assert resumed.session_reused
+    assert server.admit(resumed).common_name == "leaf"
+
+    if fault == "CA revoked":
+        signed = Signer(read_certs(ca)[0], ROOT.key).sign_crl(
+            {chain[1].serial_number: datetime.now(UTC)}
+        )
+        crl.write_bytes(signed.public_bytes(Encoding.PEM))
+    else:
+        monkeypatch.setattr(contexts, "datetime", Later)
+    with pytest.raises(PermissionError, match=fault.split()[1]):
+        server.admit(connect(server, client, first.session)[1])
+
+
+def test_every_revocation_list_of_a_file_counts(tmp_path: Path) -> None:
+    authorities = [Certificates(tmp_path / name) for name in ("a", "b")]
+    lists = [authority.crl(authority.client).read_bytes() for authority in authorities]
+    path = tmp_path / "all.crl"
+    path.write_bytes(b"a comment\n" + b"".join(lists))
+    serials = {read_certs(authority.client.cert)[0].serial_number for authority in authorities}
+    assert read_crl(path).keys() == serials
+    path.write_bytes(b"".join(lists))
+    assert read_crl(path).keys() == serials
+    path.write_bytes(b"".join(lists)[:-40])
+    with pytest.raises(ConfigError):
+        read_crl(path)
