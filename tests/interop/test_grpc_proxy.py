@@ -14,9 +14,10 @@ import pytest
 
 from kvorum.cli.etcd.proxy_flags import FLAGS
 from kvorum.client import Client, TlsOptions, compare_value, op_delete, op_get, op_put, prefix_range
-from kvorum.client.calls.methods import WATCH
+from kvorum.client.calls.methods import WATCH, Method
 from kvorum.errors import CompactedError, LeaseNotFoundError, PermissionDeniedError
 from kvorum.proto.auth_pb2 import Permission
+from kvorum.proto.lock_pb2 import LockRequest, LockResponse
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest
 from kvorum.proxy.cache import AGE_S_MAX
 from kvorum.tls.authority import Usage
@@ -28,6 +29,7 @@ from tests.interop.etcdctl_table import SCRIPTS, Script
 from tests.runbook.commands import get, wait_until
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.unit.client.fakes import Proxy
 
 DEADLINE_S = 20.0
 LIKE_A_MEMBER = ("--advertise-client-url=", "--max-send-bytes=2097152")
@@ -377,3 +379,31 @@ async def test_users_and_certificates_go_through(tmp_path: Path) -> None:
                 assert (await anext(watcher)).events[0].kv.value == b"1"
                 with pytest.raises(PermissionDeniedError):
                     await anext(alice.watch(b"closed"))
+
+
+async def test_a_lock_with_an_empty_name_is_in_the_namespace(
+    server: Server, proxy: Between
+) -> None:
+    lock = Method("/v3lockpb.Lock/Lock", LockRequest, LockResponse)
+    async with clients(server, proxy) as (direct, through), through.session() as session:
+        request = LockRequest(lease=session.lease_id)
+        key = (await through.transport.unary(lock, request, timeout_s=DEADLINE_S)).key
+        lease = await direct.leases.time_to_live(session.lease_id, keys=True)
+        assert list(lease.keys) == [b"/inside/" + key]
+
+
+async def test_a_shared_watch_is_not_cancelled_for_a_compaction_before_it(server: Server) -> None:
+    async with Proxy(server.target) as network:
+        with await asyncio.to_thread(
+            start_between, "grpc-proxy", f"--endpoints={network.endpoint}"
+        ) as proxy:
+            async with clients(server, proxy) as (direct, through), through.watch(b"quiet") as old:
+                for _ in range(3):
+                    revision = (await direct.kv.put(b"busy", b"")).header.revision
+                await direct.kv.compact(revision)
+                async with through.watch(b"quiet") as new:
+                    network.cut()
+                    with pytest.raises(CompactedError):
+                        await anext(old)
+                    await direct.kv.put(b"quiet", b"event")
+                    assert (await anext(new)).events[0].kv.value == b"event"

@@ -28,7 +28,7 @@ class Namespace:
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
-        key, name, leader = self._add_to("key"), self._add_to("name"), self._add_to_leader
+        key, name, leader = self._add_to_key, self._add_to_name, self._add_to_leader
         self.to_member: dict[str, Callable[[Any], None]] = {
             "/etcdserverpb.KV/Range": self.add_to_range,
             "/etcdserverpb.KV/RangeStream": self.add_to_range,
@@ -64,13 +64,13 @@ class Namespace:
 
     # On the way to the member. An empty key stays so: the member refuses it.
 
-    def _add_to(self, field: str) -> Callable[[Any], None]:
-        def add(message: Any) -> None:
-            value = getattr(message, field)
-            if value:
-                setattr(message, field, self._prefix + value)
+    def _add_to_key(self, message: Any) -> None:
+        if message.key:
+            message.key = self._prefix + message.key
 
-        return add
+    def _add_to_name(self, message: Any) -> None:
+        """The member accepts an empty name, whose keys begin with `/`."""
+        message.name = self._prefix + message.name
 
     def add_to_range(self, message: Any) -> None:
         """Of anything with a key and a `range_end`."""
@@ -90,8 +90,7 @@ class Namespace:
             if kind == "request_txn":
                 self._add_to_txn(operation.request_txn)
             elif kind == "request_put":
-                if operation.request_put.key:
-                    operation.request_put.key = self._prefix + operation.request_put.key
+                self._add_to_key(operation.request_put)
             elif kind is not None:
                 self.add_to_range(getattr(operation, kind))
 

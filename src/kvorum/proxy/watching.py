@@ -19,9 +19,9 @@ Source: what is answered is etcd's; the idea of one watch for many is its grpc-p
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final, NamedTuple, Protocol
 
+from kvorum.client.background import spawn
 from kvorum.client.options import WatchLimits
 from kvorum.client.watch_stream import PROGRESS_FOR_ALL, WatchStream
 from kvorum.client.watcher import Watcher
@@ -135,7 +135,7 @@ class Feed:
         self.next_revision = first.next_revision
         self.watcher = watcher
         self.receivers = {first}
-        self.task = asyncio.create_task(self._run(), name="kvorum-proxy-watch")
+        self.task = spawn(self._run(), "kvorum-proxy-watch", self._end)
 
     async def _run(self) -> None:
         try:
@@ -148,8 +148,6 @@ class Feed:
                 self._give(await anext(self.watcher))
         except StopAsyncIteration:
             return  # it was stopped
-        except WireError as error:
-            self._end(error)
 
     def _begin(self) -> None:
         first = self.watcher.first_response
@@ -166,12 +164,18 @@ class Feed:
 
     def _end(self, error: WireError) -> None:
         receivers, self.receivers = self.receivers, set()
+        if not receivers:
+            return  # it was stopped before
+        self.watcher.cancel()
         self._feeds.figures.receivers -= len(receivers)
         self._feeds.ended(self)
         for receiver in receivers:
             receiver.feed = None
+        for receiver in receivers:
             if self.watcher.last_response is None:
                 receiver.client.failed(error)
+            elif receiver.next_revision > self.next_revision:
+                self._feeds.begin(receiver)  # a compaction may have taken nothing that it needs
             else:
                 receiver.client.ended(receiver, self.watcher.last_response)
 

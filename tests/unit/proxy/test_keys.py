@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.proxy import cache as cache_module
 from kvorum.proxy.cache import RangeCache
 from kvorum.proxy.callers import Caller
 from kvorum.proxy.keys import CachedKeys
@@ -69,3 +70,26 @@ async def test_an_answer_is_kept_while_others_write_other_keys() -> None:
     await member.ask("Put", PutRequest(key=b"l"))
     member.answers.set()
     assert await reading == await member.ask("Range", request) == b"old"
+
+
+def add(cache: RangeCache, key: bytes) -> None:
+    asked = cache.ask(key, b"")
+    cache.add(RangeRequest(key=key).SerializeToString(), asked, b"short")
+    cache.over(asked)
+
+
+def test_the_cache_counts_requests_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_module, "BYTES_MAX", 10_000)
+    monkeypatch.setattr(cache_module, "monotonic_s", lambda: 0.0)
+    cache = RangeCache()
+    for number in range(20):
+        add(cache, bytes([number]) * 1_000)
+    assert len(cache) == 3  # each has the request, the key and the end of the key's range
+
+
+def test_the_cache_drops_expired_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = RangeCache()
+    for number in range(5):
+        monkeypatch.setattr(cache_module, "monotonic_s", lambda now_s=2.0 * number: now_s)
+        add(cache, bytes([number]))
+    assert len(cache) == 1

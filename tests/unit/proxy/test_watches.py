@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
 from kvorum.proxy.watches import Watches
+from kvorum.proxy.watching import Feed, Figures, Receiver, Topic
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 
 
@@ -44,3 +47,19 @@ def test_a_refused_watch_has_the_name_that_the_client_knows(told: int, expected:
         watches.message(WatchRequest(create_request=WatchCreateRequest(key=b"a")))
     watches.ended(feeds.begun[1], WatchResponse(watch_id=told, created=True, canceled=True))
     assert [(one.watch_id, one.created) for one in call.sent] == [(expected, True)]
+
+
+async def test_a_feed_that_crashes_fails_its_receivers() -> None:
+    async def crash() -> None:
+        raise ZeroDivisionError
+
+    failure: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
+    client: Any = SimpleNamespace(failed=failure.set_result)
+    feeds: Any = SimpleNamespace(figures=Figures(), ended=lambda _: None)
+    watcher: Any = SimpleNamespace(wait_created=crash, cancel=lambda: None, last_response=None)
+    topic = Topic(b"key", b"", False, ())
+    feed = Feed(
+        feeds, Receiver(client, 1, topic, 0, wants_progress=False, takes_fragments=False), watcher
+    )
+    await asyncio.wait([feed.task])
+    assert isinstance(failure.result().__cause__, ZeroDivisionError)
