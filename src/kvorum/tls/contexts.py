@@ -250,7 +250,6 @@ def _digest(tls: ssl.SSLObject) -> bytes:
 
 def _read_chain(tls: ssl.SSLObject) -> _Chain:
     """Read what the other side has shown in a full handshake."""
-
     own = tls.getpeercert(binary_form=True) or b""
 
     def parse(method: str) -> list[x509.Certificate]:
