@@ -61,14 +61,19 @@ class Client:
                 for at, event in enumerate(self._events):
                     if isinstance(event, kind) and getattr(event, "stream_id", None) == stream:
                         return self._events.pop(at)
-                data = await self._reader.read(65536)
-                assert data, "the connection ended"
-                for event in self.h2.receive_data(data):
-                    self._events.append(event)
-                    if self.reads and isinstance(event, h2.events.DataReceived):
-                        size = event.flow_controlled_length or 0
-                        self.h2.acknowledge_received_data(size, event.stream_id or 0)
-                self.flush()
+                await self.receive()
+
+    async def receive(self) -> None:
+        """Take what the server sends next."""
+        async with asyncio.timeout(ANSWER_S):
+            data = await self._reader.read(65536)
+        assert data, "the connection ended"
+        for event in self.h2.receive_data(data):
+            self._events.append(event)
+            if self.reads and isinstance(event, h2.events.DataReceived):
+                size = event.flow_controlled_length or 0
+                self.h2.acknowledge_received_data(size, event.stream_id or 0)
+        self.flush()
 
     async def status(self, stream: int) -> int:
         event = await self.event(stream, h2.events.ResponseReceived)
@@ -160,3 +165,21 @@ async def test_the_end_of_all_calls_ends_the_stream(server: GatewayServer, clien
     failure = json.loads(await client.data(stream))["error"]
     assert failure["message"] == "etcdserver: server stopped"
     await client.event(stream, h2.events.StreamEnded)
+
+
+async def test_a_stream_of_large_messages_gets_its_window_back(client: Client) -> None:
+    count = 40  # more than the stream's window
+    body = b"".join(b'{"ID":%d,"x":"%b"}' % (n + 1, b"x" * 100_000) for n in range(count))
+    stream = client.open(KEEP_ALIVE, end=False)
+    answers = b""
+    while body:
+        size = min(client.h2.local_flow_control_window(stream), client.h2.max_outbound_frame_size)
+        if size:
+            client.send(stream, body[:size])
+            body = body[size:]
+        else:
+            await client.receive()
+    while answers.count(b"\n") < count:
+        answers += await client.data(stream)
+    ids = [int(json.loads(line)["result"]["ID"]) for line in answers.splitlines()]
+    assert ids == list(range(1, count + 1))
