@@ -15,6 +15,7 @@ import pytest
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import LeaseNotFoundError, PermissionDeniedError
 from tests.certificates import Certificates
+from tests.random_requests import Connection
 from tests.runbook.commands import wait_until
 from tests.servers import Server, start_server
 
@@ -165,3 +166,18 @@ def test_a_stranger_cannot_fill_the_disk_with_what_is_told_of_him(tmp_path: Path
         call(server, "maintenance/downgrade", version=long)
         wait_until(lambda: "Maintenance/Downgrade" in path.read_text(), "the last call is told")
         assert path.stat().st_size + server.log_path.stat().st_size < 100_000
+
+
+@pytest.mark.parametrize("flags", [[], ["--front-processes=1"]], ids=["plain", "frontend worker"])
+def test_audit_names_the_user_whose_call_ends_their_own_token(tmp_path: Path, flags) -> None:
+    path = tmp_path / "audit.log"
+    with start_server(extra_flags=[f"--audit-log={path}", "--bcrypt-cost=4", *flags]) as server:
+        with Connection(server) as member:
+            member.enable_auth({})
+            member.call("UserChangePassword", member.login("root"), name="root", password="pw")
+            member.call("AuthDisable", member.login("root"))
+        server.terminate()
+    users = {
+        line["method"]: line.get("user") for line in map(json.loads, path.read_text().splitlines())
+    }
+    assert (users["Auth/UserChangePassword"], users["Auth/AuthDisable"]) == ("root", "root")

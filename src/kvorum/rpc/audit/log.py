@@ -15,6 +15,7 @@ import random
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from itertools import islice
 from json.encoder import encode_basestring as _quoted
 from typing import Any, Final
 
@@ -23,7 +24,15 @@ from kvorum.proto.rpc_pb2 import AlarmRequest, ResponseHeader
 from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
-from kvorum.rpc.metrics.requests import READS, Touch, changes_keys, text_of, told_fields, touched
+from kvorum.rpc.metrics.requests import (
+    LOOKED_AT_MAX,
+    READS,
+    Touch,
+    changes_keys,
+    text_of,
+    told_fields,
+    touched,
+)
 from kvorum.server.ports.long_reads import LongAnswer
 
 KEYS: Final = "KV/"
@@ -66,12 +75,14 @@ class AuditLog:
         if method in READS and not self._takes_read(call):
             return
         request = call.kind.FromString(call.message)
-        touches = list(touched(request))
+        is_refused = call.status in _REFUSALS
+        touches = list(islice(touched(request), LOOKED_AT_MAX if is_refused else None))
         if method == TXN and not changes_keys(touches) and not self._takes_read(call):
             return
         if method == ALARM and request.action == AlarmRequest.GET and not self._takes_read(call):
             return
-        if touches and not self._is_watched(touches):
+        is_cut = is_refused and len(touches) == LOOKED_AT_MAX
+        if touches and not is_cut and not self._is_watched(touches):
             return
         self._write(self._line(method, request, touches, call))
 
@@ -82,7 +93,8 @@ class AuditLog:
         """Put together by hand, which takes half the time of an encoder: every put waits for it."""
         client = call.client
         line = f'{{"ts":"{datetime.now(UTC).isoformat(timespec="microseconds")}",'
-        for name, value in (("user", self.user_of(client)), ("certificate", client.common_name)):
+        user = client.user or self.user_of(client)
+        for name, value in (("user", user), ("certificate", client.common_name)):
             if value:
                 line += f'"{name}":{_quoted(value.decode(errors="replace"))},'
         line += f'"remote":"{client.remote}","method":"{method}","code":"{_NAMES[call.status]}",'

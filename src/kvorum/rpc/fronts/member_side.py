@@ -216,6 +216,7 @@ class FrontCalls(Link):
             begun_s = monotonic_s()
             if app.users.enabled:
                 method = app.method_of(figures.path, client.headers, client.common_name)
+                client = app.figures.identified(client)
             response = method(request, message)
         except Exception as error:
             reason = strict.fault(kind, message)

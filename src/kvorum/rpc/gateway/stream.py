@@ -204,7 +204,9 @@ class StreamRequest:
         if services.figures.audit is not None:
             name = self._request.common_name.encode()
             client = Client(self._exchange.remote, self.metadata.headers, name)
-            method = services.figures.audit.streaming(method, path, client)
+            method = services.figures.audit.streaming(
+                method, path, services.figures.identified(client)
+            )
         self._handler = method(self)
         return self._handler
 

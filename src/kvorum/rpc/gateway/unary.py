@@ -98,7 +98,9 @@ class UnaryRequest:
         kind, method = found
         if services.figures.is_listened_to:
             name = self._request.common_name.encode()
-            client = Client(self._exchange.remote, metadata.headers, name)
+            client = services.figures.identified(
+                Client(self._exchange.remote, metadata.headers, name)
+            )
             method = audited_unary(
                 method, services.figures, route.grpc_path, client, services.as_wire_error
             )

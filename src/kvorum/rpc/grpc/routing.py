@@ -113,7 +113,7 @@ class GrpcApp(CallServer):
             method = self._stream_of(method, figures.path, headers, stream.connection.common_name)
             call = self._stream_call(self, kind, figures, stream, headers)
             if self.figures.audit is not None:
-                client = client_of(stream, headers)
+                client = self.figures.identified(client_of(stream, headers))
                 method = self.figures.audit.streaming(method, figures.path, client)
             call.open(method)
             return call

@@ -26,7 +26,7 @@ from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, refusal_block, send_ok, start_block
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
-from kvorum.rpc.metrics.calls import EndedCall, MethodFigures
+from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
 from kvorum.server.ports.long_reads import LongAnswer, LongRead
 from kvorum.server.ports.proposal import Proposal
 
@@ -39,6 +39,7 @@ class UnaryCall:
 
     __slots__ = (
         "_begun_s",
+        "_client",
         "_figures",
         "_future",
         "_headers",
@@ -67,6 +68,7 @@ class UnaryCall:
         self._method: UnaryMethod | None = method
         self._stream: Stream | None = stream
         self._headers = headers
+        self._client: Client | None = None
         self._reader: FrameReader | None = None
         self._future: asyncio.Future[Any] | Proposal | None = None
         """The answer to come. Cancelled when nobody waits for it: some methods wait for long."""
@@ -138,6 +140,8 @@ class UnaryCall:
             self._begun_s = begun_s = monotonic_s()
             if server.users.enabled:  # asked now: the headers may have come long ago
                 method = server.method_of(figures.path, self._headers, self._common_name())
+                if server.figures.audit is not None and stream is not None:
+                    self._client = server.figures.identified(client_of(stream, self._headers))
             response = method(request, message)
         except Exception as error:
             reason = strict.fault(self._kind, message)
@@ -262,7 +266,7 @@ class UnaryCall:
         """The call took long, or all calls are timed or audited."""
         stream = self._stream
         assert stream is not None  # it has not been answered yet
-        client = client_of(stream, self._headers)
+        client = self._client or client_of(stream, self._headers)
         ended = EndedCall(took_s, client, self._kind, self._message, response, status)
         self._server.figures.finished(self._figures, took_s, ended)
 

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 from kvorum.proto import strict
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.rpc.metrics.calls import Client, EndedCall
-from kvorum.rpc.metrics.requests import Touch, touched
+from kvorum.rpc.metrics.requests import LOOKED_AT_MAX, Touch, touched
 
 ALL_LOOKED_AT: Final = 2_000
 """After so many calls every second one counts, after twice as many every third."""
@@ -54,7 +55,8 @@ class Busiest:
         if weight > 1 and random.random() * weight >= 1:
             return
         request: Any = strict.parse(call.kind, call.message)
-        touches = [one for one in touched(request) if one.overlaps(self._prefix)]
+        looked_at = islice(touched(request), LOOKED_AT_MAX)
+        touches = [one for one in looked_at if one.overlaps(self._prefix)]
         for touch in touches:
             self._count(touch, weight)
         if touches:

@@ -114,6 +114,8 @@ class Client(NamedTuple):
     headers: Headers = ()
     common_name: bytes = b""
     """Of his certificate."""
+    user: bytes = b""
+    """Who he was when the call began; see `CallFigures.identified`."""
 
 
 class EndedCall(NamedTuple):
@@ -177,6 +179,10 @@ class CallFigures:
         for path in known_methods():
             if path.split("/")[1] in SHOWN_AT_ONCE and METHODS_SINCE.get(path, version) <= version:
                 self.method(path).shown = True
+
+    def identified(self, client: Client) -> Client:
+        """Record the user for the audit log now: the call may outlive its token, or end it."""
+        return client if self.audit is None else client._replace(user=self.user_of(client))
 
     def method(self, path: str) -> MethodFigures:
         """The figures of a method; made when first asked for."""

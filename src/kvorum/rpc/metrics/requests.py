@@ -60,6 +60,8 @@ _TOLD: Final = frozenset(
 _IDS: Final = frozenset({"ID", "lease", "memberID", "targetID"})
 _PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 KEY_BYTES_MAX: Final = 1024
+LOOKED_AT_MAX: Final = 4096
+"""Ranges of a request that anybody may have sent: looking at more would block the event loop."""
 LISTED_MAX: Final = 16
 """URLs of a member. Also who is nobody can send a request full of them."""
 
