@@ -10,7 +10,7 @@ Source: responses of stock 3.4.23, 3.5.1 and 3.6.16, and what they apply of each
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 
 from kvorum.auth.rights import Rights
@@ -148,7 +148,13 @@ class Guard:
             if request.lease and strict:
                 self.check_lease_write(who, request.lease)
             return
-        for kind, part in txn_parts(request, nested=strict):
+        if who.revision < self._store.revision or not self.is_root(who):
+            self.check_txn_parts(who, txn_parts(request, nested=strict), strict=strict)
+
+    def check_txn_parts(
+        self, who: AuthInfo, parts: Iterable[tuple[str, Any]], *, strict: bool = True
+    ) -> None:
+        for kind, part in parts:
             if kind in {"compare", "request_range"}:
                 self.check_read(who, part.key, part.range_end)
             elif kind == "request_delete_range":

@@ -145,7 +145,7 @@ def open_tracing(config: Config, log: Logger) -> Tracing | None:
     except ImportError as error:
         raise ConfigError(
             "--enable-distributed-tracing needs the packages of OpenTelemetry: "
-            f"pip install 'kvorum[tracing]' ({error})"
+            f"pip install '.[tracing]' in Kvorum's source ({error})"
         ) from error
     log.info(
         "distributed tracing setup enabled",

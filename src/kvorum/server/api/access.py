@@ -28,7 +28,7 @@ from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest
 from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.api.policy import RANGE, TXN, WATCH, rule_of
+from kvorum.server.api.policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import Judged
 from kvorum.server.ports.clients import Caller, GatePort, ReadResponse
 from kvorum.server.ports.long_reads import LongRead
@@ -163,6 +163,8 @@ class CallerAccess:
             return True
         try:
             rule.check(self, request)
+        except LongCheck:
+            return False
         except WireError as error:
             if isinstance(error, _TRANSIENT) and self._may_lag(request):
                 return False
@@ -177,12 +179,17 @@ class CallerAccess:
         return not parts.reads.is_new_enough()
 
     async def admit(self, path: str, request: Any) -> None:
-        if rule_of(path).is_linearizable:
+        rule = rule_of(path)
+        if rule.is_linearizable:
             await self._parts.reads.wait_linearizable()
         else:
             with suppress(WireError):  # without a quorum, the local roles decide
                 await self._parts.reads.wait_linearizable()
-        self.check(path, request)
+        try:
+            self.check(path, request)
+        except LongCheck:
+            assert rule.check_in_steps is not None
+            await rule.check_in_steps(self, request)
 
     def check(self, path: str, request: Any) -> None:
         rule = rule_of(path)

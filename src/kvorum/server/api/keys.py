@@ -139,7 +139,7 @@ class KeysApi:
         entry = await self._preflight.on_thread(prepare)
         await self._preflight.check_reach(request, looks)
         if self._state.auth.revision != admitted_at:
-            self._access.check(TXN, request)
+            await self._access.admit(TXN, request)
         if not self._has_room_for(request, raw):
             return await self._state.quota.refuse_nowait()
         return await self._ask_canonical(entries.TXN, *entry)

@@ -6,7 +6,7 @@ The methods are in the modules beside this one: `keys`, `leases`, `cluster`, `au
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final
 
 from kvorum.auth import ROOT
 from kvorum.errors import LeaseNotFoundError
@@ -57,7 +57,7 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         return self._figures.collect()
 
     def local_client(self) -> ConcurrencyPort:
-        return cast("ConcurrencyPort", LocalClient(self))
+        return LocalClient(self)
 
     async def member_promote(self, member_id: int, token: str = "") -> None:
         if not self.access.is_open and not self._node.leads():

@@ -10,7 +10,8 @@ Source: responses of stock 3.4.23, 3.5.1 and 3.6.16 (`tests/interop/auth_matrix.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
 from kvorum.auth import AuthInfo, AuthStore, Guard
@@ -21,9 +22,11 @@ from kvorum.mvcc.rules import Rules
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest
 from kvorum.proto.stand_ins import PlainGet, PlainTxn
+from kvorum.proto.txns import txn_parts
 from kvorum.proto.versions import Version
 from kvorum.server.membership.changes import checked_urls
 from kvorum.server.options import ServerOptions
+from kvorum.server.workers.steps import in_steps
 
 RANGE: Final = "/etcdserverpb.KV/Range"
 RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
@@ -56,6 +59,10 @@ class Subject(Protocol):
         ...
 
 
+class LongCheck(Exception):
+    """Raised by a rule whose check would block the event loop: use `Rule.check_in_steps`."""
+
+
 def _unchanged(error: WireError, _: Version) -> WireError:
     return error
 
@@ -70,6 +77,7 @@ class Rule(NamedTuple):
     """Check only after this member has caught up: stock checks these RPCs through the log."""
     is_in_band: bool = False
     """The method reports a denial in a response, so it calls the check itself."""
+    check_in_steps: Callable[[Subject, Any], Awaitable[None]] | None = None
 
 
 def rule_of(path: str) -> Rule:
@@ -103,11 +111,22 @@ def _delete_range(subject: Subject, request: Any) -> None:
 
 def _txn(subject: Subject, request: Any) -> None:
     if not isinstance(request, PlainTxn):
-        checks.check_txn(request, subject.rules, subject.options.max_txn_ops)
+        validate = partial(checks.check_txn, request, subject.rules, subject.options.max_txn_ops)
+        if validate(nested=False) == checks.UNCHECKED:
+            if request.ByteSize() > checks.NESTED_INLINE_BYTES_MAX:
+                raise LongCheck
+            validate()
     who = subject.key_user()
     if who.user and who.revision < subject.auth.revision:
         subject.guard.rights(who)  # a stale token is denied even if no key is named
     subject.guard.check_txn(who, request)
+
+
+async def _long_txn(subject: Subject, request: Any) -> None:
+    who = subject.key_user()
+    async for parts in in_steps(txn_parts(request)):
+        subject.guard.check_txn_parts(who, parts)
+    subject.guard.rights(who)  # raises if users or roles changed between two steps
 
 
 def _watch(subject: Subject, create: Any) -> None:
@@ -201,7 +220,7 @@ POLICY: Final[Mapping[str, Rule]] = {
     RANGE_STREAM: Rule(_range_stream),
     "/etcdserverpb.KV/Put": Rule(_put),
     DELETE_RANGE: Rule(_delete_range),
-    TXN: Rule(_txn),
+    TXN: Rule(_txn, check_in_steps=_long_txn),
     "/etcdserverpb.KV/Compact": _ROOT,
     WATCH: Rule(_watch, is_in_band=True),
     LEASE_GRANT: _USER,

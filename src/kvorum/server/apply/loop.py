@@ -138,7 +138,7 @@ class ApplyLoop:
             method, request = self._applier.method(entries.decode(data))
         except DecodeError as error:
             # Other members may have made the write: the member ends rather than go on without it.
-            advice = "run the etcd that wrote it on this member's data, or replace the member"
+            advice = "run the etcd that wrote it on this member's data, which may be sound"
             raise DecodeError(f"{error}; {advice}") from error
         try:
             response = method(request)

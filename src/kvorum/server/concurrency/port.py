@@ -5,14 +5,28 @@ from __future__ import annotations
 from typing import Any, Protocol, cast
 
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader, TxnRequest
+from kvorum.proto.rpc_pb2 import (
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    RangeRequest,
+    RangeResponse,
+    ResponseHeader,
+    TxnRequest,
+)
 from kvorum.proto.wire import delimited
-from kvorum.server.ports.clients import KeyValuePort, LeasePort, ReadResponse, Response, WatchPort
+from kvorum.server.ports.clients import ReadResponse, Response, WatchPort
 from kvorum.server.ports.long_reads import answered
 
 
-class ConcurrencyPort(KeyValuePort, LeasePort, WatchPort, Protocol):
-    """The ports that this package stands on."""
+class ConcurrencyPort(WatchPort, Protocol):
+    """The in-process client that this package stands on; see `KeyValuePort` and `LeasePort`."""
+
+    def range(self, request: RangeRequest, /) -> ReadResponse: ...
+    def delete_range(self, request: DeleteRangeRequest, raw: bytes, /) -> Response: ...
+    def txn(self, request: TxnRequest, raw: bytes, /) -> Response | ReadResponse: ...
+    def lease_grant(self, request: LeaseGrantRequest, /) -> Response: ...
+    def lease_revoke(self, request: LeaseRevokeRequest, raw: bytes, /) -> Response: ...
 
     def header(self) -> bytes:
         """Field 1 (ResponseHeader) of a response at the current revision, encoded."""

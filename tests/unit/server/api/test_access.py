@@ -251,3 +251,26 @@ async def test_unknown_alarm_action_and_type_have_no_effect(tmp_path):
         state.applier.alarm(unknown)
         assert server.api.active_alarms() == ["NOSPACE", "9"]
         assert server.api.metrics()
+
+
+@pytest.mark.parametrize(
+    ("user", "last_key", "error"),
+    [(b"", b"a", UserEmptyError), (b"ann", b"z", PermissionDeniedError), (b"ann", b"a", None)],
+)
+async def test_large_nested_txn_is_authorized_in_steps(tmp_path, user, last_key, error):
+    def nested(number):
+        gets = [{"request_range": {"key": b"a%d" % one}} for one in range(60)]
+        return {"request_txn": {"success": gets, "failure": gets}}
+
+    request = rpc.TxnRequest(success=[nested(number) for number in range(60)])
+    request.success[-1].request_txn.failure.add(request_put={"key": last_key})
+    async with running(tmp_path) as server:
+        await enable_auth(server)
+        access = server.callers.api(lambda: Caller(user)).access
+        assert not access.admits(policy.TXN, request)
+        task, turns = asyncio.ensure_future(access.admit(policy.TXN, request)), 0
+        while not task.done():
+            turns += 1
+            await asyncio.sleep(0)
+        assert type(task.exception()) is (error or type(None))
+        assert turns > 3 or not user
