@@ -1,7 +1,7 @@
 """The keys that a client has in the queues of locks and elections.
 
 etcd names such a key after its lease, so all tasks of a session have the same one. They take turns
-at it through a local lock, which is held from before the key is put until it is known to be gone.
+at it: a claim lasts from before the key is put until it is known to be gone.
 The put and the delete run in tasks of their own: a cancelled caller cannot leave the key behind.
 """
 
@@ -17,6 +17,7 @@ from kvorum.client.background import stop
 from kvorum.client.concurrency.queueing import (
     first_operation,
     key_of,
+    wait_deleted,
     wait_for_event,
     wait_for_turn,
 )
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from kvorum.client.keepalive import KeepAlive
 
 T = TypeVar("T")
+Task = asyncio.Task[Any]
 
 CLEAN_UP_TIMEOUT_S: Final = 5.0
 """Of one attempt to delete a key, and how long a failed acquire waits for the deletion."""
@@ -74,7 +76,7 @@ class LeaseClaims:
         self.keep_alive: KeepAlive | None = None
         """None: the lease is not a session's, and only the cluster knows whether it lives."""
         self.current: dict[bytes, Claim] = {}
-        """The claim that has the local lock, by key."""
+        """The claim whose turn it is, by key."""
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self._reaped_names: set[bytes] = set()
 
@@ -89,9 +91,16 @@ class LeaseClaims:
         return claim if claim.is_held and not claim.is_releasing else None
 
     async def acquire(
-        self, name: bytes, value: bytes, on_queued: Callable[[Claim], None] = lambda _: None
+        self,
+        name: bytes,
+        value: bytes,
+        caller: Task | None,
+        on_queued: Callable[[Claim], None] = lambda _: None,
+        held: Claim | None = None,
     ) -> Claim:
         """Queue up under `name`, and return when the key is the oldest.
+
+        It returns at once if the running task holds the key, or the caller holds it as `held`.
 
         Raises:
             LeaseNotFoundError: the lease had ended before.
@@ -99,11 +108,11 @@ class LeaseClaims:
         """
         if self.is_over:
             raise ClientClosedError if self.registry.is_closed else LeaseNotFoundError
-        claim = self.held_by_current_task(key_of(name, self.lease_id))
+        claim = held or self.held_by_current_task(key_of(name, self.lease_id))
         if claim is not None:
             async with self.while_alive():
                 is_intact = await claim.confirm(value)
-            if is_intact:
+            if is_intact and not claim.is_releasing:
                 on_queued(claim)
                 return claim
             await claim.release()
@@ -111,6 +120,7 @@ class LeaseClaims:
         try:
             async with self.while_alive():
                 claim = await self.reserve(name)
+                claim.caller = caller
                 is_first = await claim.enqueue(value)
                 on_queued(claim)
                 if not is_first:
@@ -126,10 +136,11 @@ class LeaseClaims:
 
     async def reserve(self, name: bytes) -> Claim:
         """Wait until no other task of this client uses the key."""
-        lock = self._locks.setdefault(name, asyncio.Lock())
-        await lock.acquire()
-        claim = Claim(self, name, lock)
-        self.current[claim.key] = claim
+        key = key_of(name, self.lease_id)
+        async with self._locks.setdefault(name, asyncio.Lock()):  # the queue of waiting tasks
+            if key in self.current:
+                await self.current[key].wait_ended()
+            claim = self.current[key] = Claim(self, name)
         return claim
 
     @asynccontextmanager
@@ -192,23 +203,23 @@ class LeaseClaims:
 class Claim:
     """One use of a key, from its put to its deletion."""
 
-    def __init__(self, lease: LeaseClaims, name: bytes, lock: asyncio.Lock) -> None:
+    def __init__(self, lease: LeaseClaims, name: bytes) -> None:
         self._lease = lease
         self._kv = lease.registry.client.kv
         self._name = name
-        self._lock = lock
+        self._ended = asyncio.Event()
         self._put: asyncio.Task[bool] | None = None
         self._release: asyncio.Task[None] | None = None
         self.key = key_of(name, lease.lease_id)
         self.task = asyncio.current_task()
+        self.caller: Task | None = None
+        """The task that asked for it; `task` ran the coroutine."""
         self.created = 0
         """The key's create revision; 0: not known."""
         self.revision = 0
         """When the key was last seen."""
         self.is_held = False
         self.is_withdrawn = False
-        self.nested_blocks = 0
-        """`async with` blocks that were entered while it was held; leaving them keeps it."""
 
     @property
     def is_releasing(self) -> bool:
@@ -245,6 +256,22 @@ class Claim:
         txn = txn.then(op_put(self.key, value, lease=self._lease.lease_id))
         return (await txn.commit(timeout_s=None)).succeeded
 
+    async def wait_ended(self) -> None:
+        monitor = self._lease.registry.spawn(self._lease.retry(self._release_if_abandoned))
+        try:
+            await self._ended.wait()
+        finally:
+            monitor.cancel()
+
+    async def _release_if_abandoned(self) -> None:
+        """End the claim once its task has finished and its key is gone: nobody else may do so."""
+        if self.task is not None:
+            await asyncio.wait([self.task])
+        if self.is_held and not self.is_releasing:
+            while await self.confirm():
+                await wait_deleted(self._lease.registry.client, self.key, self.revision + 1)
+            self.start_release()
+
     async def withdraw(self) -> None:
         """Delete the key of a claim that another task waits with. That task will fail."""
         self.is_withdrawn = True
@@ -272,7 +299,7 @@ class Claim:
         finally:
             if self._release is not None:
                 del self._lease.current[self.key]
-                self._lock.release()
+                self._ended.set()
 
     async def _may_have_key(self) -> bool:
         """Wait for the outcome of the put: a delete must not overtake it."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Coroutine
 from contextlib import aclosing
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
+from kvorum.client.concurrency.callers import Callers, calling_task
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queueing import first_in, folder_of, key_of
 from kvorum.client.errors import DeadlineExceededError
 from kvorum.client.txn import compare_create, op_put
@@ -30,11 +31,12 @@ class Election:
         self._lease_id = lease_id
         self._name = name
         self._claims = client.claims.of_lease(lease_id)
+        self._callers = Callers()
         self.key = key_of(name, lease_id)
         self.created = 0
         """Create revision of the key; 0: this session does not stand."""
 
-    async def campaign(self, value: bytes) -> None:
+    def campaign(self, value: bytes) -> Coroutine[Any, Any, None]:
         """Stand for it, and wait until this session leads, as long as it takes.
 
         A call that fails or is cancelled leaves no key. The leading task may campaign again, which
@@ -44,6 +46,11 @@ class Election:
             LeaseNotFoundError: the session had ended before.
             SessionExpiredError: the session ended meanwhile.
         """
+        return self._campaign(value, self._callers.add(calling_task()))
+
+    async def _campaign(self, value: bytes, caller: Task | None) -> None:
+        claim = self._claim_of(caller)
+        held = claim if claim and claim.is_held and not claim.is_releasing else None
         created = 0
 
         def on_queued(claim: Claim) -> None:
@@ -51,10 +58,18 @@ class Election:
             self.created = created = claim.created
 
         try:
-            await self._claims.acquire(self._name, value, on_queued)
+            with self._callers.attempt(caller):
+                await self._claims.acquire(self._name, value, caller, on_queued, held)
         except BaseException:
             self._forget(created)
             raise
+
+    def _claim_of(self, caller: Task | None) -> Claim | None:
+        """Return the claim that `caller` has made through this object, if it is current."""
+        claim = self._claims.current.get(self.key)
+        if claim is None or caller is None or claim.created != self.created:
+            return None
+        return claim if claim.caller is caller else None
 
     async def proclaim(self, value: bytes) -> None:
         """Tell another value.
@@ -75,8 +90,17 @@ class Election:
             await self._end_claim(created)
             raise NotElectionLeaderError
 
-    async def resign(self, *, timeout_s: float | None = None) -> None:
-        """Let the next one lead. After a timeout or cancellation it goes on in the background."""
+    def resign(self, *, timeout_s: float | None = None) -> Coroutine[Any, Any, None]:
+        """Let the next one lead. After a timeout or cancellation it goes on in the background.
+
+        A repeated call, or one after a failed campaign, does not end another task's leadership.
+        """
+        return self._resign(calling_task(), timeout_s)
+
+    async def _resign(self, caller: Task | None, timeout_s: float | None) -> None:
+        claim = self._claims.current.get(self.key)
+        if not (self._callers.permit_release(caller, claim) or self._claim_of(caller)):
+            return
         try:
             async with asyncio.timeout(timeout_s):
                 await self._end_claim(self.created)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Self
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, Self
 
-from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
+from kvorum.client.concurrency.callers import Callers, calling_task
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queueing import key_of
 
 if TYPE_CHECKING:
@@ -25,6 +27,9 @@ class Mutex:
         self._name = name
         self._claim: Claim | None = None
         self._is_used = False
+        self._callers = Callers()
+        self._blocks: list[tuple[Task | None, Claim | None, bool]] = []
+        """Each open `async with`: its task, its claim, and whether that was held before."""
         self.key = key_of(name, lease_id)
         """The key that stands for the holder."""
         self.created = 0
@@ -35,35 +40,54 @@ class Mutex:
     async def __aenter__(self) -> Self:
         held = self._claims.held_by_current_task(self.key)
         await self.acquire()
-        if held is not None and held is self._claim:
-            held.nested_blocks += 1
+        self._blocks.append((asyncio.current_task(), self._claim, held is self._claim))
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._claim is not None and self._claim.nested_blocks:
-            self._claim.nested_blocks -= 1
-        else:
+        if not self._blocks:
             await self.release()
+            return
+        task = asyncio.current_task()
+        own = [index for index, block in enumerate(self._blocks) if block[0] is task]
+        _task, entered, is_nested = self._blocks.pop(own[-1] if own else -1)
+        claim = self._claims.current.get(self.key)
+        if claim is None or not claim.is_held:
+            return
+        # The block may have released the lock, and may have acquired it again.
+        is_ours = claim is entered or task in (claim.task, claim.caller)
+        if is_ours and not (is_nested and claim is entered):
+            await claim.release()
 
-    async def acquire(self) -> None:
+    def acquire(self) -> Coroutine[Any, Any, None]:
         """Wait for the lock, as long as it takes. A call that fails or is cancelled leaves no key.
 
         Raises:
             LeaseNotFoundError: the session had ended before.
             SessionExpiredError: the session ended meanwhile.
         """
+        return self._acquire(self._callers.add(calling_task()))
+
+    async def _acquire(self, caller: Task | None) -> None:
         self._is_used = True
-        self._claim = claim = await self._claims.acquire(self._name, b"")
+        with self._callers.attempt(caller):
+            self._claim = claim = await self._claims.acquire(self._name, b"", caller)
         self.created, self.revision = claim.created, claim.revision
 
-    async def release(self) -> None:
-        """Let the next one in. If the call is cancelled, the release goes on in the background."""
+    def release(self) -> Coroutine[Any, Any, None]:
+        """Let the next one in. If the call is cancelled, the release goes on in the background.
+
+        A repeated release, or one after a failed acquire, does not end another task's hold.
+        """
+        return self._release(calling_task())
+
+    async def _release(self, caller: Task | None) -> None:
         claim = self._claims.current.get(self.key)
+        if not self._callers.permit_release(caller, claim):
+            return
         if claim is None and not self._is_used:
             claim = await self._claims.reserve(self._name)  # the Lock service may have put the key
             await claim.release()
         elif claim is not None and claim.is_held:
-            # A repeated release, or one after a failed acquire, must not end another task's hold.
-            is_ours = claim is self._claim or claim.task is asyncio.current_task()
+            is_ours = claim is self._claim or claim.task is caller
             if is_ours or not self._is_used:
                 await claim.release()

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, ConnectionLostError, Session, keepalive
+from kvorum.client import Client, ConnectionLostError, Election, Mutex, Session, keepalive
 from kvorum.client.calls.methods import TXN
 from kvorum.client.calls.transport import Transport
 from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
@@ -73,16 +73,29 @@ class Contest:
         self.holders: dict[object, int] = {}
         """The lease of each task that is in the critical section."""
         self.tokens: list[int] = []
+        self.shared: dict[Session, tuple[Mutex, Election]] = {}
 
     async def attempt(self) -> None:
         session = self.rng.choice(self.sessions)
-        if self.rng.random() < 0.5:
-            async with session.lock(self.name) as mutex:
+        mutex, election = session.lock(self.name), session.election(self.name)
+        if self.rng.random() < 0.7:
+            mutex, election = self.shared.setdefault(session, (mutex, election))
+        style = self.rng.randrange(4)
+        if style == 0:
+            async with mutex:
                 await self.hold(session, mutex.created)
-        else:
-            election = session.election(self.name)
-            await election.campaign(b"value")
+                if self.rng.random() < 0.5:
+                    await mutex.release()
+                    await asyncio.sleep(self.rng.random() / 50)
+        elif style == 1:
             try:
+                await mutex.acquire()
+                await self.hold(session, mutex.created)
+            finally:
+                await mutex.release()
+        else:
+            try:
+                await election.campaign(b"value")
                 await self.hold(session, election.created)
             finally:
                 await election.resign()
