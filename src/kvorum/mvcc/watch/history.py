@@ -84,14 +84,14 @@ class HistoryWindow:
 
     def _read(self) -> int:
         """Read the events. Returns the last revision that was read."""
-        first, newest = self.first_revision, self._history.revision
-        last = min(newest, first + self._limits.revisions_per_round_max - 1)
+        first, newest, limits = self.first_revision, self._history.revision, self._limits
+        last = min(newest, first + limits.revisions_per_round_max - 1)
         assert first <= last, (first, last)
         size = 0
         for revision, events in self._history.events_between(first, last):
             self._events += events
             size += sum(len(event.kv) for event in events)
-            if size >= self._limits.window_bytes_max:
+            if size >= limits.window_bytes_max or len(self._events) >= limits.events_per_round_max:
                 return revision
         return last
 

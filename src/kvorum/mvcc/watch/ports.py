@@ -57,6 +57,9 @@ class WatchLimits:
     watchers_per_stream_max: int = 1_000_000
     """A create request above this is refused with a reason, and makes no watcher."""
 
+    filters_max: int = 1_000
+    """A create request with more is refused. Two kinds exist, but a message can hold millions."""
+
     fragment_bytes_max: int = 1_572_864 + 524_288
     """A watcher that asked for fragments gets responses below this size, unless a single event is
     larger. In stock: `--max-request-bytes` plus gRPC's overhead."""
@@ -71,6 +74,9 @@ class WatchLimits:
 
     revisions_per_round_max: int = 1_000
     """Revisions that a catch-up round reads."""
+
+    events_per_round_max: int = 1_000
+    """A catch-up round reads no further revisions once it holds this many events."""
 
     unsynced_per_round_max: int = 512
     """Watchers that a catch-up round looks at."""

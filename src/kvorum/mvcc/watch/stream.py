@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 DUPLICATE_ID_REASON = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE_REASON = "mvcc: watcher range is empty"
+TOO_MANY_FILTERS_REASON = "mvcc: watcher has too many filters"
 
 _FILTER_FLAGS = {WatchCreateRequest.NOPUT: NO_PUT, WatchCreateRequest.NODELETE: NO_DELETE}
 
@@ -157,6 +158,8 @@ class WatchStream:
         key, end = request.key or b"\0", request.range_end
         if end not in (ONE_KEY, TO_LAST_KEY) and key >= end:
             return self._refuse(EMPTY_RANGE_REASON)
+        if len(request.filters) > self._hub.limits.filters_max:
+            return self._refuse(TOO_MANY_FILTERS_REASON)
         if len(self.watchers) >= self._hub.limits.watchers_per_stream_max:
             return self._refuse(TooManyRequestsError.text)
         watch_id = request.watch_id or self._free_id()

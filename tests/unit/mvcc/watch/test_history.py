@@ -50,6 +50,16 @@ def test_a_window_ends_early_when_it_holds_much() -> None:
         assert texts(w, WatchGroup(b"k", ONE_KEY, 0), 2) == ["0: +k@2 +k@3 +k@4 at 10"]
 
 
+def test_a_window_ends_with_the_revision_that_reaches_its_count_of_events() -> None:
+    with member() as m:
+        for _ in range(20):
+            m.txn([(b"%d" % number, b"") for number in range(128)])
+        w = window(m, 2)
+        assert w.last_revision == 9
+        (part,) = w.parts(WatchGroup(b"0", TO_LAST_KEY, 0), 2)
+        assert part.response.events_count == 8 * 128
+
+
 def test_responses_are_cut_between_revisions_only() -> None:
     with member() as m:
         m.put(b"a", bytes(600))

@@ -84,6 +84,17 @@ def test_a_stream_has_a_bound_of_watchers() -> None:
         assert client.take_texts() == ["0: canceled at 1", "2: created at 1"]
 
 
+def test_a_watch_with_too_many_filters_is_refused() -> None:
+    with member() as m:
+        client = m.client()
+        client.create(b"k", filters=[0] * 1_001)
+        client.create(b"k", filters=[0] * 1_000)
+        assert client.take_texts() == [
+            "-1: created canceled (mvcc: watcher has too many filters) at 1",
+            "0: created at 1",
+        ]
+
+
 def test_a_cancelled_watcher_gets_nothing_more() -> None:
     with member() as m:
         client = synced(m)

@@ -21,6 +21,7 @@ LIMITS = WatchLimits(
     fragment_bytes_max=120,
     response_bytes_max=80,
     window_bytes_max=200,
+    events_per_round_max=5,
     revisions_per_round_max=4,
     unsynced_per_round_max=3,
     progress_per_round_max=2,
