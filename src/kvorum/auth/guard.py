@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 
-from kvorum.auth.rights import Rights
+from kvorum.auth.rights import Permitted, Rights
 from kvorum.auth.store import AuthStore
 from kvorum.errors import (
     AuthOldRevisionError,
@@ -69,7 +69,12 @@ class LeaseKeys(Protocol):
     """The keys attached to leases. An unknown lease has none."""
 
     def has_keys(self, lease_id: int) -> bool: ...
-    def all_keys(self, lease_id: int, predicate: Callable[[bytes], bool]) -> bool: ...
+    def all_keys(
+        self,
+        lease_id: int,
+        predicate: Callable[[bytes], bool],
+        holds_between: Callable[[bytes, bytes], bool],
+    ) -> bool: ...
 
 
 @final
@@ -180,16 +185,16 @@ class Guard:
 
     def check_lease_read(self, who: AuthInfo, lease_id: int) -> None:
         """Listing the keys of a lease requires permission to read them."""
-        if self._must_check_keys(who, lease_id) and not self._leases.all_keys(
-            lease_id, self.rights(who).reads.covers
-        ):
-            raise PermissionDeniedError
+        if self._must_check_keys(who, lease_id):
+            self._check_lease_keys(lease_id, self.rights(who).reads)
 
     def check_lease_write(self, who: AuthInfo, lease_id: int) -> None:
         """Renewing, revoking or attaching to a lease requires permission to write its keys."""
-        if self._must_check_keys(who, lease_id) and not self._leases.all_keys(
-            lease_id, self.rights(who).writes.covers
-        ):
+        if self._must_check_keys(who, lease_id):
+            self._check_lease_keys(lease_id, self.rights(who).writes)
+
+    def _check_lease_keys(self, lease_id: int, permitted: Permitted) -> None:
+        if not self._leases.all_keys(lease_id, permitted.covers, permitted.covers_between):
             raise PermissionDeniedError
 
     def _must_check_keys(self, who: AuthInfo, lease_id: int) -> bool:

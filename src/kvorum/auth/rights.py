@@ -61,6 +61,10 @@ class Permitted:
             self._tree = PermissionTree(map(_stock_interval, self._given))
         return self._tree.permits(key, range_end)
 
+    def covers_between(self, first: bytes, last: bytes) -> bool:
+        """Whether two keys and all between them are sure to be covered, each by itself."""
+        return self._is_sound and self._keys.covers(first, last + b"\0")
+
 
 def _stock_interval(permission: Permission) -> tuple[bytes, bytes]:
     """As stock members keep it, whether it makes sense or not; an empty end is none."""

@@ -39,14 +39,19 @@ class Lease:
         checkpoint_due: when the lessor looks whether to checkpoint it; `inf`: not at all.
         keys: those attached to it; None is no key (an empty set takes 216 bytes).
         unchecked: for each predicate of `Lessor.all_keys`, the keys not yet known to satisfy it.
+        failed_key: the last key that did not satisfy one.
+        min_key, max_key: bounds of `keys`, if there are any. Detaching a key does not narrow them.
     """
 
     __slots__ = (
         "checkpoint_due",
         "expiry",
         "expiry_due",
+        "failed_key",
         "id",
         "keys",
+        "max_key",
+        "min_key",
         "remaining_s",
         "ttl",
         "unchecked",
@@ -61,9 +66,20 @@ class Lease:
         self.checkpoint_due = inf
         self.keys: set[bytes] | None = None
         self.unchecked: dict[Callable[[bytes], bool], set[bytes]] | None = None
+        self.failed_key: bytes | None = None
+        self.min_key = self.max_key = b""
 
     def __repr__(self) -> str:
         return f"Lease({self.id:x}, ttl {self.ttl} s)"
+
+    def key_bounds(self) -> tuple[bytes, bytes]:
+        """Return the smallest and the largest key, in O(1) unless one of them was detached."""
+        assert self.keys
+        if self.min_key not in self.keys:
+            self.min_key = min(self.keys)
+        if self.max_key not in self.keys:
+            self.max_key = max(self.keys)
+        return self.min_key, self.max_key
 
     def encode(self) -> bytes:
         """The row's value."""

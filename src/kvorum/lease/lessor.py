@@ -362,27 +362,45 @@ class Lessor:
         lease = self._leases.get(lease_id)
         return lease is not None and lease.keys is not None
 
-    def all_keys(self, lease_id: int, predicate: Callable[[bytes], bool]) -> bool:
+    def all_keys(
+        self,
+        lease_id: int,
+        predicate: Callable[[bytes], bool],
+        holds_between: Callable[[bytes, bytes], bool] = lambda _first, _last: False,
+    ) -> bool:
         """Whether every attached key satisfies a pure `predicate`. An unknown lease has no keys.
 
         A key that satisfied the predicate is not tested again, so filling or renewing a large
-        lease under RBAC takes amortized constant time.
+        lease under RBAC takes amortized constant time. The key that failed last is tested first.
+        What is remembered changes the cost, never the result.
+
+        Args:
+            lease_id: the lease.
+            predicate: the test of one key.
+            holds_between: true only if `predicate` holds for two keys and all between them.
         """
         lease = self._leases.get(lease_id)
         if lease is None or lease.keys is None:
             return True
         if len(lease.keys) <= _FEW_KEYS:
             return all(map(predicate, lease.keys))
+        failed_key = lease.failed_key
+        if failed_key is not None and failed_key in lease.keys and not predicate(failed_key):
+            return False
         known = lease.unchecked = lease.unchecked or {}
         if predicate not in known:
+            first, last = lease.key_bounds()
+            if not (predicate(first) and predicate(last)):
+                return False
             if len(known) >= _PREDICATES_MAX:
                 del known[next(iter(known))]
-            known[predicate] = lease.keys.copy()
+            known[predicate] = set() if holds_between(first, last) else lease.keys.copy()
         unchecked = known[predicate]
         while unchecked:
             key = unchecked.pop()
             if not predicate(key):
                 unchecked.add(key)
+                lease.failed_key = key
                 return False
         unchecked.clear()  # frees the table
         return True
@@ -412,8 +430,13 @@ class Lessor:
         lease = self._lease(lease_id)
         if lease.keys is None:
             lease.keys = {key}
+            lease.min_key = lease.max_key = key
         else:
             lease.keys.add(key)
+            if key > lease.max_key:
+                lease.max_key = key
+            elif key < lease.min_key:
+                lease.min_key = key
         if lease.unchecked:
             for unchecked in lease.unchecked.values():
                 unchecked.add(key)

@@ -70,7 +70,7 @@ class Leases:
     def has_keys(self, lease_id):
         return lease_id in LEASED
 
-    def all_keys(self, lease_id, predicate):
+    def all_keys(self, lease_id, predicate, holds_between):
         return all(map(predicate, LEASED[lease_id]))
 
 
