@@ -33,7 +33,7 @@ from kvorum.server.apply.applier import Judged
 from kvorum.server.ports.clients import Caller, GatePort, ReadResponse
 from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.ports.proposal import ApplyMethod, Proposal
-from kvorum.server.replication.proposals import Ask, Propose, canonical
+from kvorum.server.replication.proposals import Propose, canonical
 from kvorum.server.workers.steps import in_steps
 
 Answer = Callable[[Any], bytes | LongRead]
@@ -42,6 +42,14 @@ Read = Callable[[bool, Answer, Any], ReadResponse]
 
 _TRANSIENT: Final = (AuthOldRevisionError, PermissionDeniedError, UserEmptyError, UserNotFoundError)
 """Denials that a committed entry may lift, once this member has applied it."""
+
+
+class Ask(Protocol):
+    """See `Proposals.ask_canonical`."""
+
+    def __call__(
+        self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
+    ) -> Proposal: ...
 
 
 class Access(GatePort, Protocol):
@@ -222,11 +230,13 @@ class CallerAccess:
     ) -> asyncio.Future[bytes]:
         return self._ask(tag, canonical(request, raw), method, request).future()
 
-    def _ask(self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any) -> Proposal:
+    def _ask(
+        self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
+    ) -> Proposal:
         who = self.guard.signer(self.who(), request)
         signed = entries.signature(*who) if who.user else b""
         judged = Judged(self.guard, who, method)
-        return self._parts.proposals.ask_canonical(tag, raw, judged, request, signed)
+        return self._parts.proposals.ask_canonical(tag, raw, judged, request, signed, original)
 
     def _read(self, serializable: bool, answer: Answer, request: Any) -> ReadResponse:
         """Read, and check again if users or roles change while the read waits."""

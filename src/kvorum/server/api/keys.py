@@ -32,6 +32,9 @@ from kvorum.server.ports.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
+_TxnEntry = tuple[bytes, ApplyMethod, TxnRequest, bytes]
+"""The bytes for the log, the method that applies them, its argument, and what an envelope holds."""
+
 
 class KeysApi:
     """The part of `MemberApi` that is `KeyValuePort` and `WatchPort`.
@@ -126,13 +129,13 @@ class KeysApi:
             return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
         if not self._has_room_for(request, raw):
             return self._state.quota.refuse_nowait()
-        return self._ask_canonical(entries.TXN, *self._txn_entry(request, raw, does)).future()
+        return self._propose_txn(self._txn_entry(request, raw, does))
 
     async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
         """As `txn`, of one that writes and whose checks would block the event loop."""
         looks: list[checks.Look] = []
 
-        def prepare() -> tuple[bytes, ApplyMethod, TxnRequest]:
+        def prepare() -> _TxnEntry:
             does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
             return self._txn_entry(request, raw, does)
 
@@ -142,7 +145,11 @@ class KeysApi:
             await self._access.admit(TXN, request)
         if not self._has_room_for(request, raw):
             return await self._state.quota.refuse_nowait()
-        return await self._ask_canonical(entries.TXN, *entry)
+        return await self._propose_txn(entry)
+
+    def _propose_txn(self, entry: _TxnEntry) -> asyncio.Future[bytes]:
+        raw, method, request, original = entry
+        return self._ask_canonical(entries.TXN, raw, method, request, original=original).future()
 
     def _has_room_for(self, request: TxnRequest, raw: bytes) -> bool:
         # First what the largest one may cost at most: no look into it.
@@ -151,19 +158,17 @@ class KeysApi:
         cost = txn_cost(request)
         return not cost or self._has_room(cost)
 
-    def _txn_entry(
-        self, request: TxnRequest, raw: bytes, does: int
-    ) -> tuple[bytes, ApplyMethod, TxnRequest]:
+    def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
         """Return what goes into the log, and how it is applied. Reads no state: thread-safe."""
         raw = canonical(request, raw)
         if portable.OPEN_END in raw:
             portable.check_no_reuse_after_delete(request)
         if does == checks.WRITES:
-            return raw, self._applier.txn, request
+            return raw, self._applier.txn, request, b""
         # Stock runs nested ranges on every member, and panics on an unknown sort option.
         checks.check_txn(request, V3_6, self._options.max_txn_ops)
-        raw = portable.envelope(request, raw)
-        return raw, self._applier.enveloped_txn, strict.parse(TxnRequest, raw)
+        envelope = portable.envelope(request, raw)
+        return envelope, self._applier.enveloped_txn, strict.parse(TxnRequest, envelope), raw
 
     def compact(self, request: CompactionRequest, raw: bytes) -> Response:
         if not request.physical:

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 
 Propose = Callable[[bytes, bytes, ApplyMethod, Any], "asyncio.Future[bytes]"]
 """See `Proposals.propose`."""
-Ask = Callable[[bytes, bytes, ApplyMethod, Any], Proposal]
-"""See `Proposals.ask_canonical`."""
 
 
 def canonical(request: Any, raw: bytes) -> bytes:
@@ -168,10 +166,17 @@ class Proposals:
         method: ApplyMethod,
         request: Any,
         signed: bytes = b"",
+        original: bytes = b"",
     ) -> Proposal:
-        """As `propose`, for the hot path: of bytes that are as `canonical` gives them."""
-        data = entries.encode(tag, raw, self._ids.next(), signed)
-        if len(data) > self._size_max:
+        """As `propose`, for the hot path: of bytes that are as `canonical` gives them.
+
+        If `raw` is an envelope, the size limit applies to the `original` request inside it.
+        """
+        request_id = self._ids.next()
+        data = entries.encode(tag, raw, request_id, signed)
+        if len(data) > self._size_max and (
+            not original or len(entries.encode(tag, original, request_id, signed)) > self._size_max
+        ):
             raise RequestTooLargeError
         if self.judged is not None and not signed:
             method = self.judged(method)

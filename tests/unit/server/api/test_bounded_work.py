@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.errors import DuplicateKeyError, TooManyKeysError
+from kvorum.errors import DuplicateKeyError, RequestTooLargeError, TooManyKeysError
 from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.plain import plain_get
@@ -81,3 +81,20 @@ async def test_large_nested_txn_is_validated_off_the_event_loop(
 def test_log_line_of_a_slow_request_shows_only_the_start_of_a_huge_one() -> None:
     assert request_text(RangeRequest(key=b"k" * 1_000_000)).endswith('k"...(1000000 bytes) ')
     assert len(request_text(TxnRequest(success=[txn_op(*[put_op(b"k")] * 64)] * 64))) < 20_000
+
+
+@pytest.mark.parametrize("key_bytes", [100, 790_000])
+async def test_size_limit_applies_to_a_nested_txn_without_its_envelope(
+    tmp_path: Path, key_bytes: int
+) -> None:
+    async with running(tmp_path) as server:
+
+        async def nested_put(size: int) -> None:
+            request = TxnRequest(
+                success=[txn_op(put_op(b"k" * key_bytes, bytes(size - key_bytes)))]
+            )
+            await server.api.txn(request, request.SerializeToString())
+
+        await nested_put(1_572_864 - 64)
+        with pytest.raises(RequestTooLargeError):
+            await nested_put(1_572_864)
