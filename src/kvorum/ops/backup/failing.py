@@ -11,6 +11,8 @@ from kvorum.errors import KvorumError
 
 PART: Final = ".part"
 """At the end of a name: not whole yet."""
+MANIFEST: Final = "manifest.json"
+"""Written last into a backup's folder: with it, the backup exists."""
 
 
 class StoreError(KvorumError):

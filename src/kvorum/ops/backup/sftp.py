@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, Final, cast
 from urllib.parse import unquote, urlsplit
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import PART, StoreError, failures_told, part_of
+from kvorum.ops.backup.failing import MANIFEST, PART, StoreError, failures_told, part_of
 
 SILENCE_S_MAX: Final = 30.0
 """A server that says nothing for so long is gone."""
@@ -52,17 +52,20 @@ class SftpStore:
         self._lock = Lock()
         self._client: Any = None
 
-    def names(self) -> list[str]:
+    def names(self, folder: str = "") -> list[str]:
         with self._session() as ftp:
             try:
                 inside = ftp.listdir_attr(self._root)
             except FileNotFoundError:
                 raise StoreError(f"the store {self.url}: there is no such folder") from None
+            if folder:
+                inside = [one for one in inside if one.filename == folder]
             found = [one.filename for one in inside if not _is_folder(one)]
-            for folder in filter(_is_folder, inside):
-                name = folder.filename
-                with suppress(PermissionError):  # such as lost+found
+            for name in (one.filename for one in inside if _is_folder(one)):
+                try:
                     found += [join(name, one) for one in ftp.listdir(join(self._root, name))]
+                except PermissionError:
+                    found.append(join(name, MANIFEST))
         return sorted(one for one in found if not one.endswith(PART))
 
     def put(self, name: str, source: Path) -> None:

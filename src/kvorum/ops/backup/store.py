@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, Final, Protocol, cast
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import PART, StoreError, failures_told, part_of
+from kvorum.ops.backup.failing import MANIFEST, PART, StoreError, failures_told, part_of
 from kvorum.ops.backup.sftp import SftpStore
 
 OBJECT_STORES: Final = frozenset({"s3", "s3a", "gs", "gcs", "az", "abfs", "abfss", "adl", "memory"})
@@ -49,8 +49,11 @@ class Store(Protocol):
 
     url: str
 
-    def names(self) -> list[str]:
-        """All names, of whole files only."""
+    def names(self, folder: str = "") -> list[str]:
+        """The names of all complete files, or of those in one folder.
+
+        A folder that may not be read is listed with its manifest alone, so that opening it fails.
+        """
         ...
 
     def put(self, name: str, source: Path) -> None:
@@ -64,15 +67,18 @@ class Store(Protocol):
         ...
 
 
-def open_store(url: str) -> Store:
+def open_store(url: str, *, may_be_down: bool = False) -> Store:
     """The store at a URL, or in the folder of that path.
 
     Raises:
-        ConfigError: there is no such folder, or a package is missing.
+        ConfigError: a package is missing; or the folder is, and the store must not be down.
     """
     protocol, parted, _ = url.partition("://")
     if not parted or protocol == "file":
-        return FolderStore(Path(url.removeprefix("file://")))
+        folder = Path(url.removeprefix("file://"))
+        if not (may_be_down or folder.is_dir()):
+            raise ConfigError(f"there is no folder {folder}; make it, or mount what belongs there")
+        return FolderStore(folder)
     if protocol == "sftp":
         return SftpStore(url)
     return RemoteStore(url)
@@ -88,30 +94,37 @@ def digest_of(store: Store, name: str) -> str:
 
 
 class FolderStore:
-    """A folder that is there. One that is missing may be a disk that is not mounted."""
+    """A local folder. It is never created: one that is missing may be an unmounted disk."""
 
     def __init__(self, folder: Path) -> None:
         self.url = str(folder)
         self.folder = folder
-        if not folder.is_dir():
-            raise ConfigError(f"there is no folder {folder}; make it, or mount what belongs there")
 
-    def names(self) -> list[str]:
+    def check_present(self) -> None:
+        """Raises StoreError if the folder is missing."""
+        if not self.folder.is_dir():
+            raise StoreError(f"the store {self.url}: the folder is gone, or not mounted")
+
+    def names(self, folder: str = "") -> list[str]:
         with failures_told(self.url):
-            if not self.folder.is_dir():
-                raise StoreError(f"the store {self.url}: the folder is gone")
-            return sorted(
-                path.relative_to(self.folder).as_posix()
-                for path in self.folder.rglob("*")
-                if path.is_file() and path.suffix != PART and not path.name.startswith(".")
-            )
+            self.check_present()
+            found = []
+            for entry in [folder] if folder else os.listdir(self.folder):
+                try:
+                    found += [f"{entry}/{file}" for file in os.listdir(self.folder / entry)]
+                except NotADirectoryError:
+                    found.append(entry)
+                except PermissionError:
+                    found.append(f"{entry}/{MANIFEST}")
+                except FileNotFoundError:
+                    self.check_present()  # else it was only removed meanwhile
+        return sorted(one for one in found if not one.endswith(PART) and not one.startswith("."))
 
     def put(self, name: str, source: Path) -> None:
         final = self.folder / name
         part = final.with_name(part_of(final.name))
         with failures_told(self.url):
-            if not self.folder.is_dir():
-                raise StoreError(f"the store {self.url}: the folder is gone")
+            self.check_present()
             if not final.parent.is_dir():
                 final.parent.mkdir(mode=0o700)
                 fsync_directory(self.folder)
@@ -170,10 +183,10 @@ class RemoteStore:
         self._root = str(root).rstrip("/")
         self._at_once = protocol in OBJECT_STORES
 
-    def names(self) -> list[str]:
+    def names(self, folder: str = "") -> list[str]:
         with failures_told(self.url):
             self._files.invalidate_cache()
-            found = self._files.find(self._root)
+            found = self._files.find(f"{self._root}/{folder}" if folder else self._root)
             skipped = len(self._root.strip("/")) + 1
             names = [str(path).strip("/")[skipped:] for path in found]
         return sorted(one for one in names if not one.endswith(PART))
