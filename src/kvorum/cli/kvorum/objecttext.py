@@ -9,6 +9,7 @@ from typing import Any, Final
 from kvorum.cli.kvorum.keytext import line_changes, shown
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.pflag import BOOL
+from kvorum.cli.shared.stdio import escape
 from kvorum.ops.keys.history import History
 from kvorum.ops.keys.kubernetes import Hidden, decode, facts_of, shown_document
 from kvorum.ops.keys.reading import Difference
@@ -76,12 +77,12 @@ class ObjectText:
             texts = self._text(one), self._text(other)
             lines = line_changes(*texts) if path in old and path in new else []
             if lines:
-                yield f"    ~ {path}:"
+                yield f"    ~ {escape(path, keep='')}:"
                 yield from (f"        {line}" for line in lines)
                 continue
             for mark, there, text in (("-", path in old, texts[0]), ("+", path in new, texts[1])):
                 if there:
-                    yield f"    {mark} {path}: {_one_line(text)}"
+                    yield f"    {mark} {escape(path, keep='')}: {_one_line(text)}"
 
     def _text(self, value: Any) -> str:
         if isinstance(value, Hidden):
@@ -92,8 +93,8 @@ class ObjectText:
 def _title(document: dict[str, Any]) -> str:
     """`v1 Pod`, or why that is not known."""
     if "encrypted" in document:
-        return f"(encrypted: {document['encrypted']})"
-    return f"{document.get('apiVersion', '')} {document.get('kind', '')}".strip()
+        return _one_line(f"(encrypted: {document['encrypted']})")
+    return _one_line(f"{document.get('apiVersion', '')} {document.get('kind', '')}".strip())
 
 
 def _one_line(text: str) -> str:

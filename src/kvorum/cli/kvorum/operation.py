@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from enum import IntEnum
 from http.client import HTTPException
@@ -35,7 +36,7 @@ from kvorum.cli.shared.connecting import (
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, STRING, FlagError
 from kvorum.cli.shared.settings import Settings, variable_of
-from kvorum.cli.shared.stdio import write_error, write_text
+from kvorum.cli.shared.stdio import escape, write_error, write_text
 from kvorum.client import Client, ConnectDeadlineError, DeadlineExceededError, describe
 from kvorum.errors import (
     ConfigError,
@@ -45,6 +46,7 @@ from kvorum.errors import (
     UserNotFoundError,
     WireError,
 )
+from kvorum.golang.quote import to_bytes
 from kvorum.ops.outcome import RefusedError
 from kvorum.ops.unreachable import explain
 
@@ -106,7 +108,22 @@ class Operation:
 
     def say(self, text: str) -> None:
         """Tell of a step; on standard error, so that the result stands alone."""
-        write_error(f"{text}\n")
+        say(text)
+
+    def command_line(self, *words: str) -> str:
+        """Return a `kvorum` command for a shell that reaches this cluster, without a password."""
+        flag_set, flags = self.call.flag_set, []
+        for name in CONNECTION_FLAGS:
+            if name in flag_set.changed and name != "password":
+                value = flag_set.values[name]
+                text = (
+                    ",".join(value)
+                    if name == "endpoints"
+                    else flag_set.flags[name].kind.show(value)
+                )
+                flags.append(f"--{name}={text.partition(':')[0] if name == 'user' else text}")
+        end = words.index("--") if "--" in words else len(words)
+        return " ".join(map(_shell_word, ("kvorum", *words[:end], *flags, *words[end:])))
 
     def result(self, document: Mapping[str, Any], text: str = "") -> None:
         """Print what came out: `text`, or with --output=json the document."""
@@ -124,15 +141,32 @@ class Operation:
         raise RefusedError(reason, instead)
 
 
+def _shell_word(word: str) -> str:
+    """Quote a word so that `escape` leaves it as it is."""
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + "".join(f"\\x{byte:02x}" for byte in to_bytes(word)) + "'"
+
+
+def say(text: str) -> None:
+    """Write a line to standard error. Text from a cluster may have control characters."""
+    write_error(f"{escape(text)}\n")
+
+
+def show(text: str) -> None:
+    """Write text to standard output, escaped as by `say`."""
+    write_text(escape(text))
+
+
 def show_result(call: Call, document: Mapping[str, Any], text: str = "") -> None:
     """What `Operation.result` does, for a command that needs no cluster."""
     if call.text("output") == "json":
-        write_text(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
+        show(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
     elif text:
-        write_text(text if text.endswith("\n") else f"{text}\n")
+        show(text if text.endswith("\n") else f"{text}\n")
     else:
         width = max(map(len, document), default=0)
-        write_text("".join(f"{name:{width}}  {value}\n" for name, value in document.items()))
+        show("".join(f"{name:{width}}  {value}\n" for name, value in document.items()))
 
 
 def run_operation(call: Call, work: Work) -> None:
@@ -141,8 +175,6 @@ def run_operation(call: Call, work: Work) -> None:
     Raises:
         CommandError: with an Outcome as its code.
     """
-    if call.text("output") not in FORMS:
-        raise CommandError(Outcome.WRONG_USE, f"--output must be one of {', '.join(FORMS)}")
     settings = ask_password(with_discovered(_settings(call)))
     start_transport_log(settings)
     try:
@@ -166,7 +198,7 @@ def run_operation(call: Call, work: Work) -> None:
             if call.text("user"):
                 text += (
                     ". A login needs a majority. If that is lost for good, "
-                    "`kvorum recover-quorum --data-dir` needs no login"
+                    "`kvorum recover-quorum --data-dir=DIR` needs no login"
                 )
             raise CommandError(Outcome.FAILED, text) from None
         # Before 3.6, some calls tell these errors with the code Unknown and another prefix.

@@ -9,10 +9,10 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 
+from kvorum.cli.kvorum.operation import show
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import PATH, STRING
-from kvorum.cli.shared.stdio import write_text
 from kvorum.errors import KvorumError
 from kvorum.tls.authority import Authority
 from kvorum.tls.inspecting import Certificate, inspect, key_problems
@@ -81,9 +81,9 @@ def show_files(call: Call, paths: Iterable[Path], following: str = "") -> None:
 def show_certificates(call: Call, certs: Sequence[Certificate], following: str = "") -> None:
     if call.text("output") == "json":
         document = {"certificates": [_fields(cert) for cert in certs], "next": following}
-        write_text(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
+        show(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
         return
-    write_text("".join(map(_text, certs)) + (following and f"\n{following}\n"))
+    show("".join(map(_text, certs)) + (following and f"\n{following}\n"))
 
 
 def days_left(cert: Certificate) -> int:

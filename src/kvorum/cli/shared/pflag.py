@@ -94,7 +94,7 @@ class Flag:
         self.name, self.kind, self.default, self.text = name, kind, default, text
         self.shorthand, self.required = shorthand, required
         self.choices = choices
-        """What a shell offers as its value."""
+        """What a shell offers as its value; a strict `FlagSet` takes no other."""
 
     @property
     def label(self) -> str:
@@ -105,13 +105,15 @@ class Flag:
 class FlagSet:
     """The flags of one command line, and then their values."""
 
-    __slots__ = ("arguments", "arguments_count_at_dash", "changed", "flags", "values")
+    __slots__ = ("arguments", "arguments_count_at_dash", "changed", "flags", "is_strict", "values")
 
     def __init__(self, flags: Iterable[Flag]) -> None:
         self.flags = {flag.name: flag for flag in flags}
         self.values: dict[str, Any] = {flag.name: flag.default for flag in self.flags.values()}
         self.changed: set[str] = set()
         """Names of the flags that were given."""
+        self.is_strict = False
+        """Refuse empty values, and values outside of a flag's `choices`; pflag takes both."""
         self.arguments: list[str] = []
         self.arguments_count_at_dash: int | None = None
         """How many arguments stood before `--`; None: there was no `--`."""
@@ -129,6 +131,12 @@ class FlagSet:
             raise FlagError(
                 f"invalid argument {quote(text)} for {quote(flag.label)} flag: {error}"
             ) from None
+        if self.is_strict:
+            # Most often a shell variable that is not set; the default is not what was meant.
+            if not text or (flag.kind.adds_up and "" in value):
+                raise FlagError(f"--{name} must not be empty")
+            if flag.choices and text not in flag.choices:
+                raise FlagError(f"--{name} must be one of {', '.join(flag.choices)}")
         if flag.kind.adds_up and name in self.changed:
             value = self.values[name] + value
         self.values[name] = value

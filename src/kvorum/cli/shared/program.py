@@ -19,7 +19,7 @@ from kvorum.cli.shared.cobra import (
 )
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import FlagError
-from kvorum.cli.shared.stdio import write_error, write_text
+from kvorum.cli.shared.stdio import escape, write_error, write_text
 
 COMPLETE = "__complete"
 """The command that the scripts of `completion` run."""
@@ -44,7 +44,7 @@ def run_program(root: Group, line: Sequence[str]) -> int:
         return _run(root, line)
     except CommandError as error:
         if error.text is not None:
-            write_error(f"Error: {error.text}\n")
+            write_error(f"Error: {escape(error.text) if root.is_own else error.text}\n")
         return WRONG_USE if root.is_own and error.code == Exit.BAD_ARGS else error.code
 
 
@@ -58,6 +58,7 @@ def _run(root: Group, line: Sequence[str]) -> int:
     if found.unknown is not None:
         return _unknown_command(root, found, found.unknown)
     flag_set = flag_set_of(found.command, flags_of(root))
+    flag_set.is_strict = root.is_own
     try:
         flag_set.parse(found.line)
         if flag_set.values["help"] or isinstance(found.command, Group):
@@ -68,7 +69,7 @@ def _run(root: Group, line: Sequence[str]) -> int:
     except FlagError as error:
         if root.is_own:
             name = " ".join((root.name, *found.path))
-            write_error(f"Error: {error}\nRun '{name} --help' for usage.\n")
+            write_error(escape(f"Error: {error}\nRun '{name} --help' for usage.\n"))
             return WRONG_USE
         _show_usage(root, found, error)
         return Exit.ERROR
@@ -102,7 +103,7 @@ def _unknown_command(root: Group, found: Found, word: str) -> int:
         text += "\nDid you mean this?\n" + "".join(f"\t{name}\n" for name in names) + "\n"
     usage = f"Run '{name} --help' for usage.\n"
     if root.is_own:
-        write_error(text + usage)
+        write_error(escape(text + usage))
         return WRONG_USE
     write_error(f"{text}{usage}{text}")
     return Exit.ERROR

@@ -51,6 +51,19 @@ def write_error(text: str) -> None:
         return
 
 
+def escape(text: str, keep: str = "\n\t") -> str:
+    """Replace what a terminal would interpret or hide with escape sequences.
+
+    They are JSON's, so a JSON document keeps its meaning. The characters of `keep` stay.
+    """
+    from json import dumps  # noqa: PLC0415 - etcdctl does not need it
+
+    return "".join(
+        character if character.isprintable() or character in keep else dumps(character)[1:-1]
+        for character in text
+    )
+
+
 def stdin() -> BinaryIO:
     """Standard input; empty when it was closed by whoever started us."""
     return io.BytesIO() if sys.stdin is None else sys.stdin.buffer

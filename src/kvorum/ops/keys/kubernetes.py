@@ -96,8 +96,18 @@ def decode(value: bytes) -> dict[str, Any]:
     except (ValueError, RecursionError):
         found = None
     if isinstance(found, dict):
+        if _is_too_deep(found, DEPTH_MAX * 2):
+            return {"unreadable": f"{len(value)} bytes"}
         return _without_secrets(found)
     return {"value": _text_or_size(value)}
+
+
+def _is_too_deep(value: Any, depth: int) -> bool:
+    """Whether the JSON parser took more nesting than the recursive functions here can."""
+    if not isinstance(value, dict | list):
+        return False
+    children = value.values() if isinstance(value, dict) else value
+    return depth == 0 or any(_is_too_deep(one, depth - 1) for one in children)
 
 
 def _decode_message(data: bytes) -> dict[str, Any]:
@@ -116,8 +126,8 @@ def _decode_message(data: bytes) -> dict[str, Any]:
 def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
     """Hide the data of a secret, also where kubectl has left a copy of it."""
     metadata = document.get("metadata")
-    if isinstance(metadata, dict):
-        for entry in metadata.get("managedFields") or ():
+    if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
+        for entry in metadata["managedFields"]:
             if isinstance(entry, dict):
                 entry.pop("fieldsV1", None)  # long, and of no use to a person
     if document.get("kind") != "Secret":

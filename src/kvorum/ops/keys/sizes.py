@@ -102,8 +102,10 @@ def tree_of(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Folder:
         _add(at.usage, usage)
         begin = 0
         while begin < len(path):
-            after = begin + len(separator) if path.startswith(separator, begin) else begin
-            end = path.index(separator, after) + len(separator)
+            # As in `folder_of`, a separator at the start of a key ends no folder.
+            after = len(separator) if begin == 0 and path.startswith(separator) else begin
+            found = path.find(separator, after)
+            end = len(path) if found < 0 else found + len(separator)
             name = path[begin:end]
             at = at.folders.setdefault(name, Folder(name))
             _add(at.usage, usage)

@@ -11,12 +11,12 @@ from kvorum.cli.kvorum.operation import (
     Outcome,
     connection_flags,
     run_operation,
+    say,
     show_result,
 )
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH
-from kvorum.cli.shared.stdio import write_error
 from kvorum.client import TlsOptions
 from kvorum.errors import ConfigError
 from kvorum.ops.doctor.bundle import write_bundle
@@ -88,7 +88,7 @@ def _report(call: Call, findings: list[Finding], evidence: Evidence | None) -> N
             write_bundle(path, evidence, findings)
         except OSError as error:
             raise ConfigError(f"{path} cannot be written: {error.strerror}") from None
-        write_error(f"written: {path}\n")
+        say(f"written: {path}")
     counts = {weight.value: 0 for weight in Weight}
     for one in findings:
         counts[one.weight] += 1

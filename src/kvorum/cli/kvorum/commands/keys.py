@@ -29,6 +29,8 @@ from kvorum.proto.kv_pb2 import KeyValue
 
 DIFFERENCES_MAX = 10_000
 """So many keys are told of by `diff`."""
+TREE_DEPTH_MAX = 200
+"""A tree is printed by recursion."""
 
 separator_flag = flag("separator", STRING, "/", "what ends the name of a folder  [default: /]")
 
@@ -86,7 +88,8 @@ def tree(call: Call) -> None:
 
 
 async def _tree(operation: Operation) -> None:
-    _at_least(operation.call, "depth", 1)
+    if _at_least(operation.call, "depth", 1) > TREE_DEPTH_MAX:
+        raise ConfigError(f"--depth must be at most {TREE_DEPTH_MAX}")
     usages = await _usages(operation, history=False)
     root = tree_of(usages.items(), to_bytes(operation.call.text("separator")))
     rows = [("KEYS", "SIZE", "FOLDER"), (*_cells(root.usage)[:2], "(all)"), *_branches(root, 1)]
@@ -102,9 +105,9 @@ def _branches(folder: Folder, depth: int) -> Iterator[tuple[str, ...]]:
 async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
     call = operation.call
     separator, depth = to_bytes(call.text("separator")), _at_least(call, "depth", 0)
-    if not separator:
-        raise ConfigError("--separator must not be empty")
     if call.on("kubernetes"):
+        if separator != b"/":
+            raise ConfigError("--separator cannot be combined with --kubernetes")
         folder = partial(object_folder, depth=depth)
     else:
         folder = partial(folder_of, separator=separator, depth=depth)

@@ -13,10 +13,10 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
+from kvorum.cli.kvorum.operation import show
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
-from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.text import read_digits
 
 if TYPE_CHECKING:
@@ -91,13 +91,13 @@ def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
     with _interruptible():
         try:
             with cluster:
-                write_text(_welcome(call, cluster))
+                show(_welcome(call, cluster))
                 # Also when all have been killed: somebody may be about to start them again.
                 while True:
                     cluster.forget_ended()
                     time.sleep(POLL_S)
         except KeyboardInterrupt:
-            write_text("\nStopped.\n")
+            show("\nStopped.\n")
 
 
 @contextmanager
@@ -184,32 +184,32 @@ def _number(words: list[str]) -> int:
 def _kill(cluster: LocalCluster, words: list[str]) -> None:
     number = _number(words)
     cluster.kill(number)
-    write_text(f"{cluster.member(number).name} was killed\n")
+    show(f"{cluster.member(number).name} was killed\n")
 
 
 def _stop(cluster: LocalCluster, words: list[str]) -> None:
     if not words:
         names = [member.name for member in cluster.running()]
         cluster.stop()
-        write_text(f"stopped: {', '.join(names) or 'none, no member was running'}\n")
+        show(f"stopped: {', '.join(names) or 'none, no member was running'}\n")
         return
     number = _number(words)
     cluster.stop_member(number)
-    write_text(f"{cluster.member(number).name} has stopped\n")
+    show(f"{cluster.member(number).name} has stopped\n")
 
 
 def _restart(cluster: LocalCluster, words: list[str]) -> None:
     number = _number(words)
     cluster.restart(number)
     member = cluster.member(number)
-    write_text(f"{member.name} serves again on {member.client_url} (pid {member.pid()})\n")
+    show(f"{member.name} serves again on {member.client_url} (pid {member.pid()})\n")
 
 
 def _replace(cluster: LocalCluster, words: list[str]) -> None:
     number = _number(words)
     commands = cluster.replace(number)
     member = cluster.member(number)
-    write_text(
+    show(
         f"{member.name} is a new member now and serves on {member.client_url}. By hand that is:\n"
         + "".join(f"  {text}\n" for text in commands)
     )
@@ -217,7 +217,7 @@ def _replace(cluster: LocalCluster, words: list[str]) -> None:
 
 def _logs(cluster: LocalCluster, words: list[str]) -> None:
     member = cluster.member(_number(words))
-    write_text("".join(f"{line}\n" for line in member.log_tail(LOG_LINES)))
+    show("".join(f"{line}\n" for line in member.log_tail(LOG_LINES)))
 
 
 def _status(cluster: LocalCluster, words: list[str]) -> None:
@@ -233,7 +233,7 @@ def _status(cluster: LocalCluster, words: list[str]) -> None:
             parts += [f"term {told.raftTerm}", f"index {told.raftIndex}"]
         elif pid is not None:
             parts.append("does not answer")
-        write_text("  ".join(parts) + "\n")
+        show("  ".join(parts) + "\n")
 
 
 _ACTIONS: dict[str, Callable[[LocalCluster, list[str]], None]] = {

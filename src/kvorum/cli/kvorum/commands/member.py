@@ -5,6 +5,7 @@ from __future__ import annotations
 from kvorum.cli.kvorum.operation import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.exits import CommandError
+from kvorum.cli.shared.stdio import escape
 from kvorum.ops.view import ClusterView, MemberView, look
 
 
@@ -56,7 +57,7 @@ def text_of(view: ClusterView) -> str:
     rows = [
         (
             f"{one.id:x}",
-            one.name or "(not started)",
+            escape(one.name, keep="") or "(not started)",
             role_of(view, one),
             one.status.version if one.status else "-",
             ",".join(one.peer_urls),
