@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.cluster import Cluster
-from tests.runbook.operating import KVORUM
+from tests.runbook.operating import KVORUM, STATE
 from tests.servers import server_environment
 
 RUN_S = 120.0
@@ -26,7 +26,7 @@ class Run:
         self.log_path = folder / f"run{time.monotonic_ns()}"
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
-                [*KVORUM, *words], env=server_environment(env), stdout=log, stderr=log
+                [*KVORUM, *words], env=server_environment(env) | STATE, stdout=log, stderr=log
             )
 
     @property

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
 import json
+import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,6 +16,9 @@ from tests.servers import server_environment
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum")
 DEADLINE_S = 120.0
 DONE, FAILED, WRONG_USE, REFUSED = range(4)
+STATE = {"XDG_STATE_HOME": tempfile.mkdtemp(prefix="kvorum-state-")}
+"""Keeps the record of removed members out of the developer's home."""
+atexit.register(shutil.rmtree, STATE["XDG_STATE_HOME"], ignore_errors=True)
 
 
 def kvorum(
@@ -25,7 +31,7 @@ def kvorum(
         input=typed,
         capture_output=True,
         text=True,
-        env=known | dict(env or {}),
+        env=known | STATE | dict(env or {}),
         timeout=DEADLINE_S,
         check=False,
     )

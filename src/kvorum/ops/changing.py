@@ -6,7 +6,7 @@ Each step can be taken twice: what it finds done already is well.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -24,6 +24,7 @@ from kvorum.errors import (
 )
 from kvorum.ops.membership import Action, NewMember, Step, check_can_lose
 from kvorum.ops.outcome import OperationError, RefusedError, Say
+from kvorum.ops.removals import record_removal
 from kvorum.ops.view import ClusterView, MemberView, look
 
 RETRY_S = 0.2
@@ -102,7 +103,7 @@ class Changer:
     def __init__(self, client: Client, begin: Begin, say: Say, join_s_max: float) -> None:
         self._client, self._begin, self._say, self._join_s_max = client, begin, say, join_s_max
 
-    async def take(self, steps: Iterable[Step]) -> ClusterView:
+    async def take(self, steps: Sequence[Step]) -> ClusterView:
         """Take the steps and wait until the cluster is well; the cluster then.
 
         Raises:
@@ -121,7 +122,9 @@ class Changer:
                 await self._join(target)
             else:
                 await self._promote(target)
-        return await self._settled()
+        view = await self._settled()
+        check_outcome(view, steps)
+        return view
 
     async def _remove(self, member: MemberView, step: Step) -> None:
         view = await look(self._client)
@@ -130,8 +133,9 @@ class Changer:
                 check_can_lose(view, [member])
         except RefusedError as error:
             raise OperationError(f"the cluster has changed meanwhile: {error}") from None
+        record_removal(view, member)
         if view.leader_id == member.id:
-            await hand_over(self._client, view, member, self._say)
+            await hand_over(self._client, view, view.member(member.id) or member, self._say)
         # It may be the only endpoint that was named, and it will not answer any more.
         self._client.use_endpoints(
             [one.endpoint for one in view.members if one.endpoint and one.id != member.id]
@@ -197,6 +201,21 @@ class Changer:
             await asyncio.sleep(LOOK_S)
 
 
+def check_outcome(view: ClusterView, steps: Sequence[Step]) -> None:
+    """Confirm by ids and names that the steps have had their effect.
+
+    Raises:
+        OperationError: somebody else has changed the members meanwhile.
+    """
+    for step in steps:
+        target = step.target
+        if isinstance(target, MemberView):
+            if view.member(target.id) is not None:
+                raise OperationError(f"{target.label} is still a member")
+        elif (joined := _found(view, target)).is_learner or not joined.name:
+            raise OperationError(f"{target.name} is not a started voting member")
+
+
 def initial_cluster(members: Sequence[MemberView], new: NewMember) -> str:
     """The value of `--initial-cluster` for a new member that is in the list already."""
     return ",".join(
@@ -225,6 +244,10 @@ def _progress(view: ClusterView, new: NewMember) -> str:
 
 def _found(view: ClusterView, new: NewMember) -> MemberView:
     for one in view.members:
-        if new.is_at(one):
+        if new.matches(one):
             return one
+        if new.is_at(one):
+            raise OperationError(
+                f"the member at {', '.join(one.peer_urls)} is {one.label}, not {new.name}"
+            )
     raise OperationError(f"somebody has removed {new.name} meanwhile")

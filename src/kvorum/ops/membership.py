@@ -12,7 +12,8 @@ does not vote before it has the data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -23,7 +24,7 @@ from kvorum.ops.view import ClusterView, MemberView
 
 @dataclass(frozen=True)
 class NewMember:
-    """A member that is to join; its peer URLs tell whether it has."""
+    """A member that is to join; its peer URLs and its name tell whether it has."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -34,6 +35,10 @@ class NewMember:
 
     def is_at(self, member: MemberView) -> bool:
         return not {*self.peer_urls}.isdisjoint(member.peer_urls)
+
+    def matches(self, member: MemberView) -> bool:
+        """Whether `member` is this one. A member has no name until its first start."""
+        return {*self.peer_urls} == {*member.peer_urls} and member.name in {"", self.name}
 
 
 class Action(Enum):
@@ -70,13 +75,13 @@ def plan_add(view: ClusterView, *new: NewMember) -> list[Step]:
     """New members join, one after the other.
 
     Raises:
-        ConfigError: its name is taken.
+        ConfigError: a name or a peer URL is taken.
         RefusedError: the cluster is not well enough.
     """
+    view.require_one_cluster()
+    _check_free(view.members, new)
     steps = [step for one in new for step in _joining(view, one)]
     if steps:
-        for one in new:
-            _check_name(view.members, one)
         _check_can_grow(view, new)
     return steps
 
@@ -88,46 +93,74 @@ def plan_remove(view: ClusterView, word: str) -> list[Step]:
         ConfigError: there is no such member, or there are several.
         RefusedError: the others would have no majority.
     """
+    view.require_one_cluster()
     old = _one(view, view.named(word), word)
     check_can_lose(view, [old])
     return [Step(Action.REMOVE, old)]
 
 
-def plan_replace(view: ClusterView, word: str, new: NewMember) -> list[Step]:
+def plan_replace(
+    view: ClusterView, word: str, new: NewMember, *, was_removed: bool = False
+) -> list[Step]:
     """One member takes the place of another, also at the same URL with an empty disk.
+
+    Args:
+        view: the cluster.
+        word: name, id or URL of the old member.
+        new: its replacement.
+        was_removed: an earlier run has removed a member that `word` named.
 
     Raises:
         ConfigError, RefusedError: as `plan_remove` and `plan_add`.
     """
     _check_majority(view)
-    joined = next((one for one in view.members if new.is_at(one)), None)
-    named = [one for one in view.named(word) if one is not joined]
-    if joined is not None and joined in view.named(word) and not named:
-        if joined.is_learner or not joined.name:
-            return _joining(view, new)  # that is the new one already
-        if joined.status is not None:
-            if joined.name == new.name:
-                return []
-            raise RefusedError(
-                f"{joined.label} still runs at {', '.join(joined.peer_urls)}", "Stop it first"
-            )
-        named = [joined]  # lost its disk, and keeps its URL
+
+    def is_replacement(member: MemberView) -> bool:
+        # Old and new may share name and URL. Then a voter is the new one only on record.
+        is_joining = member.is_learner or not member.name
+        is_done = was_removed and member.status is not None
+        return new.matches(member) and not member.has_id(word) and (is_joining or is_done)
+
+    named = [one for one in view.named(word) if not is_replacement(one)]
     if not named:
-        if joined is not None or len(view.voters) % 2 == 0:
-            # An earlier run has removed it.
+        if was_removed or any(map(new.matches, view.members)):
             return plan_add(view, new)
-        rest = f"kvorum member add {new.name} --peer-url={','.join(new.peer_urls)}"
+        rest = add_command(new.name, new.peer_urls)
         raise _unknown(view, word, f"; if it is removed already, `{rest}` does what is left")
     old = _one(view, named, word)
-    others = [one for one in view.members if one is not old]
+    if new.is_at(old) and old.status is not None:
+        raise RefusedError(
+            f"{old.label} still runs at {', '.join(old.peer_urls)}",
+            "Stop it first, unless it is the replacement already",
+        )
     if old in view.healthy:
-        return [*plan_add(view, new), Step(Action.REMOVE, old)]
-    _check_name(others, new)
+        steps = plan_add(view, new)
+        _check_can_grow(view, [new] if steps else [])  # a replacement that votes must be well
+        return [*steps, Step(Action.REMOVE, old)]
+    _check_free([one for one in view.members if one is not old], [new])
     check_can_lose(view, [old])
     _check_can_grow(view, [new], without=old)
-    if joined is old:
-        return [Step(Action.REMOVE, old), *_all_steps(new)]
-    return [Step(Action.REMOVE, old), *_joining(view, new)]
+    return [Step(Action.REMOVE, old), *(_all_steps(new) if new.is_at(old) else _joining(view, new))]
+
+
+def add_command(name: str, peer_urls: Sequence[str]) -> str:
+    """Return the command that adds a member, or finishes adding it."""
+    words = ["kvorum", "member", "add", name or "NAME", f"--peer-url={','.join(peer_urls)}"]
+    return shlex.join(words)
+
+
+def remove_command(member: MemberView) -> str:
+    """Return the command that removes a member."""
+    return shlex.join(["kvorum", "member", "remove", member.label])
+
+
+def replace_command(member: MemberView) -> str:
+    """Return the command that replaces a stopped member with an empty one at the same URLs."""
+    words = ["kvorum", "member", "replace", member.label, f"--name={member.label}"]
+    words.append(f"--peer-url={','.join(member.peer_urls)}")
+    if member.client_urls:
+        words.append(f"--client-url={','.join(member.client_urls)}")
+    return shlex.join(words)
 
 
 def plan_scale(
@@ -148,6 +181,7 @@ def plan_scale(
     _check_majority(view)
     if size < 1:
         raise ConfigError("a cluster has at least one member")
+    _check_free(view.members, new)
     staying = [one for one in view.voters if not any(each.is_at(one) for each in new)]
     if new:
         if len(staying) + len(new) != size:
@@ -162,8 +196,10 @@ def plan_scale(
             f"name {-surplus} new members (NAME=PEER-URL): there are {len(staying)} of {size}"
         )
     chosen = [_one(view, view.named(word), word) for word in leaving]
-    if chosen and len(chosen) != surplus:
-        raise ConfigError(f"{surplus} members must leave, and {len(chosen)} are named")
+    chosen = list({one.id: one for one in chosen}.values())
+    voters_count = sum(not one.is_learner for one in chosen)
+    if chosen and voters_count != surplus:
+        raise ConfigError(f"{surplus} members must leave, and {voters_count} are named that vote")
     # Those that are gone first, the leader last; among equals the last by name.
     order = sorted(staying, key=lambda one: one.name, reverse=True)
     order.sort(key=lambda one: (one in view.healthy, one.id == view.leader_id))
@@ -174,7 +210,7 @@ def plan_scale(
 
 def _joining(view: ClusterView, new: NewMember) -> list[Step]:
     """What is left until a new member votes."""
-    joined = next((one for one in view.members if new.is_at(one)), None)
+    joined = next(filter(new.matches, view.members), None)
     if joined is None:
         return _all_steps(new)
     if joined.is_learner:
@@ -201,14 +237,18 @@ def _unknown(view: ClusterView, word: str, more: str = "") -> ConfigError:
     return ConfigError(f"there is no member {word}: they are {known}{more}")
 
 
-def _check_name(members: Iterable[MemberView], new: NewMember) -> None:
-    """Two members of one name could not start: `--initial-cluster` tells them apart by it."""
-    for one in members:
-        if one.name == new.name and not new.is_at(one):
-            raise ConfigError(f"there is a member {new.name} at {', '.join(one.peer_urls)} already")
+def _check_free(members: Sequence[MemberView], new: Sequence[NewMember]) -> None:
+    """Refuse a name or peer URL that another member has, or that is given twice."""
+    for index, wanted in enumerate(new):
+        others: list[MemberView | NewMember] = [one for one in members if not wanted.matches(one)]
+        for one in (*others, *new[:index]):
+            if one.name == wanted.name or {*one.peer_urls} & {*wanted.peer_urls}:
+                urls = ", ".join(one.peer_urls)
+                raise ConfigError(f"there is a member {one.label} at {urls} already")
 
 
 def _check_majority(view: ClusterView) -> None:
+    view.require_one_cluster()
     if not view.has_quorum:
         raise RefusedError(
             f"only {len(view.healthy)} of {len(view.voters)} voting members are well: "
@@ -220,13 +260,14 @@ def _check_majority(view: ClusterView) -> None:
 def check_can_lose(view: ClusterView, leaving: Sequence[MemberView]) -> None:
     """Refuse what would leave the others without a majority."""
     _check_majority(view)
-    voters = [one for one in view.voters if one not in leaving]
-    well = [one for one in view.healthy if one not in leaving]
+    ids = {one.id for one in leaving}  # they may be from an earlier view, with another status
+    voters = [one for one in view.voters if one.id not in ids]
+    well = [one for one in view.healthy if one.id not in ids]
     names = ", ".join(one.label for one in leaving)
     if not voters:
         raise RefusedError(
             f"nobody would have the data without {names}",
-            "add another member first, or replace it: `kvorum member replace`",
+            "add another member first, or replace it: see `kvorum member replace --help`",
         )
     if 2 * len(well) <= len(voters):
         gone = ", ".join(one.label for one in voters if one not in well)
@@ -247,17 +288,18 @@ def _check_can_grow(
         for one in view.members
         if one is not without and not any(each.is_at(one) for each in new)
     ]
-    gone = [one.label for one in settled if not one.is_learner and one not in view.healthy]
+    gone = [one for one in settled if not one.is_learner and one not in view.healthy]
     if gone:
         raise RefusedError(
-            f"{', '.join(gone)} must be well before the cluster takes a new member",
-            f"start it again, or `kvorum member remove {gone[0]}` first",
+            f"{', '.join(one.label for one in gone)} must be well "
+            "before the cluster takes a new member",
+            f"start it again, or `{remove_command(gone[0])}` first",
         )
     for one in settled:
         if one.is_learner:
             url = ",".join(one.peer_urls)
             raise RefusedError(
                 f"{one.label} ({url}) is joining already, and one member joins at a time",
-                f"let it finish: `kvorum member add {one.name or 'NAME'} --peer-url={url}`; "
-                f"or take it back: `kvorum member remove {one.label}`",
+                f"let it finish: `{add_command(one.name, one.peer_urls)}`; "
+                f"or take it back: `{remove_command(one)}`",
             )

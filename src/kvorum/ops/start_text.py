@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
+from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
+from kvorum.errors import ConfigError
 from kvorum.ops.deploy.pods import KUBEADM_PKI, NAMESPACE, Document, HostPath, as_yaml
 from kvorum.ops.deploy.systemd import BIN, USER, service, state_directory
+from kvorum.ops.upgrade import flags_of
 
 CLIENT_PORT = 2379
 HEALTH_PORT = 2381
@@ -17,6 +20,16 @@ HEALTH_PORT = 2381
 FORMS = ("command", "systemd", "pod")
 CLIENT_URLS = "kubeadm.kubernetes.io/etcd.advertise-client-urls"
 """The annotation by which kubeadm finds the members."""
+SHARED_FLAGS = (
+    "auto-compaction-mode",
+    "auto-compaction-retention",
+    "election-timeout",
+    "heartbeat-interval",
+    "max-request-bytes",
+    "max-txn-ops",
+    "quota-backend-bytes",
+)
+"""Flags that all members of a cluster should have alike."""
 
 
 @dataclass(frozen=True)
@@ -70,6 +83,12 @@ class Start:
             *self.extra_flags,
         ]
 
+    def _folders(self) -> list[str]:
+        """Where the member writes: its data directory, then its --wal-dir, if that is elsewhere."""
+        wal_dir = flags_of(self.extra_flags).get("wal-dir")
+        is_inside = not wal_dir or PurePosixPath(wal_dir).is_relative_to(self.data_dir)
+        return [self.data_dir] if is_inside else [self.data_dir, str(wal_dir)]
+
     def _command(self) -> str:
         return " \\\n  ".join(map(shlex.quote, self.words())) + "\n"
 
@@ -80,14 +99,18 @@ class Start:
             "RestartSec=5s",
             "LimitNOFILE=65536",
             "TimeoutStartSec=infinity",
-            *(state_directory(self.data_dir) if self.user else ()),
+            *dict.fromkeys(
+                line for path in self._folders() if self.user for line in state_directory(path)
+            ),
         ]
         program, *flags = self.words()
         words = [f"{self.bin}/{program}", *flags]
         return service(f"etcd member {self.name}", words, options, user=self.user)
 
     def _pod(self) -> str:
-        paths = [HostPath("etcd-data", self.data_dir)]
+        if not all(PurePosixPath(path).is_absolute() for path in self._folders()):
+            raise ConfigError("--data-dir and --wal-dir of a Pod must be absolute paths")
+        paths = list(map(HostPath, ("etcd-data", "etcd-wal"), self._folders()))
         if self._has_tls():
             paths.append(HostPath("etcd-certs", KUBEADM_PKI))
         container: Document = {
@@ -128,6 +151,16 @@ class Start:
 
     def _has_tls(self) -> bool:
         return any(url.startswith("https://") for url in (*self.peer_urls, *self.client_urls))
+
+
+def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
+    """Return the `SHARED_FLAGS` on which the command lines of the running members agree."""
+    first, *others = [flags_of(words) for words in command_lines if words] or [{}]
+    return {
+        name: first[name]
+        for name in SHARED_FLAGS
+        if name in first and all(one.get(name) == first[name] for one in others)
+    }
 
 
 def tls_flags(folder: str, *, server: str, peer: str) -> list[str]:

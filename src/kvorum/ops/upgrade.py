@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from pathlib import PurePath
 
 from kvorum.datadir.stock_membership import read_v2_data
+from kvorum.ops.membership import add_command, remove_command
 from kvorum.ops.outcome import OperationError
 from kvorum.ops.processes import process_of
 from kvorum.ops.view import ClusterView, MemberView
-from kvorum.proto.versions import Version, parse_version
+from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
 
 _V2_CURE = "move what is left of version 2 data (`etcdutl check v2store`), then leave the flag away"
 
@@ -53,6 +54,7 @@ GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
     Version(3, 5): {
         "debug": "use --log-level=debug",
         "experimental-backend-bbolt-freelist-type": "use --backend-bbolt-freelist-type",
+        "log-output": "use --log-outputs",
         "log-package-levels": "use --log-level",
     },
     Version(3, 6): {
@@ -76,6 +78,12 @@ GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
     },
 }
 """By the version that does not start with them: flags, and what to do instead."""
+
+FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
+    Version(3, 5): {"logger": ("zap",)},
+    Version(3, 6): {"v2-deprecation": ("write-only", "write-only-drop-data", "gone")},
+}
+"""By version: the flags that take fewer values than before, and the values that are left."""
 
 PATCH_BEFORE: Mapping[Version, Version] = {
     Version(3, 6): Version(3, 5, 26),
@@ -146,6 +154,10 @@ def check_upgrade(
         target: the version to go to, or back to.
         command_lines: what each member was started with, by its id.
     """
+    versions = {target.cluster, *filter(None, map(minor_of, view.members))}
+    if unknown := sorted(one.short for one in versions if one.short not in EMULATED_MINORS):
+        cure = f"It knows etcd {EMULATED_MINORS[0]} to {EMULATED_MINORS[-1]}"
+        return [Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", cure)]
     found = [*_of_cluster(view, target), *_going_back(view, target)]
     for member in members_to_move(view, target):
         if member.status is not None:
@@ -185,7 +197,10 @@ def _of_cluster(view: ClusterView, target: Version) -> Iterator[Finding]:
     for problem in view.check_well():
         yield Finding("", problem, "Let the cluster be well first: `kvorum member list`")
     for one in view.learners:
-        cure = "Let it join, or take it back: `kvorum member add`, `kvorum member remove`"
+        cure = (
+            f"Let it join: `{add_command(one.name, one.peer_urls)}`; "
+            f"or remove it: `{remove_command(one)}`"
+        )
         yield Finding(one.label, "it does not vote yet", cure)
     if len(view.voters) < 3:
         problem, cure = "clients wait while a member restarts", "Three members avoid that"
@@ -204,6 +219,9 @@ def _of_member(
         problem = f"from {version.short} to {target.short} is more than one step"
         yield Finding(label, problem, f"Go to {step.short} first")
     if target < version:
+        if not is_kvorum(words):
+            cure = f"Remove the flags that came with {version.short}"
+            yield Finding(label, "its flags are not checked for a downgrade", cure, blocks=False)
         return
     needed = PATCH_BEFORE.get(target.cluster)
     if needed is not None and version < needed and not is_kvorum(words):
@@ -215,9 +233,14 @@ def _of_member(
     if gone and not words:
         cure = f"See that none of these is set: {', '.join(gone)}"
         yield Finding(label, "it does not tell its flags", cure, blocks=False)
-    for flag in sorted(flags_of(words) & gone.keys()):
+    flags = flags_of(words)
+    for flag in sorted(flags.keys() & gone.keys()):
         problem = f"{target.short} does not start with --{flag}"
         yield Finding(label, problem, f"There, {gone[flag]}")
+    for flag, values in FLAG_VALUES.get(target.cluster, {}).items():
+        if flag in flags and flags[flag] not in values:
+            problem = f"{target.short} does not start with --{flag}={flags[flag]}"
+            yield Finding(label, problem, f"There, use {' or '.join(values)}, or omit the flag")
 
 
 def _going_back(view: ClusterView, target: Version) -> list[Finding]:
@@ -238,9 +261,15 @@ def _going_back(view: ClusterView, target: Version) -> list[Finding]:
     return [Finding("", f"the cluster has moved beyond {target.short} as a whole", cure)]
 
 
-def flags_of(words: Sequence[str]) -> set[str]:
-    """The names of the flags in a command line."""
-    return {word.lstrip("-").partition("=")[0] for word in words if word.startswith("-")}
+def flags_of(words: Sequence[str]) -> dict[str, str]:
+    """The flags of a command line of `etcd` with their values; of a repeated flag, the last."""
+    flags = {}
+    for word, following in zip(words, [*words[1:], ""], strict=False):
+        if word.startswith("-"):
+            name, has_value, value = word.lstrip("-").partition("=")
+            is_flag = following.startswith("-") and not following[1:].isdigit()
+            flags[name] = value if has_value or is_flag else following
+    return flags
 
 
 def is_kvorum(words: Sequence[str]) -> bool:

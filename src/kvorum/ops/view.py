@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import StatusError, UnavailableError, WireError
+from kvorum.ops.outcome import RefusedError
 from kvorum.ops.unreachable import reason_of
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import (
@@ -51,8 +53,11 @@ class MemberView:
 
     @property
     def label(self) -> str:
-        """What a person calls it."""
-        return self.name or f"{self.id:x}"
+        """Its name, or its id if it has no name that can be typed."""
+        return self.name if self.name and self.name.isprintable() else f"{self.id:x}"
+
+    def has_id(self, word: str) -> bool:
+        return word in {f"{self.id:x}", f"{self.id:016x}"}
 
 
 @dataclass(frozen=True)
@@ -65,6 +70,8 @@ class ClusterView:
     """0: a majority knows none."""
     revision: int
     alarms: tuple[AlarmMember, ...] = ()
+    foreign_endpoints: tuple[str, ...] = ()
+    """One sentence for each of the client's endpoints that belongs to another cluster."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -101,12 +108,23 @@ class ClusterView:
         return found or [
             one
             for one in self.members
-            if word in {f"{one.id:x}", f"{one.id:016x}", *one.peer_urls, *one.client_urls}
+            if one.has_id(word) or word in (*one.peer_urls, *one.client_urls)
         ]
+
+    def require_one_cluster(self) -> None:
+        """Refuse to go on if a request could reach another cluster than this one.
+
+        Raises:
+            RefusedError
+        """
+        if self.foreign_endpoints:
+            raise RefusedError(
+                "; ".join(self.foreign_endpoints), "pass the endpoints of one cluster only"
+            )
 
     def check_well(self) -> list[str]:
         """What is wrong, in words; empty: the cluster is well."""
-        wrong = []
+        wrong = list(self.foreign_endpoints)
         if not self.leader_id:
             wrong.append("there is no leader")
         if not self.has_quorum:
@@ -147,16 +165,18 @@ async def look(client: Client) -> ClusterView:
     urls = [*client.endpoints, *(url for one in listed.members for url in one.clientURLs)]
     answers = dict(await asyncio.gather(*(_ask(client, url) for url in dict.fromkeys(urls))))
     members = tuple(
-        _view_of(one, client.endpoints, answers)
+        _view_of(one, listed.header.cluster_id, client.endpoints, answers)
         for one in sorted(listed.members, key=lambda one: (one.name, one.ID))
     )
     statuses = [one.status for one in members if one.status is not None]
+    leader_id = _leader(statuses, sum(not one.is_learner for one in members))
     return ClusterView(
         id=listed.header.cluster_id,
         members=members,
-        leader_id=_leader(statuses, sum(not one.is_learner for one in members)),
+        leader_id=leader_id,
         revision=max((one.header.revision for one in statuses), default=0),
         alarms=await _alarms(client),
+        foreign_endpoints=await _foreign_endpoints(client, listed, leader_id, answers),
     )
 
 
@@ -189,8 +209,74 @@ async def _ask(client: Client, url: str) -> tuple[str, StatusResponse | str]:
     return url, answer
 
 
+async def _foreign_endpoints(
+    client: Client,
+    listed: MemberListResponse,
+    leader_id: int,
+    answers: dict[str, StatusResponse | str],
+) -> tuple[str, ...]:
+    """Find the endpoints that do not belong to the cluster of `listed`.
+
+    Cluster ids are not enough: a copied data directory and --force-new-cluster keep the id.
+    """
+    cluster_id, sentences = listed.header.cluster_id, []
+    first_url: dict[int, str] = {}
+    for url in dict.fromkeys(client.endpoints):
+        status = answers[url]
+        if isinstance(status, str):
+            continue
+        header = status.header
+        if header.cluster_id != cluster_id:
+            sentences.append(f"{url} belongs to cluster {header.cluster_id:x}, not {cluster_id:x}")
+            continue
+        first = first_url.setdefault(header.member_id, url)
+        # An endpoint that stops answering proves nothing; learners do not list members.
+        with suppress(WireError):
+            if first != url and await _are_copies(client, first, url):
+                sentences.append(
+                    f"{url} and {first} are separate copies of member {header.member_id:x}"
+                )
+            elif status.leader not in {0, leader_id} and (
+                all(status.leader != one.ID for one in listed.members)
+                or listed.header.member_id not in await _members_at(client, url)
+            ):
+                sentences.append(
+                    f"{url} belongs to a separate cluster with the same id {cluster_id:x}"
+                )
+    return tuple(sentences)
+
+
+async def _are_copies(client: Client, first: str, second: str) -> bool:
+    """Whether two URLs that answer with one member id lead to different processes."""
+    before, between, after = [
+        await client.maintenance.status(url, timeout_s=ANSWER_S_MAX)
+        for url in (first, second, first)
+    ]
+    member_id = before.header.member_id
+    if not member_id == between.header.member_id == after.header.member_id:
+        return False  # a load balancer
+    # These never decrease within one process.
+    if not (
+        before.raftTerm <= between.raftTerm <= after.raftTerm
+        and before.header.revision <= between.header.revision <= after.header.revision
+    ):
+        return True
+    # Each copy has published its own name and client URLs.
+    records = [(await _members_at(client, url)).get(member_id) for url in (first, second, first)]
+    return records[1] not in (records[0], records[2])
+
+
+async def _members_at(client: Client, url: str) -> dict[int, Member]:
+    async with client.at(url) as alone:
+        listed = await alone.cluster.member_list(linearizable=False, timeout_s=ANSWER_S_MAX)
+    return {one.ID: one for one in listed.members}
+
+
 def _view_of(
-    member: Member, endpoints: Iterable[str], answers: dict[str, StatusResponse | str]
+    member: Member,
+    cluster_id: int,
+    endpoints: Iterable[str],
+    answers: dict[str, StatusResponse | str],
 ) -> MemberView:
     """A member with its answer, wherever it came from.
 
@@ -201,7 +287,7 @@ def _view_of(
         answer = answers[url]
         if isinstance(answer, str):
             error = error or (answer if url in member.clientURLs else "")
-        elif answer.header.member_id == member.ID:
+        elif (answer.header.cluster_id, answer.header.member_id) == (cluster_id, member.ID):
             found = (url, answer)
             break
     return MemberView(

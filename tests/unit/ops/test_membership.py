@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import random
+from dataclasses import replace
+
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.membership import NewMember, Step, plan_add, plan_remove, plan_replace, plan_scale
-from kvorum.ops.outcome import RefusedError
+from kvorum.ops.changing import check_outcome
+from kvorum.ops.membership import (
+    Action,
+    NewMember,
+    Step,
+    check_can_lose,
+    plan_add,
+    plan_remove,
+    plan_replace,
+    plan_scale,
+)
+from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.ops.view import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import StatusResponse
+from tests.seeds import seeds
 
 LEADER = 1
 
@@ -64,7 +78,8 @@ JOIN = ["add m4", "join m4", "promote m4"]
     ],
 )
 def test_a_replacement_has_the_steps_that_are_left(members: list[str], steps: list[str]) -> None:
-    assert told(plan_replace(cluster(*members), "m3", new("m4"))) == steps
+    was_removed = not any(word.startswith("m3") for word in members)
+    assert told(plan_replace(cluster(*members), "m3", new("m4"), was_removed=was_removed)) == steps
 
 
 @pytest.mark.parametrize(
@@ -79,7 +94,8 @@ def test_a_replacement_has_the_steps_that_are_left(members: list[str], steps: li
     ],
 )
 def test_a_member_that_lost_its_disk_keeps_name_and_url(third: list[str], steps: list[str]) -> None:
-    assert told(plan_replace(cluster("m1", "m2", *third), "m3", new("m3"))) == steps
+    view = cluster("m1", "m2", *third)
+    assert told(plan_replace(view, "m3", new("m3"), was_removed=third != ["m3 gone"])) == steps
 
 
 def test_a_place_must_be_free_for_a_member_of_another_name() -> None:
@@ -145,3 +161,103 @@ def test_a_cluster_shrinks_by_those_that_are_gone_first_and_the_leader_last() ->
         plan_scale(five, 3, [], ["m3"])
     with pytest.raises(ConfigError, match="at least one member"):
         plan_scale(five, 0, [])
+
+
+def test_replace_of_unknown_name_is_refused_at_any_cluster_size() -> None:
+    with pytest.raises(ConfigError, match="there is no member m33"):
+        plan_replace(cluster("m1", "m2", "m3", "m4"), "m33", new("m5"))
+
+
+@pytest.mark.parametrize(("word", "was_removed"), [("m3", False), ("3", False), ("3", True)])
+def test_replace_of_running_member_in_place_is_not_done(word: str, was_removed: bool) -> None:
+    with pytest.raises(RefusedError, match="m3 still runs"):
+        plan_replace(cluster("m1", "m2", "m3"), word, new("m3"), was_removed=was_removed)
+
+
+def test_removal_guard_recognizes_member_whose_status_has_changed() -> None:
+    earlier = cluster("m1", "m2", "m3").members[1]
+    earlier = replace(earlier, status=StatusResponse(leader=LEADER, raftIndex=7))
+    with pytest.raises(RefusedError, match="no majority"):
+        check_can_lose(cluster("m1", "m2", "m3 gone"), [earlier])
+
+
+def test_outcome_is_checked_by_ids_and_names() -> None:
+    steps = plan_replace(cluster("m1", "m2", "m3"), "m3", new("m4", at="m5"))
+    with pytest.raises(OperationError, match="is m5, not m4"):
+        check_outcome(cluster("m1", "m2", "m5"), steps)
+    steps = plan_replace(cluster("m1", "m2", "m3"), "m3", new("m4"))
+    with pytest.raises(OperationError, match="m3 is still a member"):
+        check_outcome(cluster("m1", "m2", "m3", "m4"), steps)
+    with pytest.raises(OperationError, match="m4 is not a started voting member"):
+        check_outcome(cluster("m1", "m2", "m4 learner"), steps)
+
+
+def after(view: ClusterView, step: Step) -> ClusterView:
+    """The model: a cluster after one step, with the rules that etcd enforces."""
+    members, target = list(view.members), step.target
+    if isinstance(target, MemberView):
+        members = [one for one in members if one.id != target.id]
+    elif step.action is Action.ADD:
+        assert not any(map(target.is_at, members)), "peer URL exists"
+        member_id = 100 + max(one.id for one in members)
+        members.append(MemberView(member_id, "", target.peer_urls, (), is_learner=True))
+    else:
+        (index,) = [index for index, one in enumerate(members) if target.is_at(one)]
+        joined = members[index]
+        members[index] = replace(
+            joined,
+            name=joined.name or target.name,
+            status=StatusResponse(leader=LEADER),
+            is_learner=joined.is_learner and step.action is Action.JOIN,
+        )
+    return replace(view, members=tuple(members))
+
+
+def test_random_replacement_is_refused_or_reaches_its_goal_through_interruptions() -> None:
+    for seed in seeds(3000):
+        rng = random.Random(seed)
+        states = ["", "", "", "", "", " gone", " learner", " learner new"]
+        view = start = cluster(
+            "m1", *(f"m{n}{rng.choice(states)}" for n in range(2, rng.randint(3, 6)))
+        )
+        word, name, at = (f"m{rng.randint(2, 6)}" for _ in range(3))
+        wanted = new(name, at)
+        try:
+            steps = plan_replace(view, word, wanted)
+        except (ConfigError, RefusedError):
+            continue
+        removed: list[str] = []
+        while steps:  # interrupted after every step
+            if steps[0].action is Action.REMOVE:
+                removed.append(steps[0].target.label)
+            previous, view = view, after(view, steps[0])
+            assert view.has_quorum
+            steps = plan_replace(view, word, wanted, was_removed=bool(removed))
+            if view == previous or (steps and steps[0].action is Action.JOIN and view.named(name)):
+                for step in steps:  # a learner that has caught up is promoted without a new plan
+                    view = after(view, step)
+                removed += [one.target.label for one in steps if one.action is Action.REMOVE]
+                steps = []
+        (joined,) = view.named(name)
+        assert (joined.peer_urls, joined.is_learner) == (wanted.peer_urls, False)
+        assert removed in ([], [word])
+        assert word == name or not view.named(word)
+        assert all(view.member(one.id) for one in start.members if one.name != word)
+
+
+@pytest.mark.parametrize(
+    "two",
+    [
+        (new("m4"), new("m4", at="m5")),
+        (new("m4"), new("m5", at="m4")),
+        (new("m4"), new("m5", at="m2")),
+    ],
+)
+def test_scale_with_name_or_url_in_use_is_refused(two: tuple[NewMember, NewMember]) -> None:
+    with pytest.raises(ConfigError, match="there is a member"):
+        plan_scale(cluster("m1", "m2", "m3"), 5, two)
+
+
+def test_scale_counts_a_member_named_twice_once() -> None:
+    with pytest.raises(ConfigError, match="2 members must leave, and 1 are named"):
+        plan_scale(cluster("m1", "m2", "m3"), 1, [], ["m3", url("m3")])

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.start_text import Start, client_url_beside
+from kvorum.ops.start_text import Start, client_url_beside, inherited_flags
 
 START = Start(
     name="m 4",
@@ -85,3 +85,15 @@ def test_members_listen_on_addresses_and_are_reached_by_name() -> None:
     assert "--listen-peer-urls=http://0.0.0.0:2380" in words
     assert "--initial-advertise-peer-urls=http://m4.example:2380" in words
     assert client_url_beside("http://[::1]:2380") == "http://[::1]:2379"
+
+
+def test_separate_wal_dir_is_mounted_in_a_pod_and_made_for_a_unit() -> None:
+    start = replace(START, extra_flags=("--wal-dir", "/var/lib/etcd-wal"))
+    assert "mountPath: /var/lib/etcd-wal\n" in start.text("pod")
+    assert "StateDirectory=etcd-wal\n" in start.text("systemd")
+
+
+def test_new_member_inherits_the_shared_flags_that_all_members_agree_on() -> None:
+    common = ["etcd", "--name=m", "--quota-backend-bytes", "-1"]
+    lines = [[*common, "--max-txn-ops=1"], [*common, "--max-txn-ops=2"], []]
+    assert inherited_flags(lines) == {"quota-backend-bytes": "-1"}

@@ -80,3 +80,29 @@ def test_members_that_tell_no_version_are_an_error() -> None:
     silent = MemberView(1, "m1", (), (), is_learner=False)
     with pytest.raises(OperationError, match="no member tells its version"):
         next_version(ClusterView(id=9, members=(silent,), leader_id=0, revision=0))
+
+
+def test_unknown_version_blocks() -> None:
+    unknown = ["this release of Kvorum does not know 3.8"]
+    assert blocks(cluster("3.7.0"), "3.8", KVORUM) == unknown
+    assert blocks(cluster("3.8.0", "3.7.0"), "3.7") == unknown
+
+
+@pytest.mark.parametrize(
+    ("version", "flags", "named"),
+    [
+        ("3.4.23", ["--logger=capnslog"], ["--logger=capnslog"]),
+        ("3.4.23", ["-logger", "capnslog", "--logger", "zap"], []),
+        ("3.4.23", ["--log-output=stderr"], ["--log-output"]),
+        ("3.5.26", ["--v2-deprecation", "not-yet"], ["--v2-deprecation=not-yet"]),
+        ("3.5.26", ["--v2-deprecation=write-only"], []),
+    ],
+)
+def test_flag_value_unknown_to_target_blocks(
+    version: str, flags: list[str], named: list[str]
+) -> None:
+    view = cluster(version)
+    to = next_version(view).short
+    assert blocks(view, to, [*STOCK, *flags]) == [
+        f"{to} does not start with {one}" for one in named
+    ]

@@ -30,13 +30,16 @@ from kvorum.ops.membership import (
     plan_replace,
     plan_scale,
 )
-from kvorum.ops.start_text import FORMS, Start, client_url_beside
+from kvorum.ops.removals import was_removed
+from kvorum.ops.start_text import FORMS, Start, client_url_beside, inherited_flags
+from kvorum.ops.upgrade import command_line_of, flags_of, is_kvorum
 from kvorum.ops.view import ClusterView, look
 from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
 JOIN_NS = 1_800 * NS
 IMAGE = "registry.k8s.io/etcd"
+_EMULATED = "emulated-version"
 
 _AGAIN = """\
 If it is broken off at any point, give the same command again: it goes on where it was.
@@ -131,7 +134,7 @@ new one votes. The new one may have the same name and the same URL, if the old o
 def replace(call: Call) -> None:
     (old,) = _words(call, "say which: `kvorum member replace OLD`")
     new = _new_member(call.text("name"), call.strings("peer-url"))
-    _change(call, lambda view: plan_replace(view, old, new))
+    _change(call, lambda view: plan_replace(view, old, new, was_removed=was_removed(view, old)))
 
 
 @command(
@@ -167,15 +170,21 @@ def scale(call: Call) -> None:
             Outcome.WRONG_USE,
             "members come or leave, not both at once; `kvorum member replace` exchanges one",
         )
-    _change(call, lambda view: plan_scale(view, int(size), new, leaving))
+
+    def plan(view: ClusterView) -> list[Step]:
+        left = [word for word in leaving if view.named(word) or not was_removed(view, word)]
+        # Without names the plan would choose who leaves.
+        if leaving and not left and len(view.voters) != int(size):
+            raise ConfigError(f"{', '.join(leaving)} left already; {len(view.voters)} members vote")
+        return plan_scale(view, int(size), new, left)
+
+    _change(call, plan)
 
 
 def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
     start_file = Path(call.flag_set.values.get("start-file") or "/")
     if not start_file.parent.is_dir():
         raise CommandError(Outcome.WRONG_USE, f"there is no folder {start_file.parent}")
-    if call.flag_set.values.get("start", FORMS[0]) not in FORMS:
-        raise CommandError(Outcome.WRONG_USE, f"--start must be one of {', '.join(FORMS)}")
 
     async def work(operation: Operation) -> None:
         view = await look(operation.client)
@@ -188,15 +197,28 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
         if not steps:
             operation.say("There is nothing left to do.")
         starts: dict[str, str] = {}
+        command_lines = [
+            command_line_of(await operation.http_get(one.endpoint, "/debug/vars"))
+            for one in view.healthy
+            if any(isinstance(step.target, NewMember) for step in steps)
+        ]
+
+        for step in steps:
+            if isinstance(step.target, NewMember):  # wrong flags must not leave a change half done
+                _start_of(call, view, step.target, "", command_lines).text(call.text("start"))
 
         def begin(new: NewMember, initial_cluster: str) -> None:
-            start, form = _start_of(call, view, new, initial_cluster), call.text("start")
+            start = _start_of(call, view, new, initial_cluster, command_lines)
+            form = call.text("start")
             text = start.text(form)
             starts[new.name] = text
             operation.say(f"Start {new.name}, with an empty data directory:\n\n{text}")
             if start_file.name:
                 replace_file(start_file, text.encode())
                 operation.say(f"This is in {start_file} too.")
+            if _EMULATED not in flags_of(start.extra_flags):
+                version = min(_versions(view)).short
+                operation.say(f"If it is a member of Kvorum, add --{_EMULATED}={version}.")
             if start.lacks_certificates(form):
                 operation.say(
                     "It speaks TLS: add the flags for certificates that the other members have "
@@ -213,8 +235,32 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
     run_operation(call, work)
 
 
-def _start_of(call: Call, view: ClusterView, new: NewMember, initial_cluster: str) -> Start:
-    versions = [parse_version(one.status.version) for one in view.members if one.status is not None]
+def _versions(view: ClusterView) -> list[Version]:
+    return [parse_version(one.status.version) for one in view.members if one.status is not None]
+
+
+def _starts_kvorum(call: Call, command_lines: Sequence[Sequence[str]]) -> bool:
+    """Whether the new member is known to be Kvorum; stock etcd refuses Kvorum's own flags."""
+    if call.text("start") == "pod" and not call.text("image"):
+        return False
+    if call.text("start") == "systemd" and call.text("bin") == BIN:
+        return True
+    return all(map(is_kvorum, command_lines))
+
+
+def _start_of(
+    call: Call,
+    view: ClusterView,
+    new: NewMember,
+    initial_cluster: str,
+    command_lines: Sequence[Sequence[str]],
+) -> Start:
+    versions = _versions(view)
+    inherited = inherited_flags(command_lines)
+    if _starts_kvorum(call, command_lines):
+        inherited[_EMULATED] = min(versions).short
+    given = flags_of(call.words_to_pass_on)
+    flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
     client_urls = call.flag_set.values.get("client-url")
     return Start(
         name=new.name,
@@ -222,7 +268,7 @@ def _start_of(call: Call, view: ClusterView, new: NewMember, initial_cluster: st
         client_urls=tuple(client_urls or map(client_url_beside, new.peer_urls)),
         initial_cluster=initial_cluster,
         data_dir=call.text("data-dir"),
-        extra_flags=tuple(call.words_to_pass_on),
+        extra_flags=(*flags, *call.words_to_pass_on),
         bin=call.text("bin"),
         image=call.text("image") or f"{IMAGE}:{max(versions)}-0",
         is_36=max(versions) >= Version(3, 6),

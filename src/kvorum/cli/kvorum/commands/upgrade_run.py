@@ -68,6 +68,7 @@ async def _run(operation: Operation) -> None:
     if not call.on("here") and any(map(call.text, ("program", "image", "manifest"))):
         raise ConfigError("--program, --image and --manifest need --here")
     view = await look(client)
+    view.require_one_cluster()
     target, findings = await findings_of(operation, view)
     moving = [one.label for one in members_to_move(view, target)]
     for one in findings:
