@@ -135,7 +135,8 @@ def test_a_deleted_key_comes_back(server: Server, calls: Calls) -> None:
     calls.put(b"/gone/b", b"new")
 
     told = kvorum("keys", "undelete", "/gone/a", at).stdout
-    assert re.search(r"To take it back: kvorum keys rollback /gone/a --to-revision=\d+\n", told)
+    undo = rf"kvorum keys rollback /gone/a --to-revision=\d+ --from-revision=\d+ {at}\n"
+    assert re.search(f"To take it back: {undo}", told)
     assert values(calls, b"/gone/") == {
         b"/gone/a": b"last",
         b"/gone/b": b"new",

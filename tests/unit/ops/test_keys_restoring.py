@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import random
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
 
 import pytest
 
 from kvorum.client import Client, prefix_range
+from kvorum.ops.keys.reading import _is_punctual
 from kvorum.ops.keys.restoring import CHANGES_BYTES_MAX, carry_out, plan_rollback
-from kvorum.ops.outcome import RefusedError
-from tests.servers import start_server
+from kvorum.ops.outcome import OperationError, RefusedError
+from tests.seeds import seeds
+from tests.servers import Server, start_server
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with start_server(extra_flags=["--unsafe-no-fsync"]) as started:
+        yield started
 
 
 @pytest.fixture
-async def client() -> AsyncIterator[Client]:
-    with start_server() as server:
-        async with Client([server.client_url]) as found:
-            yield found
+async def client(server: Server) -> AsyncIterator[Client]:
+    async with Client([server.client_url]) as found:
+        yield found
 
 
 async def test_nothing_changes_when_somebody_writes_in_between(client: Client) -> None:
@@ -43,3 +52,71 @@ async def test_what_does_not_fit_into_one_transaction_is_refused_before(client: 
     plan = await plan_rollback(client, (b"/large/1", b""), well)
     await carry_out(client, plan)
     assert (await client.kv.get(*prefix_range(b"/large/"), count_only=True)).count == 1
+
+
+@pytest.mark.parametrize(
+    ("version", "trusted"), [("3.4.30", False), ("3.5.12", False), ("3.5.13", True)]
+)
+def test_progress_is_trusted_only_where_it_is_never_deferred(version: str, trusted: bool) -> None:
+    assert _is_punctual(version) == trusted
+
+
+async def test_delete_just_before_the_transaction_is_reported(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    well = (await client.kv.put(b"/race/kept", b"")).header.revision
+    await client.kv.put(b"/race/new", b"")
+    plan = await plan_rollback(client, prefix_range(b"/race/"), well)
+    get = type(client.kv).get
+
+    async def get_then_delete(*arguments: Any, **options: Any) -> Any:
+        response = await get(*arguments, **options)
+        await client.kv.delete(b"/race/kept")
+        return response
+
+    monkeypatch.setattr(type(client.kv), "get", get_then_delete)
+    with pytest.raises(OperationError, match="somebody deleted other keys"):
+        await carry_out(client, plan)
+
+
+async def test_random_rollback_equals_the_model_or_changes_nothing(client: Client) -> None:
+    for seed in seeds(60):
+        await check_rollback(client, random.Random(seed), b"/model/%d/" % seed)
+
+
+async def check_rollback(client: Client, rng: random.Random, prefix: bytes) -> None:
+    keys = prefix_range(prefix)
+    model: dict[bytes, bytes] = {}
+    history: dict[int, dict[bytes, bytes]] = {}
+
+    async def write() -> None:
+        key = prefix + rng.choice([b"1", b"10", b"11", b"2"])
+        if key in model and rng.random() < 0.6:
+            del model[key]
+            header = (await client.kv.delete(key)).header
+        else:
+            model[key] = rng.randbytes(4)
+            header = (await client.kv.put(key, model[key])).header
+        history[header.revision] = dict(model)
+
+    for _ in range(8):
+        await write()
+    goal, since = sorted(rng.sample(sorted(history), 2))
+    since = rng.choice([0, since])
+    old, new = history[goal], history[since] if since else dict(model)
+    undone = {key for key in {*old, *new} if old.get(key) != new.get(key)}
+    expected = {key: value for key, value in model.items() if key not in undone}
+    expected |= {key: old[key] for key in undone if key in old}
+    must_refuse = any(model.get(key) != new.get(key) for key in undone)
+    try:
+        plan = await plan_rollback(client, keys, goal, from_revision=since)
+        if rng.random() < 0.5:
+            must_refuse = True
+            await write()
+        await carry_out(client, plan)
+    except RefusedError:
+        assert must_refuse
+        expected = model
+    else:
+        assert not must_refuse
+    assert {one.key: one.value for one in (await client.kv.get(*keys)).kvs} == expected

@@ -133,9 +133,12 @@ def is_in(key: bytes, keys: Range) -> bool:
 
 
 async def _tells_progress(client: Client) -> bool:
-    """Whether every member answers a request for progress only when its watches have caught up.
+    """Whether every member answers a progress request once its watches have caught up.
 
-    Source: etcd's changelog, 3.4.25 and 3.5.8.
+    Before 3.4.25 and 3.5.8 the answer comes too early. Until 3.4.31 and 3.5.13, a request that
+    arrives while a watch is behind is deferred to its next event, and later requests are ignored.
+
+    Source: etcd's changelog; server/etcdserver/api/v3rpc/watch.go of 3.5.12 and 3.5.13.
     """
     versions = [one.status.version for one in (await look(client)).members if one.status]
     return all(map(_is_punctual, versions))
@@ -146,7 +149,7 @@ def _is_punctual(version: str) -> bool:
     if found is None:
         return False
     major, minor, patch = map(int, found.groups())
-    first_patch = {4: 25, 5: 8}.get(minor, 0)
+    first_patch = {4: 31, 5: 13}.get(minor, 0)
     return (major, minor) >= (3, 4) and patch >= first_patch
 
 

@@ -17,6 +17,7 @@ from kvorum.errors import (
     RequestTooLargeError,
     TooManyOpsError,
 )
+from kvorum.golang.quote import quote
 from kvorum.ops.keys.reading import (
     Difference,
     Range,
@@ -24,7 +25,7 @@ from kvorum.ops.keys.reading import (
     differences,
     oldest_revision,
 )
-from kvorum.ops.outcome import RefusedError
+from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import RequestOp, TxnRequest
 
@@ -48,6 +49,8 @@ class Plan:
     keys: Range
     revision: int
     """What the keys were looked at; nothing of them may be newer when they are changed."""
+    count: int
+    """How many keys the range had then."""
     changes: tuple[Difference, ...]
     """From what they are to what they will be."""
     left_out: tuple[KeyValue, ...]
@@ -55,7 +58,12 @@ class Plan:
 
 
 async def plan_rollback(
-    client: Client, keys: Range, to_revision: int, *, without_lease: bool = False
+    client: Client,
+    keys: Range,
+    to_revision: int,
+    *,
+    from_revision: int = 0,
+    without_lease: bool = False,
 ) -> Plan:
     """What makes a range what it was at a revision.
 
@@ -63,21 +71,33 @@ async def plan_rollback(
         client: of the cluster.
         keys: which ones.
         to_revision: when they were well.
+        from_revision: undo only the changes up to this revision; 0: all.
         without_lease: bring back keys whose lease has ended, without one.
 
     Raises:
-        RefusedError: there is no such revision (any more), or it is too much.
+        RefusedError: there is no such revision (any more), it is too much, or a key to undo
+            has changed again since `from_revision`.
     """
-    now = await _revision(client, keys)
+    now, count = await _revision_and_count(client, keys)
     wanted = _Wanted(client, without_lease)
     try:
-        async for one in differences(client, keys, now, to_revision):
+        async for one in differences(client, keys, from_revision or now, to_revision):
             await wanted.add(one)
+        plan = wanted.plan(keys, now, count)
+        if from_revision:
+            undone = {one.key for one in plan.changes}
+            async for one in differences(client, keys, from_revision, now):
+                if one.key in undone:
+                    raise RefusedError(
+                        f"{quote(one.key)} has changed since revision {from_revision}",
+                        "Omit --from-revision to roll back all later changes too.",
+                    )
     except CompactedError:
         raise await _compacted(client, keys, f"revision {to_revision}") from None
     except FutureRevisionError:
-        raise ConfigError(f"there is no revision {to_revision} yet; the newest is {now}") from None
-    return wanted.plan(keys, now)
+        future = max(to_revision, from_revision)
+        raise ConfigError(f"there is no revision {future} yet; the newest is {now}") from None
+    return plan
 
 
 async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = False) -> Plan:
@@ -86,7 +106,7 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     Raises:
         RefusedError: nothing is known of the one key (any more), or it is too much.
     """
-    now = await _revision(client, keys)
+    now, count = await _revision_and_count(client, keys)
     deleted: dict[bytes, int] = {}
     async for event in changes(client, keys, await oldest_revision(client, keys), now):
         if event.type == Event.DELETE:
@@ -100,10 +120,10 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
         found = (await client.kv.get(key, revision=revision - 1)).kvs
         if found:  # not if one transaction made and deleted it
             await wanted.add(Difference(key, None, found[0]))
-    key, end = keys
-    if not deleted and not end and not (await client.kv.get(key, count_only=True)).count:
+    _, end = keys
+    if not deleted and not end and not count:
         raise await _compacted(client, keys, "this key")
-    return wanted.plan(keys, now)
+    return wanted.plan(keys, now, count)
 
 
 async def carry_out(client: Client, plan: Plan) -> int:
@@ -111,6 +131,7 @@ async def carry_out(client: Client, plan: Plan) -> int:
 
     Raises:
         RefusedError: somebody else has written to them, or the members do not take so much at once.
+        OperationError: the keys were changed, but others were deleted in the same moment.
     """
     operations = [_operation(one) for one in plan.changes]
     if len(operations) > OPS_MAX:
@@ -120,13 +141,28 @@ async def carry_out(client: Client, plan: Plan) -> int:
         ]
     first, end = plan.keys
     guard = compare_mod(first, "<", plan.revision + 1, end)
+    # A range comparison sees only keys that exist, and a transaction cannot compare a count. So the
+    # keys are counted before it, and again at its revision.
+    if (await _revision_and_count(client, plan.keys))[1] != plan.count:
+        raise _written_meanwhile()
     try:
         answer = await client.kv.txn().when(guard).then(*operations).commit()
     except (TooManyOpsError, RequestTooLargeError) as error:
         raise _too_much(error.message) from None
     if not answer.succeeded:
-        raise RefusedError("somebody has written to these keys meanwhile", "Run it again.")
-    return answer.header.revision
+        raise _written_meanwhile()
+    revision, counts = answer.header.revision, counts_of(plan.changes)
+    count = (await client.kv.get(*plan.keys, revision=revision, count_only=True)).count
+    if count != plan.count + counts["created"] - counts["deleted"]:
+        raise OperationError(
+            f"revision {revision} has the changes, but somebody deleted other keys of the range "
+            "just before it. Run the command again"
+        )
+    return revision
+
+
+def _written_meanwhile() -> RefusedError:
+    return RefusedError("somebody has written to these keys meanwhile", "Run it again.")
 
 
 class _Wanted:
@@ -154,8 +190,8 @@ class _Wanted:
         if self._size_bytes > CHANGES_BYTES_MAX:
             raise _too_much(f"more than {CHANGES_BYTES_MAX} bytes would be written")
 
-    def plan(self, keys: Range, revision: int) -> Plan:
-        return Plan(keys, revision, tuple(self._changes), tuple(self._left_out))
+    def plan(self, keys: Range, revision: int, count: int) -> Plan:
+        return Plan(keys, revision, count, tuple(self._changes), tuple(self._left_out))
 
     async def _lasts(self, lease: int) -> bool:
         if lease not in self._lasting:
@@ -169,8 +205,9 @@ def _operation(change: Difference) -> RequestOp:
     return op_put(change.key, change.after.value, lease=change.after.lease)
 
 
-async def _revision(client: Client, keys: Range) -> int:
-    return (await client.kv.get(*keys, count_only=True)).header.revision
+async def _revision_and_count(client: Client, keys: Range) -> tuple[int, int]:
+    response = await client.kv.get(*keys, count_only=True)
+    return response.header.revision, response.count
 
 
 def _too_much(reason: str) -> RefusedError:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-
 from kvorum.cli.kvorum.commands.keys import text_of
 from kvorum.cli.kvorum.keytext import document_of, only_word, prefix_of, shown
 from kvorum.cli.kvorum.objecttext import ObjectText, kubernetes_flag, show_secrets_flag
@@ -17,6 +15,7 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
 from kvorum.ops.keys.restoring import Plan, carry_out, counts_of, plan_rollback, plan_undelete
+from kvorum.ops.view import look
 from kvorum.proto.ranges import prefix_range
 
 without_lease_flag = flag(
@@ -39,6 +38,7 @@ revision, so it can be taken back in the same way. --dry-run shows what would ch
 """,
 )
 @flag("to-revision", INT64, 0, "when they were well", required=True)
+@flag("from-revision", INT64, 0, "undo only the changes up to this revision  [default: all]")
 @without_lease_flag
 @kubernetes_flag
 @show_secrets_flag
@@ -55,8 +55,16 @@ async def _rollback(operation: Operation) -> None:
     revision = call.number("to-revision")
     if revision < 1:
         raise ConfigError("--to-revision must be at least 1")
+    from_revision = call.number("from-revision")
+    if "from-revision" in call.flag_set.changed and from_revision <= revision:
+        raise ConfigError("--from-revision must be greater than --to-revision")
+    await _require_one_cluster(operation)
     plan = await plan_rollback(
-        operation.client, prefix_of(call), revision, without_lease=call.on("without-lease")
+        operation.client,
+        prefix_of(call),
+        revision,
+        from_revision=from_revision,
+        without_lease=call.on("without-lease"),
     )
     await _finish(operation, plan)
 
@@ -81,8 +89,14 @@ async def _undelete(operation: Operation) -> None:
     call = operation.call
     key = only_word(call, "which key: `kvorum keys undelete KEY`")
     keys = prefix_range(key) if call.on("prefix") else (key, b"")
+    await _require_one_cluster(operation)
     plan = await plan_undelete(operation.client, keys, without_lease=call.on("without-lease"))
     await _finish(operation, plan)
+
+
+async def _require_one_cluster(operation: Operation) -> None:
+    if len(operation.client.endpoints) > 1:
+        (await look(operation.client)).require_one_cluster()
 
 
 async def _finish(operation: Operation, plan: Plan) -> None:
@@ -104,7 +118,9 @@ async def _finish(operation: Operation, plan: Plan) -> None:
         text = f"would be: {text}"
     else:
         revision = await carry_out(operation.client, plan)
-        again = f"kvorum keys rollback {shlex.quote(call.words[0])} --to-revision={revision - 1}"
+        key, flags = call.words[0], (f"--to-revision={revision - 1}", f"--from-revision={revision}")
+        words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
+        again = operation.command_line("keys", "rollback", *words)
         text = f"{text}, in revision {revision}. To take it back: {again}"
     document = {
         **counts,
