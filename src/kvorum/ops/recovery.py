@@ -4,7 +4,8 @@ The survivor's data directory is made that of a cluster of one. `etcd --force-ne
 on this machine alone, and ends; then the member is started as always, and others join it. A
 directory of stock etcd stays one. In order:
 
-    1. A copy of the directory is made: `DIR.recovering`. While it is there, the work is not done.
+    1. The directory and its WAL are copied to `DIR.recovering`. While that is there, the work is
+       not done.
     2. The member runs with --force-new-cluster until it is alone, and stops.
     3. The copy becomes `DIR.before-recovery-1`.
 
@@ -23,6 +24,7 @@ import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
@@ -67,6 +69,9 @@ class Survivor:
     """The data directory of a stopped member."""
 
     data_dir: Path
+    wal_dir: Path
+    """Without symbolic links."""
+    cluster_id: int
     member_id: int
     last_term: int
     last_index: int
@@ -75,8 +80,8 @@ class Survivor:
     members: tuple[Known, ...]
 
     @classmethod
-    def read(cls, data_dir: Path) -> Survivor:
-        """What a directory says.
+    def read(cls, data_dir: Path, wal_dir: Path | None = None) -> Survivor:
+        """What a directory says; `wal_dir` is the member's --wal-dir, if it has one.
 
         Raises:
             ConfigError: it is none, or its member runs.
@@ -84,7 +89,9 @@ class Survivor:
         """
         with StoppedMember(data_dir) as stopped:
             database = stopped.database
-        wal_dir = log_directory(data_dir)
+        if wal_dir is None and not (data_dir / "member" / "wal").exists():
+            raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, name that too")
+        wal_dir = log_directory(wal_dir or data_dir / "member" / "wal").resolve()
         contents = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
         last = contents.entries[-1] if contents.entries else contents.start
         versions = [
@@ -103,8 +110,25 @@ class Survivor:
             for row in dump_bucket(database, "members")
         )
         short = ".".join(versions[0].split(".")[:2])
-        member_id = decoded_metadata(contents.metadata)["node_id"]
-        return cls(data_dir, member_id, last.term, last.index, short, members)
+        metadata = decoded_metadata(contents.metadata)
+        ids = metadata["cluster_id"], metadata["node_id"]
+        return cls(data_dir, wal_dir, *ids, last.term, last.index, short, members)
+
+    def copy_member_to(self, target: Path) -> None:
+        """Copy database, snapshots and WAL into `target/member`, wherever links or flags put them.
+
+        Raises:
+            OSError
+        """
+        snap_dir = self.data_dir / "member" / "snap"
+        owner = (snap_dir / "db").stat().st_uid
+        (target / "member").mkdir(mode=0o700, parents=True)
+        for source, name in ((snap_dir, "snap"), (self.wal_dir, "wal")):
+            (target / "member" / name).mkdir(mode=0o700)
+            for file in filter(Path.is_file, source.iterdir()):
+                # The member's user gets the copy: root must not follow a link to another's file.
+                is_own = file.stat().st_uid == owner
+                shutil.copy2(file, target / "member" / name, follow_symlinks=is_own)
 
     @property
     def others(self) -> tuple[Known, ...]:
@@ -122,6 +146,26 @@ class Survivor:
     @property
     def _copy(self) -> Path:
         return self.data_dir.with_name(f"{self.data_dir.name}.recovering")
+
+
+def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> list[Survivor]:
+    """Read data directories of one cluster; `wal_dirs` is empty or has one for each, in order.
+
+    Raises:
+        ConfigError, CorruptionError: as `Survivor.read`; or they do not belong together.
+    """
+    if wal_dirs and len(wal_dirs) != len(data_dirs):
+        raise ConfigError(
+            f"{len(data_dirs)} data directories and {len(wal_dirs)} WAL directories: "
+            "name one WAL directory for each, in the same order"
+        )
+    survivors = [Survivor.read(*pair) for pair in zip_longest(data_dirs, wal_dirs)]
+    for one in survivors:
+        if one.cluster_id != survivors[0].cluster_id:
+            raise ConfigError(
+                f"{one.data_dir} and {survivors[0].data_dir} belong to different clusters"
+            )
+    return survivors
 
 
 def newest(survivors: Iterable[Survivor]) -> Survivor:
@@ -189,28 +233,34 @@ async def make_alone(survivor: Survivor, say: Say) -> Path:
         say(f"an earlier run was broken off; {copy} has the directory as it was")
     else:
         say(f"copy {data_dir}, to be safe")
-        _copy_whole(data_dir, copy)
+        _copy_whole(survivor, copy)
     is_stock = is_bolt(copy / "member" / "snap" / "db")
     say("let the member forget the others (etcd --force-new-cluster)")
+    snap_dir = (data_dir / "member" / "snap").resolve()
     try:
         with TemporaryDirectory() as sockets:
             await _run_alone(survivor, sockets, is_stock=is_stock)
     finally:
-        _give_to_owner(data_dir / "member", copy)
+        _give_to_owner(snap_dir, survivor.wal_dir, copy)
     if is_stock != is_bolt(data_dir / "member" / "snap" / "db"):
         raise OperationError(
             f"{data_dir} could not be given back to stock etcd. Put {copy} in its place, and start "
             "stock etcd on it as always, once with --force-new-cluster"
         )
+    if others := Survivor.read(data_dir, survivor.wal_dir).others:
+        names = ", ".join(one.name or f"{one.id:x}" for one in others)
+        raise OperationError(f"{data_dir} still has the members {names}; {copy} has it as it was")
     return _keep(survivor)
 
 
-def _give_to_owner(member: Path, copy: Path) -> None:
+def _give_to_owner(snap_dir: Path, wal_dir: Path, copy: Path) -> None:
     """Give what root has written to the user of the member, who could not open it otherwise."""
-    owner = member.stat()
+    owner = snap_dir.stat()
     if os.geteuid() != 0 or owner.st_uid == 0:
         return
-    for top in (member, copy):
+    # The WAL may be anywhere; a directory of somebody else stays theirs.
+    is_own = wal_dir.stat().st_uid == owner.st_uid
+    for top in (snap_dir, copy, *([wal_dir] if is_own else [])):
         for _, _, files, fd in os.fwalk(top):  # it follows no link
             for name in (*files, "."):
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
@@ -226,19 +276,35 @@ def _keep(survivor: Survivor) -> Path:
     return kept
 
 
-def _copy_whole(source: Path, target: Path) -> None:
+def _copy_whole(survivor: Survivor, target: Path) -> None:
     """Copy a directory; the target is there only when all of it is."""
     partial = target.with_name(f"{target.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
     try:
-        shutil.copytree(source, partial, symlinks=True)
+        shutil.copytree(
+            survivor.data_dir,
+            partial,
+            symlinks=True,
+            ignore=lambda folder, _: ["member"] if Path(folder) == survivor.data_dir else [],
+        )
+        survivor.copy_member_to(partial)
+        _fsync_tree(partial)  # the original is changed next
     except (OSError, shutil.Error) as error:
         shutil.rmtree(partial, ignore_errors=True)
         raise OperationError(
-            f"{source} cannot be copied, and nothing was changed: {error}"
+            f"{survivor.data_dir} cannot be copied, and nothing was changed: {error}"
         ) from None
     partial.rename(target)
     fsync_directory(target.parent)
+
+
+def _fsync_tree(top: Path) -> None:
+    for folder, _, names in os.walk(top):
+        for path in (Path(folder, name) for name in names):
+            if not path.is_symlink():
+                with path.open("rb") as file:
+                    os.fsync(file.fileno())
+        fsync_directory(Path(folder))
 
 
 async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> None:
@@ -246,6 +312,7 @@ async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> Non
     flags = [
         "--name=recovering",
         f"--data-dir={survivor.data_dir}",
+        f"--wal-dir={survivor.wal_dir}",
         f"--listen-client-urls=unix://{sockets}/clients",
         f"--advertise-client-urls={ANY_PORT}",
         f"--listen-peer-urls=unix://{sockets}/peers",

@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from pathlib import Path
 
-from kvorum.ops.recovery import Survivor, make_alone
+import pytest
+
+from kvorum.cli.kvorum.commands.recover_quorum import most_advanced
+from kvorum.cli.kvorum.surviving import snapshot_of_newest
+from kvorum.datadir.hashkv import file_hash_kv
+from kvorum.errors import ConfigError
+from kvorum.ops.recovery import Survivor, make_alone, read_survivors
+from kvorum.ops.view import ClusterView, MemberView
+from kvorum.proto.rpc_pb2 import StatusResponse
+from tests.cluster import start_member
+from tests.robustness.calls import Calls
+from tests.runbook.operating import answer_of
 from tests.unit.embed.together import NAMES, member_of, new_url
 from tests.unit.server.members import eventually
 
@@ -33,3 +45,65 @@ async def test_the_copy_of_a_recovery_that_was_given_up_is_not_taken_for_a_new_o
     copies = [Survivor.read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
     assert copies[0].last_term < copies[1].last_term == survivor.last_term
     assert Survivor.read(tmp_path / "m1").others == ()
+
+
+def files_of(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes().rstrip(b"\0") for path in folder.glob("*.wal")}
+
+
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
+def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path: Path) -> None:
+    wal_dir = tmp_path / "wal"
+    with start_member(kind, f"--wal-dir={wal_dir}") as member:
+        with Calls(member.target) as calls:
+            calls.put(b"key", b"value")
+        member.terminate()
+        before = files_of(wal_dir)
+        with pytest.raises(ConfigError, match="if its member has --wal-dir"):
+            read_survivors([member.data_dir])
+        with pytest.raises(ConfigError, match="one WAL directory for each"):
+            read_survivors([member.data_dir] * 2, [wal_dir])
+
+        snapshot = snapshot_of_newest([member.data_dir], tmp_path, print, [wal_dir])
+        assert file_hash_kv(snapshot).hash_revision == 2
+        assert files_of(wal_dir) == before
+
+        told = answer_of("recover-quorum", f"--data-dir={member.data_dir}", f"--wal-dir={wal_dir}")
+        assert files_of(Path(told["copy"]) / "member" / "wal") == before != files_of(wal_dir)
+        member.restart()
+        with Calls(member.target) as calls:
+            assert calls.get(b"key").kvs[0].value == b"value"
+
+
+async def test_safety_copy_follows_links_and_is_flushed_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("m1", "other"):
+        async with member_of(tmp_path, name, {name: new_url()}, unsafe_no_fsync=True):
+            pass
+    with pytest.raises(ConfigError, match="belong to different clusters"):
+        read_survivors([tmp_path / "m1", tmp_path / "other"])
+    for name in ("wal", "snap"):
+        (tmp_path / "m1" / "member" / name).rename(tmp_path / name)
+        (tmp_path / "m1" / "member" / name).symlink_to(tmp_path / name)
+    before = files_of(tmp_path / "wal")
+    flushed, fsync = set(), os.fsync
+
+    def record(fd: int) -> None:
+        if files_of(tmp_path / "wal") == before:
+            flushed.add(os.fstat(fd).st_ino)
+        fsync(fd)
+
+    monkeypatch.setattr(os, "fsync", record)
+    copy = await make_alone(Survivor.read(tmp_path / "m1"), print)
+    assert files_of(copy / "member" / "wal") == before != files_of(tmp_path / "wal")
+    assert {path.lstat().st_ino for path in copy.rglob("*")} <= flushed
+
+
+def test_survivor_that_kept_campaigning_is_not_the_newest() -> None:
+    statuses = StatusResponse(raftTerm=90, raftIndex=10), StatusResponse(raftTerm=3, raftIndex=500)
+    members = tuple(
+        MemberView(number, f"m{number}", (), (), is_learner=False, status=status)
+        for number, status in enumerate(statuses, start=1)
+    )
+    assert most_advanced(ClusterView(9, members, 0, 1)).name == "m2"

@@ -18,27 +18,31 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.embed import Config, Member
 from kvorum.ops.backup.taking import QUIET
 from kvorum.ops.outcome import Say
-from kvorum.ops.recovery import Survivor, newest
+from kvorum.ops.recovery import newest, read_survivors
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 
 
-def snapshot_of_newest(data_dirs: Sequence[Path], folder: Path, say: Say) -> Path:
+def snapshot_of_newest(
+    data_dirs: Sequence[Path], folder: Path, say: Say, wal_dirs: Sequence[Path] = ()
+) -> Path:
     """Write the newest state of some data directories into a snapshot file in `folder`.
+
+    `wal_dirs` is empty, or has the WAL directory of each data directory, in the same order.
 
     Raises:
         ConfigError: a member runs on one, or it is no data directory.
         CorruptionError: one is damaged; leave it out.
     """
-    survivors = [Survivor.read(path) for path in data_dirs]
-    chosen = newest(survivors).data_dir
+    survivors = read_survivors(data_dirs, wal_dirs)
+    chosen = newest(survivors)
     for one in survivors:
         end = f"{one.data_dir} ends at entry {one.last_index} of term {one.last_term}"
-        say(f"{end}, and is taken" if one.data_dir == chosen else end)
+        say(f"{end}, and is taken" if one is chosen else end)
     copy = folder / "survivor"
-    with StoppedMember(chosen):
-        shutil.copytree(chosen / "member", copy / "member")
+    with StoppedMember(chosen.data_dir):
+        chosen.copy_member_to(copy)
     snapshot = folder / "survivor.db"
-    version = max(DEFAULT_SERVER_VERSION, parse_version(newest(survivors).cluster_version))
+    version = max(DEFAULT_SERVER_VERSION, parse_version(chosen.cluster_version))
     with TemporaryDirectory() as sockets:  # the path of `folder` may be too long for a socket
         asyncio.run(_save(copy, snapshot, version, sockets))
     shutil.rmtree(copy)

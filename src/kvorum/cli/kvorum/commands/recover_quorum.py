@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from pathlib import Path
 
 from kvorum.cli.kvorum.commands.member import document_of, text_of
@@ -14,8 +13,11 @@ from kvorum.cli.kvorum.operation import (
 )
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRINGS
-from kvorum.ops.recovery import Survivor, check_all_gone, check_format, make_alone, newest
-from kvorum.ops.view import MemberView, look
+from kvorum.errors import ConfigError
+from kvorum.ops.membership import add_command
+from kvorum.ops.outcome import OperationError
+from kvorum.ops.recovery import check_all_gone, check_format, make_alone, newest, read_survivors
+from kvorum.ops.view import ClusterView, MemberView, look
 
 
 @command(
@@ -38,20 +40,24 @@ directories, the newest is taken. Then start the member as always, and let other
 @connection_flags
 @dry_run_flag
 @flag("data-dir", STRINGS, [], "data directories of stopped survivors, with commas between")
+@flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
 def recover_quorum(call: Call) -> None:
     run_operation(call, _recover if call.strings("data-dir") else _tell)
 
 
 async def _tell(operation: Operation) -> None:
     """Say who is left, and what to do."""
+    if operation.call.strings("wal-dir"):
+        raise ConfigError("--wal-dir needs --data-dir")
     view = await look(operation.client)
+    view.require_one_cluster()
     if view.has_quorum:
         operation.refuse(
             "the cluster has a majority, and loses nothing by going on",
             "replace who is gone: `kvorum member replace OLD --name=NEW --peer-url=URL`",
         )
     survivors = [one for one in view.members if one.status is not None]
-    best = max(survivors, key=_progress)
+    best = most_advanced(view)
     steps = [
         "If enough of the others can be started again, do that: then nothing is lost.",
         f"Else stop {', '.join(one.label for one in survivors)}.",
@@ -64,17 +70,29 @@ async def _tell(operation: Operation) -> None:
     operation.result(document, f"{text_of(view)}\n\n{best.label} has the newest data.\n{told}")
 
 
-def _progress(member: MemberView) -> tuple[int, int]:
-    assert member.status is not None
-    return member.status.raftTerm, member.status.raftIndex
+def most_advanced(view: ClusterView) -> MemberView:
+    """Return the member with the highest commit index; of equals, a voter.
+
+    Its term says nothing about its log: a member that is cut off raises it with each campaign.
+
+    Raises:
+        OperationError: no member tells its status.
+    """
+    ranks = {
+        one.id: (one.status.raftIndex, not one.is_learner) for one in view.members if one.status
+    }
+    if not ranks:
+        raise OperationError("no member tells its status; compare with --data-dir and --dry-run")
+    return max((one for one in view.members if one.id in ranks), key=lambda one: ranks[one.id])
 
 
-def _read(folders: Iterable[str]) -> list[Survivor]:
-    return [Survivor.read(Path(one).absolute()) for one in folders]
+def _paths(call: Call, name: str) -> list[Path]:
+    return [Path(one).absolute() for one in call.strings(name)]
 
 
 async def _recover(operation: Operation) -> None:
-    survivors = _read(operation.call.strings("data-dir"))
+    call = operation.call
+    survivors = read_survivors(_paths(call, "data-dir"), _paths(call, "wal-dir"))
     best = newest(survivors)
     operation.say(
         f"{best.data_dir} goes up to entry {best.last_index} of term {best.last_term}"
@@ -89,10 +107,7 @@ async def _recover(operation: Operation) -> None:
         )
         return
     copy = await make_alone(best, operation.say)
-    joining = [
-        f"kvorum member add {one.name or 'NAME'} --peer-url={','.join(one.peer_urls)}"
-        for one in best.others
-    ]
+    joining = [add_command(one.name, one.peer_urls) for one in best.others]
     lines = [
         f"{best.data_dir} is a cluster of one member. What it was is in {copy}.",
         "Start the member as always. Then let the others join, with empty data directories:",
