@@ -9,16 +9,19 @@ import re
 import subprocess
 from collections.abc import Sequence
 
+import grpc
 import pytest
 
-from kvorum.proto.rpc_pb2 import DeleteRangeRequest, MemberAddRequest
+from kvorum.client import Client
+from kvorum.errors import CompactedError
+from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.commands import wait_until
 from tests.runbook.operating import DEADLINE_S, DONE, KVORUM, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_maintaining import QUOTA_BYTES, fill
 from tests.runbook.writer import Writer
-from tests.servers import free_port, server_environment
+from tests.servers import free_port, server_environment, start_server
 
 RULE = "dbQuotaUsage > 0.8 || dbSize - dbSizeInUse > 1024*1024"
 VALUE = b"x" * 100_000
@@ -169,3 +172,35 @@ def test_it_can_be_broken_off_and_run_again() -> None:
         assert [one["outcome"] for one in told["members"]] == ["done"] * 3
         cluster.wait_equal_hashes()
         assert not writer.missing(cluster.targets[0])
+
+
+async def test_keep_revisions_keeps_history() -> None:
+    with start_server() as server:
+        at = f"--endpoints={server.client_url}"
+        async with Client([server.client_url]) as client:
+            for _ in range(9):
+                await client.kv.put(b"key", b"")
+            assert "compact" not in kvorum("defrag", at, "--keep-revisions=10").stderr
+            told = kvorum("defrag", at, "--keep-revisions=3").stderr
+            assert "compact up to revision 7; older revisions are lost" in told
+            assert (await client.kv.get(b"key", revision=7)).kvs
+            with pytest.raises(CompactedError):
+                await client.kv.get(b"key", revision=6)
+
+
+def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
+    with start_cluster() as cluster:
+        at, skip = f"--endpoints={cluster.endpoints[0]}", "--skip-healthcheck-cluster-endpoints"
+        cluster.kill(2)
+        cluster.wait_leader()
+        assert answer_of("defrag", at, skip)["members"][0]["outcome"] == "done"
+        with grpc.insecure_channel(cluster.targets[0]) as channel:
+            member_id = cluster.status(0).header.member_id
+            request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
+            alarm = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
+            alarm(request.SerializeToString(), timeout=DEADLINE_S)
+        done = kvorum("defrag", at, skip)
+        assert (done.returncode, "m1 has raised the alarm CORRUPT" in done.stderr) == (
+            REFUSED,
+            True,
+        )

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import math
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
 from time import monotonic
 
@@ -21,6 +21,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.outcome import OperationError, RefusedError, Say
 from kvorum.ops.unreachable import reason_of
 from kvorum.ops.view import ANSWER_S_MAX, ClusterView, MemberView, client_of, look
+from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import USAGE_DISARMED, Rule, Sizes
 
@@ -41,6 +42,8 @@ class Wishes:
     cluster: bool = False
     """All members, not only those at the client's endpoints."""
     compaction: bool = True
+    keep_revisions: int = 0
+    """The compaction stays so many revisions behind the current one."""
     continue_on_error: bool = True
     quota_bytes: int | None = None
     """None: what the member tells."""
@@ -95,17 +98,29 @@ async def defragment(client: Client, wishes: Wishes, say: Say) -> Report:
         WireError: no endpoint answers.
     """
     view = await look(client)
+    view.require_one_cluster()
     chosen = await _chosen(client, view, wishes)
-    _check_before(view, wishes)
-    if chosen and wishes.compaction:
+    checked = None
+    if not wishes.check_cluster:
+        checked = {one.id for one in view.members if one.endpoint in client.endpoints}
+    if problems := _problems(view, checked):
+        raise RefusedError(
+            f"a member does not serve while it is defragmented, and {problems[0]}",
+            "Repair that first; `kvorum doctor` tells how.",
+        )
+    revision = view.revision - wishes.keep_revisions
+    if chosen and wishes.compaction and revision > 0:
         would = "would " if wishes.dry_run else ""
-        say(f"{would}compact up to revision {view.revision}; older revisions are lost")
+        say(
+            f"{would}compact up to revision {revision}; older revisions are lost to watches, "
+            "rollbacks and incremental backups (see --keep-revisions and --compaction=false)"
+        )
         if not wishes.dry_run:
-            await _compact(client, view.revision, say)
+            await _compact(client, revision, say)
     turns: list[Turn] = []
     left = [one.id for one in chosen]
     while left:
-        view = await _well(client, wishes, say)
+        view = await _well(client, checked, say)
         member = _next(view, left)
         left.remove(member.id)
         turns.append(await _turn(client, view, member, wishes, say))
@@ -152,19 +167,24 @@ def is_local(url: str) -> bool:
         return host == "localhost" or target.startswith("unix:")
 
 
-def _check_before(view: ClusterView, wishes: Wishes) -> None:
-    problems = _problems(view) if wishes.check_cluster else []
-    if problems:
-        raise RefusedError(
-            f"a member does not serve while it is defragmented, and {problems[0]}",
-            "Repair that first; `kvorum doctor` tells how.",
-        )
-
-
-def _problems(view: ClusterView) -> list[str]:
-    """What is wrong, but for a full database, which this is the cure of."""
-    others = tuple(one for one in view.alarms if one.alarm != NOSPACE)
-    return replace(view, alarms=others).check_well()
+def _problems(view: ClusterView, checked: Set[int] | None) -> list[str]:
+    """What is wrong with the members `checked` (None: the cluster), but for NOSPACE."""
+    alarms = tuple(one for one in view.alarms if one.alarm != NOSPACE)
+    if checked is None:
+        return replace(view, alarms=alarms).check_well()
+    # The other members may be out of reach from here, so each one's own word counts.
+    problems = []
+    for one in (one for one in view.members if one.id in checked):
+        if one.status is None:
+            problems.append(f"{one.label} does not answer: {one.error}")
+        elif not one.status.leader:
+            problems.append(f"{one.label} has no leader")
+        problems += [
+            f"{one.label} has raised the alarm {alarm_name(alarm.alarm)}"
+            for alarm in alarms
+            if alarm.memberID == one.id
+        ]
+    return problems
 
 
 async def _compact(client: Client, revision: int, say: Say) -> None:
@@ -190,12 +210,12 @@ async def _compact(client: Client, revision: int, say: Say) -> None:
 # One member after the other
 
 
-async def _well(client: Client, wishes: Wishes, say: Say) -> ClusterView:
+async def _well(client: Client, checked: Set[int] | None, say: Say) -> ClusterView:
     """The cluster, once nobody would miss the next member."""
     give_up, told = monotonic() + SETTLE_S_MAX, False
     while True:
         view = await look(client)
-        problems = _problems(view) if wishes.check_cluster else []
+        problems = _problems(view, checked)
         if not problems:
             return view
         if monotonic() > give_up:

@@ -6,7 +6,8 @@ Numbers, the variables of `Sizes`, and the operators of Go with Go's precedence:
 
     ||   &&   == != < <= > >=   + -   * / %   ! -   ( )
 
-All numbers are floating point, so `1/2` is a half. What is wrong with a rule is found when it is
+All numbers are floating point, so `1/2` is a half. (etcd-defrag divides two whole literals as Go
+does, so there `dbQuotaUsage > 80/100` always holds.) What is wrong with a rule is found when it is
 read, before any member is looked at; only a division by zero is found later.
 
 Source: the README of ahrtr/etcd-defrag, "Defragmentation Rule".

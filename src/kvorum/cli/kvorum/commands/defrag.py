@@ -46,8 +46,13 @@ _TIMEOUT = Flag(
 )
 
 _TEXT = """\
-One member at a time is defragmented, the leader last, and only while all others are well. Before
-that old revisions are compacted away. --defrag-rule says which members are worth it:
+One member at a time is defragmented, the leader last, and only while all others are well.
+
+First the cluster is compacted to its current revision, as etcd-defrag does. That discards all \
+history: watches, `kvorum keys rollback` and incremental backups cannot read older revisions any \
+more. --keep-revisions keeps some of it, --compaction=false all.
+
+--defrag-rule says which members are worth it:
 
   kvorum defrag --cluster --defrag-rule='dbQuotaUsage > 0.7 || dbSizeFree > 500*1024*1024'
 
@@ -69,7 +74,8 @@ def _all_connection_flags(run: Callable[[Call], None]) -> Callable[[Call], None]
 @command("defrag", "", "Defragment members by rule, one after the other, the leader last", _TEXT)
 @flag("cluster", BOOL, False, "every member of the cluster, not only --endpoints")
 @flag("defrag-rule", STRING, "", "defragment a member only if this is true of it")
-@flag("compaction", BOOL, True, "compact to the present revision before  [default: on]")
+@flag("compaction", BOOL, True, "compact first, which discards history  [default: on]")
+@flag("keep-revisions", INT64, 0, "compact only up to so many revisions behind the current one")
 @flag("continue-on-error", BOOL, True, "go on with the next if a member fails  [default: on]")
 @flag(
     "etcd-storage-quota-bytes",
@@ -132,10 +138,13 @@ def _wishes(operation: Operation) -> Wishes:
         raise ConfigError("--disalarm-threshold must be between 0 and 1, as 0.9")
     if call.number("wait-between-defrags") < 0:
         raise ConfigError("--wait-between-defrags must not be negative")
+    if call.number("keep-revisions") < 0:
+        raise ConfigError("--keep-revisions must not be negative")
     return Wishes(
         rule=Rule(call.text("defrag-rule")),
         cluster=call.on("cluster"),
         compaction=call.on("compaction"),
+        keep_revisions=call.number("keep-revisions"),
         continue_on_error=call.on("continue-on-error"),
         quota_bytes=call.number("etcd-storage-quota-bytes") or None,
         dry_run=operation.dry_run,
