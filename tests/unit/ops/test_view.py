@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import shutil
+from pathlib import Path
+
+import pytest
+
 from kvorum.client import Client
 from kvorum.ops.view import client_of, look
 from tests.cluster import start_cluster
+from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
+from tests.servers import free_port, start_server
+from tests.stock import require_stock_35
 
 
 async def test_a_mixed_cluster_tells_who_is_gone() -> None:
@@ -31,3 +39,58 @@ async def test_a_mixed_cluster_tells_who_is_gone() -> None:
             view = await look(client)
             assert not view.has_quorum
             assert [one.name for one in view.members if one.status] == ["m1"]
+
+
+async def foreign_among(*endpoints: str) -> tuple[str, ...]:
+    async with Client(endpoints) as client:
+        return (await look(client)).foreign_endpoints
+
+
+@pytest.mark.parametrize("kind", ["kvorum", "stock"])
+async def test_copies_of_one_data_directory_are_separate_clusters(
+    kind: str, tmp_path: Path
+) -> None:
+    program = kind if kind == "kvorum" else str(require_stock_35().etcd)
+    quick = ["--heartbeat-interval=20", "--election-timeout=100"]
+    with start_server(program, data_dir=tmp_path / "a", extra_flags=quick) as first:
+        alias = first.client_url.replace("127.0.0.1", "localhost")
+        assert await foreign_among(first.client_url, alias) == ()
+    shutil.copytree(tmp_path / "a", tmp_path / "b")
+    with (
+        start_server(program, data_dir=tmp_path / "a", extra_flags=quick) as first,
+        start_server(program, data_dir=tmp_path / "b", extra_flags=quick) as second,
+    ):
+        (sentence,) = await foreign_among(first.client_url, second.client_url)
+        assert "are separate copies of member" in sentence
+
+
+async def test_member_started_with_force_new_cluster_is_a_separate_cluster() -> None:
+    with start_cluster() as cluster:
+        assert await foreign_among(*cluster.endpoints) == ()
+        alone = (cluster.wait_leader() + 1) % 3
+        # Out of the others' reach: it would tell them that they are removed.
+        elsewhere = f"--listen-peer-urls=http://127.0.0.1:{free_port()}"
+        cluster.members[alone].extra_flags += ["--force-new-cluster", elsewhere]
+        cluster.restart(alone)
+        for endpoints in (cluster.endpoints, cluster.endpoints[::-1]):
+            sentences = await foreign_among(*endpoints)
+            assert sentences
+            assert all("a separate cluster with the same id" in one for one in sentences)
+
+
+def test_endpoints_of_two_clusters_are_reported_and_refuse_every_change() -> None:
+    with start_server() as first, start_server() as second:
+        at = f"--endpoints={first.client_url},{second.client_url}"
+        findings = answer_of("doctor", at, "--busy-time=0", code=FAILED)["findings"]
+        assert [one["subject"] for one in findings if one["weight"] == "problem"] == ["endpoints"]
+        for line in (
+            "member add m2 --peer-url=http://127.0.0.1:1 --wait=1s",
+            "member remove m1",
+            "defrag --skip-healthcheck-cluster-endpoints",
+            "upgrade run --dry-run",
+            "keys rollback a --to-revision=1",
+            "keys undelete a",
+            "recover-quorum",
+        ):
+            done = kvorum(*line.split(), at)
+            assert (done.returncode, "belongs to cluster" in done.stderr) == (REFUSED, True), line

@@ -21,7 +21,7 @@ MODE = 0o600
 """It names machines."""
 
 _README = f"""\
-Made by `kvorum doctor --bundle`, version {__version__}.
+Made by `kvorum doctor --bundle=FILE`, version {__version__}.
 
 report.json             what was found, and what helps
 cluster.json            the members with their URLs, hashes and times

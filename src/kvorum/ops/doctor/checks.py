@@ -15,6 +15,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.plain import Plain, days_until, quantile_s
+from kvorum.ops.membership import remove_command, replace_command
 from kvorum.ops.upgrade import check_upgrade, next_version
 from kvorum.ops.view import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
@@ -77,6 +78,15 @@ def worst_first(found: Iterable[Finding]) -> list[Finding]:
     return sorted(found, key=lambda one: -list(Weight).index(one.weight))
 
 
+def _endpoints(evidence: Evidence) -> Findings:
+    cure = (
+        "Pass the endpoints of one cluster only. If they should be one cluster, stop its clients, "
+        "keep one of the clusters, and add the other machines to it with empty data directories."
+    )
+    for sentence in evidence.view.foreign_endpoints:
+        yield Finding(Weight.PROBLEM, "endpoints", sentence, cure)
+
+
 def _members(evidence: Evidence) -> Findings:
     view = evidence.view
     for one in view.members:
@@ -85,7 +95,7 @@ def _members(evidence: Evidence) -> Findings:
                 Weight.PROBLEM,
                 "members",
                 f"{one.label} does not answer: {one.error}",
-                f"Start it. If its disk is lost: `kvorum member replace {one.label}`.",
+                f"Start it. If its disk is lost: `{replace_command(one)}`.",
             )
         elif one.status is None:
             yield Finding(
@@ -93,7 +103,7 @@ def _members(evidence: Evidence) -> Findings:
                 "members",
                 f"{one.label} was added and never started ({', '.join(one.peer_urls)})",
                 "Start it with --initial-cluster-state=existing, or take it back: "
-                f"`kvorum member remove {one.label}`.",
+                f"`{remove_command(one)}`.",
             )
         elif one.is_learner:
             yield Finding(
@@ -138,11 +148,12 @@ def alarm_findings(view: ClusterView) -> Findings:
                 "`kvorum defrag --cluster --auto-disalarm`.",
             )
         elif alarm.alarm == CORRUPT:
+            replace = replace_command(member) if member else "kvorum member replace --help"
             yield Finding(
                 Weight.PROBLEM,
                 "alarms",
                 f"CORRUPT: the data of {label} is not that of the others",
-                f"Replace it: `kvorum member replace {label}`; then `etcdctl alarm disarm`.",
+                f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`.",
             )
     if not view.alarms:
         yield Finding(Weight.WELL, "alarms", "none")
@@ -174,7 +185,7 @@ def _corruption(evidence: Evidence) -> Findings:
                 "data",
                 f"{member.label} has other data than the majority",
                 "Ask again in some minutes, for a compaction may be under way. If it stays so: "
-                f"`kvorum member replace {member.label}`.",
+                f"stop it, then `{replace_command(member)}`.",
             )
 
 
@@ -421,6 +432,14 @@ def _certificates(evidence: Evidence) -> Findings:
     for one, plain in _answering(evidence):
         if plain is not None and plain.certificate_until is not None:
             yield certificate_finding(f"the certificate of {one.label}", plain.certificate_until)
+        for url in one.peer_urls:
+            what = f"the peer certificate of {one.label} ({url})"
+            until = evidence.peer_certificates.get(url)
+            if isinstance(until, datetime):
+                yield certificate_finding(what, until)
+            elif until is not None:
+                cure = "Run this where the peer port is in reach, with a --cert that it accepts."
+                yield Finding(Weight.NOTE, "certificates", f"{what} is not checked: {until}", cure)
 
 
 def certificate_finding(what: str, until: datetime) -> Finding:
@@ -436,6 +455,7 @@ def certificate_finding(what: str, until: datetime) -> Finding:
 
 
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
+    _endpoints,
     _members,
     _alarms,
     _corruption,

@@ -25,7 +25,10 @@ def examine(data_dir: Path, wal_dir: Path | None) -> Findings:
         ConfigError: this is no data directory, or a member runs on it.
     """
     if problems := verify_data_dir(data_dir, wal_dir):
-        cure = "If the other members are well: `kvorum member replace`. If not: `kvorum restore`."
+        cure = (
+            "If the other members are well, see `kvorum member replace --help`. "
+            "If not, see `kvorum restore --help`."
+        )
         yield from (Finding(Weight.PROBLEM, "files", problem, cure) for problem in problems)
         return
     yield Finding(Weight.WELL, "files", "database, log and raft snapshots fit each other")

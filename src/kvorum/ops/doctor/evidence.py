@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.doctor.plain import Plain, ask_plainly
+from kvorum.ops.doctor.plain import Plain, ask_plainly, peer_certificate_until
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.outcome import RefusedError
 from kvorum.ops.view import ClusterView, MemberView, client_of, look
@@ -47,6 +48,8 @@ class Evidence:
     """Or why that is not known."""
     busy_s: float = 0.0
     """For so long requests were counted."""
+    peer_certificates: dict[str, datetime | str] = field(default_factory=dict)
+    """By peer URL with TLS: when its certificate expires, or why that is not known."""
 
 
 async def gather(
@@ -69,6 +72,10 @@ async def gather(
     plain = await asyncio.gather(
         *(asyncio.to_thread(ask_plainly, one.endpoint, tls) for one in reached)
     )
+    peer_urls = [url for one in reached for url in one.peer_urls if url.startswith("https://")]
+    expiries = await asyncio.gather(
+        *(asyncio.to_thread(peer_certificate_until, url, tls) for url in peer_urls)
+    )
     pings = [await _ping_s(client, one) for one in reached]
     return Evidence(
         view=view,
@@ -80,6 +87,7 @@ async def gather(
         else Hashes(problem="not asked for"),
         busiest=await _busiest(client, view, busy_s) if busy_s else "not asked for",
         busy_s=busy_s,
+        peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
     )
 
 

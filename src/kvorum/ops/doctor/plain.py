@@ -63,6 +63,18 @@ def ask_plainly(endpoint: str, tls: TlsOptions | None) -> Plain:
         connection.close()
 
 
+def peer_certificate_until(url: str, tls: TlsOptions | None) -> datetime | str:
+    """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
+    connection = plain_connection(url, tls, verify=False, timeout_s=ANSWER_S_MAX)
+    try:
+        connection.connect()
+        return _certificate_until(connection) or "it presents none"
+    except (OSError, ValueError) as error:
+        return str(error) or type(error).__name__
+    finally:
+        connection.close()
+
+
 def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, float | None]:
     """A body, and how far the clock of who sent it is ahead of ours."""
     begin_ms = unix_ms()
