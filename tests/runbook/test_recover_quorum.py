@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import shutil
 import socket
 from pathlib import Path
 
@@ -70,14 +72,9 @@ def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: 
         assert [one["name"] for one in listed["members"]] == ["m1"]
         assert output_of(at, "get", "k/", "--prefix", "--keys-only").split() == ["k/0", "k/10"]
 
-        run = begin(
-            "member",
-            "add",
-            "m4",
-            at,
-            f"--peer-url=http://127.0.0.1:{free_port()}",
-            f"--client-url=http://127.0.0.1:{free_port()}",
-        )
-        fourth = start_as_told(cluster, kind, run.command_of("m4"))
+        _, *printed = shlex.split(told["next"][0])
+        run = begin(*printed, at, f"--client-url=http://127.0.0.1:{free_port()}")
+        shutil.rmtree(cluster.members[1].data_dir)
+        fourth = start_as_told(cluster, kind, run.command_of("m2"))
         run.wait_done()
         cluster.wait_equal_hashes([0, fourth])

@@ -37,7 +37,7 @@ def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
 
         output_of(at, "--user=root:pw", "member", "add", "lost", "--peer-urls=http://127.0.0.1:1")
         done = kvorum("recover-quorum", at, "--user=root:pw", "--dial-timeout=1s")
-        assert "--data-dir` needs no login" in done.stderr
+        assert "--data-dir=DIR` needs no login" in done.stderr
         cluster.kill(0)
         answer_of("restore", f"--from-data-dir={data_dir}", f"--save-snapshot={tmp_path / 'db'}")
     assert len(keys_in(tmp_path / "db")) == 1

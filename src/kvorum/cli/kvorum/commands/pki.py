@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 from kvorum.cli.kvorum.pki import (
@@ -139,7 +140,8 @@ def rotate_ca(call: Call) -> None:
     with errors_told(call):
         authority = opened(call)
         rotation = Rotation(authority.folder)
-        ca, again = authority.cert_path, f"kvorum pki rotate-ca --folder={authority.folder}"
+        ca = authority.cert_path
+        again = shlex.join(["kvorum", "pki", "rotate-ca", f"--folder={authority.folder}"])
         match step:
             case "trust":
                 rotation.trust(days=call.number("days"))
