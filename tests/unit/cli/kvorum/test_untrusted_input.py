@@ -89,6 +89,7 @@ def test_no_command_crashes_or_prints_control_characters(capfd: pytest.CaptureFi
         check("member", "remove", "m\x1b[2J\x9b", code=2)
         check("doctor", "--all", "--busy-time=0")
         calls.put(b"/deep", b'{"a":' * 900 + b"1" + b"}" * 900)
+        calls.put(b"/deep", rb'{"metadata":{"managedFields":1},"a":"\ud83d"}')
         check("keys", "history", "--kubernetes", "/deep")
         for seed in seeds(3):
             rng, prefix = random.Random(seed), f"/registry{seed}/"
