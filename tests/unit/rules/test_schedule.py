@@ -26,6 +26,13 @@ BEGIN = datetime(2026, 12, 17, 13, 45, 30, tzinfo=UTC)  # a Thursday
         ("0 0 1,15 * *", "2027-01-01 00:00"),
         ("0 0 19 * 5", "2026-12-18 00:00"),
         ("0 0 29 2 *", "2028-02-29 00:00"),
+        ("30 3 * * sun", "2026-12-20 03:30"),
+        ("0 0 * JAN mon-fri", "2027-01-01 00:00"),
+        ("@midnight", "2026-12-18 00:00"),
+        ("@yearly", "2027-01-01 00:00"),
+        ("0 0 */2 * 5", "2026-12-25 00:00"),  # with a star, both days must match
+        ("0 0 31 2 1", "2027-02-01 00:00"),
+        ("5-5/2 * * * *", "2026-12-17 14:05"),
     ],
 )
 def test_the_next_time_is_crons(text: str, expected: str) -> None:
@@ -36,13 +43,23 @@ def test_the_next_time_is_crons(text: str, expected: str) -> None:
     ("text", "told"),
     [
         ("* * * *", "five fields"),
-        ("60 * * * *", "'60' is no minute; it goes from 0 to 59"),
-        ("*/0 * * * *", "'\\*/0' is no minute"),
-        ("0 9-5 * * *", "'9-5' is no hour"),
-        ("0 0 * JAN *", "'JAN' is no month"),
-        ("0 0 31 2 *", "that day never comes"),
+        ("* * * * * *", "five fields"),
+        ("60 * * * *", r"bad minute; .* minute \(0-59\)"),
+        ("*/0 * * * *", "bad minute"),
+        ("0 9-5 * * *", "bad hour"),
+        ("0 0 * JANUARY *", "bad month"),
+        ("0 0 31 2 *", "bad day-of-month"),
+        ("0 0 */31 * 1#2", "that day never comes"),
     ],
 )
 def test_what_cron_would_not_run_is_refused(text: str, told: str) -> None:
     with pytest.raises(ConfigError, match=told):
         Schedule(text)
+
+
+@pytest.mark.parametrize(
+    ("weekdays", "expected"),
+    [("7", "0"), ("5-7", "0,5,6"), ("1-7/2,tue", "0,1,3,5,tue"), ("*/7", "*/7"), ("1-5", "1-5")],
+)
+def test_schedule_for_kubernetes_writes_sunday_as_zero(weekdays: str, expected: str) -> None:
+    assert Schedule(f"7 7 * 7 {weekdays}").for_kubernetes() == f"7 7 * 7 {expected}"
