@@ -21,11 +21,11 @@ class StoreError(KvorumError):
 
 @contextmanager
 def failures_told(url: str) -> Iterator[None]:
-    """Turn whatever a store's library raises into a StoreError."""
+    """Turn the errors of a store's library into StoreError."""
     try:
         yield
-    except KvorumError:
-        raise
+    except (KvorumError, AssertionError, AttributeError, NameError):
+        raise  # the last three are bugs: retrying would hide them for ever
     except Exception as error:  # each library has errors of its own
         reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
         raise StoreError(f"the store {url}: {reason or type(error).__name__}") from error
@@ -34,3 +34,8 @@ def failures_told(url: str) -> Iterator[None]:
 def part_of(name: str) -> str:
     """Where a file is written first. Two may write the same one."""
     return f"{name}.{secrets.token_hex(4)}{PART}"
+
+
+def install_hint(extra: str) -> str:
+    """Say how to install an extra. It names a path, because Kvorum is in no package index."""
+    return f"a package is missing; in Kvorum's source folder, run: pip install '.[{extra}]'"

@@ -1,94 +1,132 @@
-"""A folder on another machine, over SFTP.
-
-What OpenSSH knows counts here too: `~/.ssh/config`, the agent, keys, and `known_hosts`. A server
-whose key is not known there is refused, for it would get the backups. Connections end, so each
-operation looks whether there is one.
-"""
+"""A folder on another machine, over SFTP: `ssh` connects, and paramiko speaks the protocol."""
 
 from __future__ import annotations
 
+import shutil
 import stat
+import weakref
+from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from posixpath import join
-from threading import Lock
+from posixpath import dirname, join
 from typing import Any, BinaryIO, Final, cast
 from urllib.parse import unquote, urlsplit
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import MANIFEST, PART, StoreError, failures_told, part_of
+from kvorum.ops.backup.failing import (
+    MANIFEST,
+    PART,
+    StoreError,
+    failures_told,
+    install_hint,
+    part_of,
+)
+from kvorum.ops.backup.ssh import SshChannel, ssh_command
 
-SILENCE_S_MAX: Final = 30.0
-"""A server that says nothing for so long is gone."""
 REQUEST_BYTES: Final = 32 * 1024
 """What every server gives at once."""
-KNOWN_HOSTS: Final = ("/etc/ssh/ssh_known_hosts", "~/.ssh/known_hosts")
-CONFIG: Final = "~/.ssh/config"
+IDLE_CONNECTIONS_MAX: Final = 2
+# Source: the file PROTOCOL of OpenSSH.
+FSYNC: Final = b"fsync@openssh.com"
+POSIX_RENAME: Final = b"posix-rename@openssh.com"
 
 
 class SftpStore:
-    """A folder that is there; see `Store`.
+    """An existing folder on an SFTP server; see `Store`. It connects when it is used.
 
     Raises:
-        ConfigError: the URL is wrong, or the package is missing.
+        ConfigError: the URL is wrong, or paramiko or `ssh` is missing.
     """
 
     def __init__(self, url: str) -> None:
-        parts = urlsplit(url)
-        if parts.password is not None:
-            raise ConfigError(
-                f"sftp://{parts.hostname}: a password in a URL can be seen by everybody; use a key"
-            )
-        if not parts.hostname or not parts.path.strip("/"):
-            raise ConfigError(f"{url}: it must be like sftp://user@host/path")
+        try:
+            parts = urlsplit(url)
+            if parts.password is not None:
+                raise ConfigError(
+                    f"sftp://{parts.hostname}: a password in a URL can be seen by everybody;"
+                    " use a key"
+                )
+            if not parts.hostname or not parts.path.strip("/"):
+                raise ValueError(url)
+            ssh_command(parts)
+        except ValueError:
+            raise ConfigError("an SFTP store must be like sftp://user@host:22/path") from None
         try:
             import paramiko  # noqa: PLC0415 - an extra
         except ImportError:
-            raise ConfigError(f"{url}: try: pip install 'kvorum[backup-sftp]'") from None
+            raise ConfigError(f"{url}: {install_hint('backup-sftp')}") from None
+        if not shutil.which("ssh"):
+            raise ConfigError(f"{url}: there is no program ssh; install OpenSSH's client")
         self.url = url
         self._library: Any = paramiko
         self._root, self._server = unquote(parts.path).rstrip("/"), parts
-        self._lock = Lock()
-        self._client: Any = None
+        self._idle: deque[Any] = deque()
+        weakref.finalize(self, _close_all, self._idle)
 
     def names(self, folder: str = "") -> list[str]:
         with self._session() as ftp:
             try:
-                inside = ftp.listdir_attr(self._root)
+                if folder:
+                    found = self._list_folder(ftp, folder)
+                else:
+                    entries = ftp.listdir_attr(self._root)
+                    found = [entry.filename for entry in entries if not _is_folder(entry)]
+                    for entry in filter(_is_folder, entries):
+                        found += self._list_folder(ftp, entry.filename)
             except FileNotFoundError:
                 raise StoreError(f"the store {self.url}: there is no such folder") from None
-            if folder:
-                inside = [one for one in inside if one.filename == folder]
-            found = [one.filename for one in inside if not _is_folder(one)]
-            for name in (one.filename for one in inside if _is_folder(one)):
-                try:
-                    found += [join(name, one) for one in ftp.listdir(join(self._root, name))]
-                except PermissionError:
-                    found.append(join(name, MANIFEST))
-        return sorted(one for one in found if not one.endswith(PART))
+        return sorted(name for name in found if not name.endswith(PART))
+
+    def _list_folder(self, ftp: Any, folder: str) -> list[str]:
+        try:
+            return [join(folder, name) for name in ftp.listdir(join(self._root, folder))]
+        except PermissionError:
+            return [join(folder, MANIFEST)]
+        except FileNotFoundError:
+            ftp.stat(self._root)  # a missing store is not an empty one
+            return []
 
     def put(self, name: str, source: Path) -> None:
         final = join(self._root, name)
         part = part_of(final)
         with self._session() as ftp:
             if "/" in name:
-                with suppress(OSError):  # it is there, or the file cannot be written and tells why
-                    ftp.mkdir(final.rpartition("/")[0], 0o700)
+                with suppress(OSError):  # it exists, or the upload fails and says why
+                    ftp.mkdir(dirname(final), 0o700)
             try:
-                with source.open("rb") as file:
-                    ftp.putfo(file, part)
+                self._upload(ftp, source, part)
                 self._rename(ftp, part, final)
             except BaseException:
-                with suppress(Exception):
+                with suppress(OSError, StoreError):
                     ftp.remove(part)
                 raise
+            for folder in {dirname(final), self._root}:
+                # Best effort: not every server lets a directory be opened like a file.
+                with suppress(OSError), ftp.open(folder, "rb") as directory:
+                    self._fsync(ftp, directory)
+
+    def _upload(self, ftp: Any, source: Path, path: str) -> None:
+        with source.open("rb") as original, ftp.open(path, "wb") as copy:
+            while chunk := original.read(REQUEST_BYTES):
+                # paramiko drops the errors of pipelined writes unless a plain write follows them.
+                copy.set_pipelined(bool(original.peek(1)))
+                copy.write(chunk)
+            self._fsync(ftp, copy)
+        # It also drops an error of the close, which is when some servers write.
+        if ftp.stat(path).st_size != source.stat().st_size:
+            raise StoreError(f"the store {self.url}: the server did not keep all of {path}")
+
+    def _fsync(self, ftp: Any, file: Any) -> None:
+        if FSYNC in ftp.extensions:
+            # paramiko has no public method for this request.
+            ftp._request(self._library.sftp.CMD_EXTENDED, FSYNC, file.handle)
 
     def _rename(self, ftp: Any, part: str, final: str) -> None:
         try:
             ftp.posix_rename(part, final)
         except OSError as error:
-            if error.errno is not None:
+            if error.errno is not None or POSIX_RENAME in ftp.extensions:
                 raise
             # A server without this extension of OpenSSH replaces no file.
             with suppress(FileNotFoundError):
@@ -116,51 +154,43 @@ class SftpStore:
 
     @contextmanager
     def _session(self) -> Iterator[Any]:
-        """A channel of its own: threads cannot share one."""
+        """Lend a connection to one thread. One that broke is never used again."""
         with failures_told(self.url):
-            with self._lock:
-                if self._client is None or not self._client.get_transport().is_active():
-                    self._client = self._connected()
-                client = self._client
+            ftp = self._take_idle() or self._connect()
+            is_reusable = False
             try:
-                with client.open_sftp() as ftp:
-                    ftp.get_channel().settimeout(SILENCE_S_MAX)
-                    yield ftp
-            except (EOFError, TimeoutError, self._library.SSHException):
-                client.close()  # it leads nowhere; the next one may
+                yield ftp
+                is_reusable = True
+            except FileNotFoundError:
+                is_reusable = True
                 raise
+            finally:
+                if is_reusable and len(self._idle) < IDLE_CONNECTIONS_MAX:
+                    self._idle.append(ftp)
+                else:
+                    ftp.close()
 
-    def _connected(self) -> Any:
-        server, config = self._server, Path(CONFIG).expanduser()
-        known: dict[str, Any] = {"hostname": server.hostname}
-        if config.is_file():
-            known = self._library.SSHConfig.from_path(str(config)).lookup(server.hostname)
-        client = self._library.SSHClient()
-        for path in KNOWN_HOSTS:
-            with suppress(OSError):
-                client.load_system_host_keys(str(Path(path).expanduser()))
+    def _take_idle(self) -> Any:
+        with suppress(IndexError):
+            while not (ftp := self._idle.pop()).get_channel().is_open():
+                ftp.close()
+            return ftp
+        return None
+
+    def _connect(self) -> Any:
+        channel = SshChannel(self.url, ssh_command(self._server))
         try:
-            client.connect(
-                known["hostname"],
-                port=server.port or int(known.get("port", 22)),
-                username=server.username or known.get("user"),
-                key_filename=known.get("identityfile"),
-                timeout=SILENCE_S_MAX,
-                banner_timeout=SILENCE_S_MAX,
-                auth_timeout=SILENCE_S_MAX,
-            )
-        except self._library.SSHException as error:
-            client.close()
-            if "not found in known_hosts" in str(error):
-                raise StoreError(
-                    f"the store {self.url}: the key of this server is not known; connect once with"
-                    " `sftp` and compare it"
-                ) from None
+            ftp = self._library.SFTPClient(channel)
+        except BaseException:
+            channel.close()
             raise
-        transport = client.get_transport()
-        transport.set_keepalive(int(SILENCE_S_MAX / 2))
-        transport.channel_timeout = SILENCE_S_MAX
-        return client
+        ftp.extensions = channel.greeting  # paramiko does not keep the server's list
+        return ftp
+
+
+def _close_all(connections: deque[Any]) -> None:
+    while connections:
+        connections.pop().get_channel().close()
 
 
 class _Reading:

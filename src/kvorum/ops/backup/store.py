@@ -11,37 +11,17 @@ import shutil
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, BinaryIO, Final, Protocol, cast
+from typing import BinaryIO, Final, Protocol
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.failing import MANIFEST, PART, StoreError, failures_told, part_of
+from kvorum.ops.backup.remote import RemoteStore
 from kvorum.ops.backup.sftp import SftpStore
 
-OBJECT_STORES: Final = frozenset({"s3", "s3a", "gs", "gcs", "az", "abfs", "abfss", "adl", "memory"})
-"""Protocols whose objects appear in one step."""
+__all__ = ["READ_BYTES", "FolderStore", "RemoteStore", "Store", "digest_of", "open_store"]
+
 READ_BYTES: Final = 1 << 20
-_EXTRAS: Final = {
-    "s3": "s3fs",
-    "gs": "gcsfs",
-    "gcs": "gcsfs",
-    "az": "adlfs",
-    "abfs": "adlfs",
-}
-
-
-_OPTIONS: Final[dict[str, dict[str, Any]]] = {
-    # s3fs itself tries five times. With the library's own tries, and 60 s for each, one that hangs
-    # would be told of after half an hour.
-    "s3": {
-        "config_kwargs": {
-            "connect_timeout": 10,
-            "read_timeout": 20,
-            "retries": {"total_max_attempts": 1},
-        }
-    }
-}
-"""For the library of a protocol."""
 
 
 class Store(Protocol):
@@ -69,6 +49,8 @@ class Store(Protocol):
 
 def open_store(url: str, *, may_be_down: bool = False) -> Store:
     """The store at a URL, or in the folder of that path.
+
+    A remote store is not contacted before its first use, and reconnects after every failure.
 
     Raises:
         ConfigError: a package is missing; or the folder is, and the store must not be down.
@@ -159,60 +141,3 @@ class FolderStore:
 
 def _private(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
-
-
-class RemoteStore:
-    """What fsspec reaches. Keys and addresses come from the variables of each service's library."""
-
-    def __init__(self, url: str) -> None:
-        self.url = url
-        protocol = url.partition("://")[0]
-        try:
-            import fsspec  # noqa: PLC0415 - an extra
-
-            options = {"use_listings_cache": False, "skip_instance_cache": True}
-            options |= _OPTIONS.get(protocol, {})
-            self._files, root = fsspec.core.url_to_fs(url, **options)
-        except ImportError as error:
-            package = _EXTRAS.get(protocol, "fsspec")
-            raise ConfigError(f"{url}: {error}; try: pip install fsspec {package}") from None
-        except ValueError as error:
-            raise ConfigError(
-                f"{url}: {str(error).lower()}; a store is a folder, or s3://, gs://, az:// or sftp://"
-            ) from None
-        self._root = str(root).rstrip("/")
-        self._at_once = protocol in OBJECT_STORES
-
-    def names(self, folder: str = "") -> list[str]:
-        with failures_told(self.url):
-            self._files.invalidate_cache()
-            found = self._files.find(f"{self._root}/{folder}" if folder else self._root)
-            skipped = len(self._root.strip("/")) + 1
-            names = [str(path).strip("/")[skipped:] for path in found]
-        return sorted(one for one in names if not one.endswith(PART))
-
-    def put(self, name: str, source: Path) -> None:
-        final = f"{self._root}/{name}"
-        with failures_told(self.url):
-            if self._at_once:
-                self._files.put_file(os.fspath(source), final)
-                return
-            self._files.makedirs(final.rpartition("/")[0], exist_ok=True)
-            part = part_of(final)
-            self._files.put_file(os.fspath(source), part)
-            self._files.mv(part, final)
-
-    def open(self, name: str) -> BinaryIO:
-        with failures_told(self.url):
-            return cast(BinaryIO, self._files.open(f"{self._root}/{name}", "rb"))
-
-    def beginning(self, name: str, size_bytes: int) -> bytes:
-        """The first bytes of a file that may be replaced at any time: one request reads them."""
-        with failures_told(self.url):
-            # By name: the places of these parameters differ between libraries.
-            content = self._files.cat_file(f"{self._root}/{name}", start=0, end=size_bytes)
-            return cast(bytes, content)
-
-    def remove(self, name: str) -> None:
-        with failures_told(self.url), suppress(FileNotFoundError):
-            self._files.rm_file(f"{self._root}/{name}")

@@ -1,0 +1,158 @@
+"""Backup stores that fsspec reaches: S3, Google Cloud Storage, Azure and others."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, BinaryIO, Final, cast
+
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.failing import PART, StoreError, failures_told, install_hint, part_of
+
+S3: Final = ("s3", "s3a")
+GCS: Final = ("gs", "gcs")
+AZURE: Final = ("az", "abfs", "abfss")
+OBJECT_STORES: Final = frozenset({*S3, *GCS, *AZURE, "adl", "memory"})
+"""Protocols whose objects appear in one step."""
+_EXTRAS: Final = {"backup-s3": S3, "backup-gcs": GCS, "backup-azure": AZURE}
+
+S3_CONNECT_TIMEOUT_S: Final = 10.0
+S3_READ_TIMEOUT_S: Final = 20.0
+S3_BYTES_PER_S_MIN: Final = 32 << 10
+"""A slower upload of one part counts as stalled."""
+S3_PART_BYTES: Final = 8 << 20
+S3_PARTS_IN_FLIGHT: Final = 4
+"""s3fs would hold ten parts of 50 MiB in memory."""
+S3_PARTS_MAX: Final = 10_000
+"""S3's limit for one upload."""
+S3FS_ATTEMPTS: Final = 2
+"""s3fs retries a response that breaks off, which botocore cannot. Their attempts multiply."""
+
+
+def library_options(url: str) -> dict[str, Any]:
+    """Return the arguments for the fsspec file system of a URL."""
+    protocol = url.partition("://")[0]
+    options: dict[str, Any] = {"use_listings_cache": False, "skip_instance_cache": True}
+    if protocol in S3:
+        options["default_block_size"] = S3_PART_BYTES
+        options["max_concurrency"] = S3_PARTS_IN_FLIGHT
+        options["config_kwargs"] = {
+            "connect_timeout": S3_CONNECT_TIMEOUT_S,
+            "read_timeout": S3_READ_TIMEOUT_S,
+            "http_session_cls": _s3_http_session(),
+            # Only botocore retries a 5xx status: three attempts, or AWS_MAX_ATTEMPTS.
+            "retries": {"mode": os.environ.get("AWS_RETRY_MODE") or "standard"},
+        }
+    has_account = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME") or ".core.windows.net" in url
+    if protocol in AZURE and not has_account:
+        # These are the names of Azure's CLI; adlfs reads only its own.
+        names = {"account_name": "AZURE_STORAGE_ACCOUNT", "account_key": "AZURE_STORAGE_KEY"}
+        options |= {key: os.environ[name] for key, name in names.items() if os.environ.get(name)}
+    return options
+
+
+def _s3_http_session() -> type:
+    """Add a deadline to aiobotocore's requests: its read timeout misses a stalled upload."""
+    from aiobotocore.httpsession import AIOHTTPSession  # noqa: PLC0415 - an extra
+    from botocore.exceptions import ReadTimeoutError  # noqa: PLC0415 - an extra
+
+    class Session(AIOHTTPSession):  # type: ignore[misc]
+        async def send(self, request: Any) -> Any:
+            headers = request.headers
+            size = headers.get("Content-Length") or headers.get("X-Amz-Decoded-Content-Length") or 0
+            upload_s = int(size) / S3_BYTES_PER_S_MIN
+            try:
+                async with asyncio.timeout(S3_CONNECT_TIMEOUT_S + S3_READ_TIMEOUT_S + upload_s):
+                    return await super().send(request)
+            except TimeoutError:
+                raise ReadTimeoutError(endpoint_url=request.url) from None  # botocore retries it
+
+    return Session
+
+
+class RemoteStore:
+    """See `Store`. Credentials and endpoints come from the environment, at the first use.
+
+    Raises:
+        ConfigError: the protocol is unknown, or its package is missing.
+    """
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self._protocol = url.partition("://")[0]
+        try:
+            import fsspec  # noqa: PLC0415 - an extra
+
+            fsspec.get_filesystem_class(self._protocol.partition("::")[0])
+        except ImportError as error:
+            extra = next((name for name, own in _EXTRAS.items() if self._protocol in own), "backup")
+            raise ConfigError(f"{url}: {install_hint(extra)} ({error})") from None
+        except ValueError as error:
+            raise ConfigError(
+                f"{url}: {str(error).lower()}; a store is a folder, or s3://, gs://, az:// or sftp://"
+            ) from None
+        self._library: Any = fsspec
+        self._client: tuple[Any, str] | None = None
+
+    def names(self, folder: str = "") -> list[str]:
+        with self._session() as (files, root):
+            files.invalidate_cache()
+            if folder and self._protocol in S3:
+                paths = files.find(root, prefix=f"{folder}/")  # one request, even if it is empty
+            else:
+                paths = files.find(f"{root}/{folder}" if folder else root)
+        skipped = len(root.strip("/")) + 1
+        # A name that ends in a slash is the folder marker of a web console.
+        return sorted(
+            path.lstrip("/")[skipped:] for path in paths if not path.endswith((PART, "/"))
+        )
+
+    def put(self, name: str, source: Path) -> None:
+        with self._session() as (files, root):
+            final = f"{root}/{name}"
+            if self._protocol in S3:
+                part_bytes = max(S3_PART_BYTES, source.stat().st_size // S3_PARTS_MAX + 1)
+                files.put_file(os.fspath(source), final, chunksize=part_bytes)
+            elif self._protocol in OBJECT_STORES:
+                files.put_file(os.fspath(source), final)
+            else:
+                files.makedirs(final.rpartition("/")[0], exist_ok=True)
+                part = part_of(final)
+                files.put_file(os.fspath(source), part)
+                files.mv(part, final)
+
+    def open(self, name: str) -> BinaryIO:
+        with self._session() as (files, root):
+            return cast(BinaryIO, files.open(f"{root}/{name}", "rb"))
+
+    def beginning(self, name: str, size_bytes: int) -> bytes:
+        """The first bytes of a file that may be replaced at any time: one request reads them."""
+        with self._session() as (files, root):
+            # By name: the places of these parameters differ between libraries.
+            return cast(bytes, files.cat_file(f"{root}/{name}", start=0, end=size_bytes))
+
+    def remove(self, name: str) -> None:
+        with self._session() as (files, root), suppress(FileNotFoundError):
+            files.rm_file(f"{root}/{name}")
+
+    @contextmanager
+    def _session(self) -> Iterator[tuple[Any, str]]:
+        """Yield the file system and the store's path in it."""
+        try:
+            with failures_told(self.url):
+                client = self._client = self._client or self._connect()
+                yield client
+        except StoreError as error:
+            # The libraries look for credentials once, and never again if they found none.
+            if not isinstance(error.__cause__, FileNotFoundError):
+                self._client = None
+            raise
+
+    def _connect(self) -> tuple[Any, str]:
+        files, root = self._library.core.url_to_fs(self.url, **library_options(self.url))
+        if self._protocol in S3:
+            files.retries = S3FS_ATTEMPTS
+        return files, str(root).rstrip("/")

@@ -1,0 +1,187 @@
+"""The S3 store against moto's server, with faults injected in front of it."""
+
+from __future__ import annotations
+
+import os
+import random
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.ops.backup import remote
+from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.store import Store, digest_of, open_store
+from tests.interop.packages import needs
+
+pytestmark = [needs("moto", "s3fs"), pytest.mark.slow]
+URL = "s3://backups/of/etcd"
+
+
+class FaultyS3:
+    """A WSGI application: moto, but for the requests that `fail` names."""
+
+    def __init__(self) -> None:
+        from moto.s3.models import s3_backends  # noqa: PLC0415 - an extra
+        from moto.server import create_backend_app  # noqa: PLC0415 - an extra
+
+        self._moto = create_backend_app("s3")
+        self.backend = s3_backends["123456789012"]["aws"]
+        self.backend.reset()
+        self.backend.create_bucket("backups", "us-east-1")
+        self.requests: list[str] = []
+        self.authorization = ""
+        self.faults: list[tuple[str, str]] = []
+        self.stopping = threading.Event()
+
+    def fail(self, fault: str, request: str, times: int = 1) -> None:
+        """Spoil the next requests with `request` in their line: by "500", "stall" or "cut"."""
+        self.faults += [(fault, request)] * times
+
+    def __call__(self, environ: dict[str, Any], respond: Callable[..., object]) -> Iterable[bytes]:
+        line = f"{environ['REQUEST_METHOD']} {environ['PATH_INFO']}?{environ['QUERY_STRING']}"
+        self.requests.append(line)
+        self.authorization = environ.get("HTTP_AUTHORIZATION", "")
+        due = next((fault for fault in self.faults if fault[1] in line), None)
+        if due is None:
+            return self._moto(environ, respond)
+        self.faults.remove(due)
+        if due[0] == "cut":
+            return self._stall_in_body(b"".join(self._moto(environ, respond)))
+        environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+        if due[0] == "stall":
+            self.stopping.wait()
+        respond("500 Internal Server Error", [("Content-Type", "application/xml")])
+        return [b"<Error><Code>InternalError</Code><Message>Try again.</Message></Error>"]
+
+    def _stall_in_body(self, body: bytes) -> Iterator[bytes]:
+        yield body[: len(body) // 2]
+        self.stopping.wait()
+
+
+@pytest.fixture
+def s3(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FaultyS3]:
+    from werkzeug.serving import make_server  # noqa: PLC0415 - comes with moto
+
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    application = FaultyS3()
+    server = make_server("127.0.0.1", 0, application, threaded=True)
+    for name, value in {
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{server.port}",
+        "AWS_ACCESS_KEY_ID": "dummy",
+        "AWS_SECRET_ACCESS_KEY": "dummy",
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_CONFIG_FILE": str(tmp_path / "config"),
+        "AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "credentials"),
+    }.items():
+        monkeypatch.setenv(name, value)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    yield application
+    application.stopping.set()
+    server.shutdown()
+    thread.join()
+
+
+def put(store: Store, name: str, content: bytes, folder: Path) -> None:
+    (folder / "source").write_bytes(content)
+    store.put(name, folder / "source")
+
+
+def test_s3_listing_beyond_1000_objects_is_complete_despite_a_500(s3: FaultyS3) -> None:
+    names = [f"a/{number:04}" for number in range(1100)] + ["ab/1", "owner"]
+    for name in [*names, "", "a/", "a/x.part"]:
+        s3.backend.put_object("backups", f"of/etcd/{name}", b"")
+    s3.backend.put_object("backups", "of/etcd2/a/1", b"")
+    store = open_store(URL)
+    s3.fail("500", "continuation-token")
+    assert store.names() == names
+    assert not s3.faults
+    assert store.names("a") == names[:1100]
+    s3.requests.clear()
+    assert (store.names("ab"), store.names("missing")) == (["ab/1"], [])
+    assert len(s3.requests) == 2
+
+
+def test_s3_retries_each_kind_of_request_after_a_500(s3: FaultyS3, tmp_path: Path) -> None:
+    store = open_store(URL)
+    for method in ("PUT", "HEAD", "GET", "DELETE"):
+        s3.fail("500", f"{method} /backups/of/etcd/a/file")
+    put(store, "a/file", b"content", tmp_path)
+    with store.open("a/file") as file:
+        assert file.read() == b"content"
+    store.remove("a/file")
+    store.remove("a/file")
+    assert (store.names(), s3.faults) == ([], [])
+
+
+def test_s3_retries_after_a_timeout(
+    s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(remote, "S3_READ_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(remote, "S3_CONNECT_TIMEOUT_S", 1.0)
+    store = open_store(URL)
+    s3.fail("stall", "PUT")
+    s3.fail("cut", "GET /backups/of/etcd/a/file")
+    put(store, "a/file", b"content", tmp_path)
+    with store.open("a/file") as file:
+        assert file.read() == b"content"
+    assert not s3.faults
+
+
+def test_s3_multipart_upload_is_whole_or_absent(
+    s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "2")
+    content = random.Random(1).randbytes(2 * remote.S3_PART_BYTES + 1)
+    store = open_store(URL)
+    s3.fail("500", "partNumber=2", times=2)
+    with pytest.raises(StoreError, match="Try again"):
+        put(store, "a/large", content, tmp_path)
+    assert store.names() == []
+    assert not s3.backend.get_bucket("backups").multiparts
+    s3.fail("500", "partNumber=3")
+    put(store, "a/large", content, tmp_path)
+    assert not s3.faults
+    assert digest_of(store, "a/large") == sha256(content).hexdigest()
+
+
+def test_s3_store_that_is_down_when_opened_recovers(
+    s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    s3.fail("500", "", times=100)
+    store = open_store(URL, may_be_down=True)
+    with pytest.raises(StoreError):
+        store.names()
+    s3.faults.clear()
+    put(store, "a/file", b"", tmp_path)
+    assert store.names() == ["a/file"]
+
+
+def test_s3_store_reads_its_credentials_again_after_a_failure(
+    s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    credentials = tmp_path / "credentials"
+    credentials.write_text("[default]\naws_access_key_id = dummy\naws_secret_access_key = dummy\n")
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    store = open_store(URL, may_be_down=True)
+    s3.fail("500", "GET")
+    with pytest.raises(StoreError):
+        store.names()
+    credentials.write_text(credentials.read_text().replace("dummy", "rotated"))
+    assert store.names() == []
+    assert "Credential=rotated/" in s3.authorization
+
+
+def test_s3_missing_bucket_is_not_an_empty_store(s3: FaultyS3) -> None:
+    for folder in ("", "a"):
+        with pytest.raises(StoreError, match="bucket"):
+            open_store("s3://missing/etcd").names(folder)
