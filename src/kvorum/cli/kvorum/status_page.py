@@ -10,6 +10,7 @@ A thread of its own serves it, so it answers also while the service is busy.
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -38,7 +39,7 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
     try:
         if parts.scheme != "http" or not parts.hostname or parts.port is None:
             raise ValueError("it must be like http://127.0.0.1:2390")
-        server = ThreadingHTTPServer((parts.hostname, parts.port), _handler(figures))
+        server = _Server(parts.hostname, parts.port, _handler(figures))
     except (OSError, ValueError) as error:
         raise ConfigError(f"--listen-status-url {url}: {error}") from None
     server.daemon_threads = True
@@ -50,6 +51,14 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
         server.shutdown()
         server.server_close()
         thread.join()
+
+
+class _Server(ThreadingHTTPServer):
+    """Listens in the address family of its host; a name that has both gets IPv4."""
+
+    def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
+        self.address_family = min(family for family, *_ in socket.getaddrinfo(host, port))
+        super().__init__((host, port), handler)
 
 
 def _handler(figures: Figures) -> type[BaseHTTPRequestHandler]:
