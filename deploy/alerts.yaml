@@ -125,6 +125,30 @@ groups:
       description: Find the client that reads so much, and have it read in pages (limit).
 - name: kvorum-backup
   rules:
+  - alert: KvorumBackupDown
+    expr: up{job=~".*kvorum-backup.*"} == 0 or (up == 0 and on (job, instance) max_over_time(kvorum_backup_healthy[7d])) or on (cluster, job) (max_over_time(kvorum_backup_healthy[7d]) unless on (cluster, job) kvorum_backup_healthy)
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: The backup service {{ $labels.instance }} is down.
+      description: Start it again; `journalctl --unit=kvorum-backup` shows why it exited.
+  - alert: KvorumFullBackupOverdue
+    expr: time() - (kvorum_backup_full_due_time_seconds > 0) > 3600
+    for: 5m
+    labels:
+      severity: critical
+    annotations:
+      summary: A full backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} late.
+      description: Its log and its status page show why full backups fail.
+  - alert: KvorumBackupGap
+    expr: increase(kvorum_backup_gaps_total[1h]) > 0 or (kvorum_backup_gaps_total > 0 unless kvorum_backup_gaps_total offset 1h)
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: The backups of {{ $labels.instance }} lack revisions, which cannot be restored.
+      description: '`kvorum backup --list` shows the gap. Keep more history when you compact.'
   - alert: KvorumBackupLate
     expr: kvorum_backup_healthy == 0
     for: 5m

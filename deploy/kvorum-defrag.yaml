@@ -9,10 +9,12 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 1
+      activeDeadlineSeconds: 10800
       template:
         spec:
           restartPolicy: Never
           hostNetwork: true
+          dnsPolicy: ClusterFirstWithHostNet
           nodeSelector:
             node-role.kubernetes.io/control-plane: ''
           tolerations:
@@ -30,6 +32,7 @@ spec:
             - --cert=/etc/kubernetes/pki/apiserver-etcd-client.crt
             - --key=/etc/kubernetes/pki/apiserver-etcd-client.key
             - --cluster
+            - --compaction=false
             - --defrag-rule=dbQuotaUsage > 0.7 || dbSizeFree > 500*1024*1024
             volumeMounts:
             - name: scratch

@@ -69,6 +69,7 @@ def test_every_command_of_the_page_works_on_a_machine_with_systemd(tmp_path: Pat
         for block in commands:
             done = machine.run(f"cd /var\n{block}")
             assert done.returncode == 0, done.stdout + told(machine)
+        assert machine.run("test -e /etc/etcd/ca.key").returncode == 1
         backup = "http://127.0.0.1:2390"
         wait_until(
             lambda: machine.run(f"curl --fail {backup}/health").returncode == 0,

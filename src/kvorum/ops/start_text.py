@@ -10,8 +10,16 @@ from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
 from kvorum.errors import ConfigError
-from kvorum.ops.deploy.pods import KUBEADM_PKI, NAMESPACE, Document, HostPath, as_yaml
-from kvorum.ops.deploy.systemd import BIN, USER, service, state_directory
+from kvorum.ops.deploy.pods import (
+    KUBEADM_PKI,
+    NAMESPACE,
+    Document,
+    HostPath,
+    as_yaml,
+    container_command,
+    host_paths,
+)
+from kvorum.ops.deploy.systemd import BIN, USER, service
 from kvorum.ops.upgrade import flags_of
 
 CLIENT_PORT = 2379
@@ -99,13 +107,16 @@ class Start:
             "RestartSec=5s",
             "LimitNOFILE=65536",
             "TimeoutStartSec=infinity",
-            *dict.fromkeys(
-                line for path in self._folders() if self.user for line in state_directory(path)
-            ),
         ]
         program, *flags = self.words()
         words = [f"{self.bin}/{program}", *flags]
-        return service(f"etcd member {self.name}", words, options, user=self.user)
+        return service(
+            f"etcd member {self.name}",
+            words,
+            options,
+            user=self.user,
+            owns_directories=bool(self.user),
+        )
 
     def _pod(self) -> str:
         if not all(PurePosixPath(path).is_absolute() for path in self._folders()):
@@ -113,11 +124,12 @@ class Start:
         paths = list(map(HostPath, ("etcd-data", "etcd-wal"), self._folders()))
         if self._has_tls():
             paths.append(HostPath("etcd-certs", KUBEADM_PKI))
+        paths = host_paths(self.pod_words(), paths)
         container: Document = {
             "name": "etcd",
             "image": self.image,
             "imagePullPolicy": "IfNotPresent",
-            "command": self._pod_words(),
+            "command": container_command(self.pod_words()),
             **_probes(is_36=self.is_36),
             "resources": {"requests": {"cpu": "100m", "memory": "100Mi"}},
             "volumeMounts": [one.mount() for one in paths],
@@ -137,7 +149,7 @@ class Start:
         }
         return as_yaml({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
-    def _pod_words(self) -> list[str]:
+    def pod_words(self) -> list[str]:
         """As kubeadm has them; what the operator has said goes before."""
         more = [f"--listen-metrics-urls=http://127.0.0.1:{HEALTH_PORT}"]
         if self.is_36:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
@@ -11,6 +13,8 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.durable import replace_file
+from kvorum.errors import ConfigError
+from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
 
 IMAGE = "kvorum"
@@ -37,6 +41,23 @@ def unit_flags(owner: OwnerT) -> OwnerT:
     ):
         owner = add(owner)
     return owner
+
+
+@contextmanager
+def usage_errors() -> Iterator[None]:
+    """Report a ConfigError as wrong use of the command."""
+    try:
+        yield
+    except ConfigError as error:
+        raise CommandError(Outcome.WRONG_USE, str(error)) from None
+
+
+def check_absolute_paths(words: Sequence[str]) -> None:
+    """Refuse a relative path: a service or a container does not start in this directory."""
+    for path in flag_paths(words):
+        if not path.path.startswith("/"):
+            text = f"--{path.flag} needs an absolute path, not {path.path!r}"
+            raise CommandError(Outcome.WRONG_USE, text)
 
 
 def hand_out(call: Call, name: str, text: str, *, following: str, example_of: str = "") -> None:

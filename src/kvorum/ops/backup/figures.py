@@ -14,6 +14,8 @@ _TEXTS: Final = {
     "full_time_seconds": "When the newest full backup was taken, since 1970.",
     "full_size_bytes": "Size of the newest full backup in the store.",
     "full_backups_total": "Full backups taken.",
+    "full_due_time_seconds": "When the next full backup is or was due, since 1970.",
+    "gaps_total": "Times that the chain of revisions broke.",
     "pieces_total": "Pieces of changes stored.",
     "pieces_size_bytes_total": "Bytes of the stored pieces.",
     "proved_revision": "Revision up to which a restored copy was compared with a member.",
@@ -34,6 +36,8 @@ class Figures:
     full_time_seconds: float = 0.0
     full_size_bytes: int = 0
     full_backups_total: int = 0
+    full_due_time_seconds: float = 0.0
+    gaps_total: int = 0
     pieces_total: int = 0
     pieces_size_bytes_total: int = 0
     proved_revision: int = 0

@@ -186,7 +186,43 @@ KVORUM = (
 )
 """Only members of Kvorum have these metrics."""
 
+_BACKUP_SEEN = "max_over_time(kvorum_backup_healthy[7d])"
+
 BACKUP = (
+    Alert(
+        name="KvorumBackupDown",
+        # The metrics of a dead service are absent, not 0. Its target is known by the job's name or
+        # by what it served before; the last line is for a target that discovery has dropped.
+        expr=(
+            'up{job=~".*kvorum-backup.*"} == 0'
+            f" or (up == 0 and on (job, instance) {_BACKUP_SEEN})"
+            f" or on ({CLUSTER}) ({_BACKUP_SEEN} unless on ({CLUSTER}) kvorum_backup_healthy)"
+        ),
+        wait="5m",
+        severity=CRITICAL,
+        summary="The backup service {{ $labels.instance }} is down.",
+        cure="Start it again; `journalctl --unit=kvorum-backup` shows why it exited.",
+    ),
+    Alert(
+        name="KvorumFullBackupOverdue",
+        expr="time() - (kvorum_backup_full_due_time_seconds > 0) > 3600",
+        wait="5m",
+        severity=CRITICAL,
+        summary="A full backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} late.",
+        cure="Its log and its status page show why full backups fail.",
+    ),
+    Alert(
+        name="KvorumBackupGap",
+        # increase() misses a gap that is counted before the first scrape.
+        expr=(
+            "increase(kvorum_backup_gaps_total[1h]) > 0"
+            " or (kvorum_backup_gaps_total > 0 unless kvorum_backup_gaps_total offset 1h)"
+        ),
+        wait="1m",
+        severity=WARNING,
+        summary="The backups of {{ $labels.instance }} lack revisions, which cannot be restored.",
+        cure="`kvorum backup --list` shows the gap. Keep more history when you compact.",
+    ),
     Alert(
         name="KvorumBackupLate",
         expr="kvorum_backup_healthy == 0",

@@ -4,6 +4,13 @@ from __future__ import annotations
 
 import json
 
+_INSTALL_SSH = """\
+# hadolint ignore=DL3008
+RUN apt-get update \\
+    && apt-get install --yes --no-install-recommends openssh-client \\
+    && rm -rf /var/lib/apt/lists/*
+"""
+
 
 def containerfile_text(base: str, extras: str) -> str:
     """A Containerfile, for Podman, Buildah and Docker.
@@ -12,6 +19,7 @@ def containerfile_text(base: str, extras: str) -> str:
         base: an image with Python 3.11 or newer.
         extras: extras of the package, separated by commas.
     """
+    ssh = _INSTALL_SSH if "backup-sftp" in extras else ""
     return f"""\
 # In a clone of Kvorum: podman build --file deploy/Containerfile --tag kvorum .
 FROM {base} AS build
@@ -21,7 +29,7 @@ RUN python3 -m venv /opt/kvorum \\
     && /opt/kvorum/bin/pip install --no-cache-dir {json.dumps(f"/kvorum[{extras}]")}
 
 FROM {base}
-COPY --from=build /opt/kvorum /opt/kvorum
+{ssh}COPY --from=build /opt/kvorum /opt/kvorum
 ENV PATH=/opt/kvorum/bin:$PATH
 # It runs as root, like etcd's own image: so it can read the keys and the data of kubeadm.
 VOLUME /var/lib/etcd

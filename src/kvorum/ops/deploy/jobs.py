@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from pathlib import PurePosixPath
 
-from kvorum.ops.deploy.pods import CronJob, HostPath
-from kvorum.ops.deploy.systemd import service, state_directory
+from kvorum.ops.deploy.pods import CronJob
+from kvorum.ops.deploy.systemd import service
 
 BACKUP, DEFRAG = "kvorum-backup", "kvorum-defrag"
 """Names of the units and of the CronJobs."""
 STATUS_URL = "http://127.0.0.1:2390"
+KEEP_REVISIONS = 100_000
+"""History that the nightly defragmentation leaves. It may be all that ever compacts."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,9 +61,8 @@ class Job:
             "Type=exec",
             "Restart=always",
             "RestartSec=30s",
-            "RestartPreventExitStatus=2",  # wrong flags stay wrong
+            "KillMode=mixed",  # its ssh must outlive SIGTERM, for the last upload
             f"CacheDirectory={BACKUP}",
-            *state_directory(store),
         ]
         return service("Backup of the etcd cluster", words, options, user=self.user)
 
@@ -75,39 +75,25 @@ class Job:
             f"--keep={keep}",
             *self.extra_flags,
         ]
-        is_folder = PurePosixPath(store).is_absolute()
-        return self._cron_job(
-            BACKUP,
-            schedule,
-            words,
-            [HostPath("store", store)] if is_folder else [],
-            secret="" if is_folder else BACKUP,
-        )
+        return self._cron_job(BACKUP, schedule, words)
 
     def defrag_service(self, rule: str) -> str:
         """What the timer of the same name starts."""
-        words = self._defrag_words(rule)
+        words = self._defrag_words(rule, f"--keep-revisions={KEEP_REVISIONS}")
         name = "Defragmentation of the etcd cluster"
         return service(name, words, ["Type=oneshot"], user=self.user, installed=False)
 
     def defrag_cron_job(self, rule: str, schedule: str) -> str:
-        return self._cron_job(DEFRAG, schedule, self._defrag_words(rule), [])
+        # The API server compacts by itself.
+        return self._cron_job(DEFRAG, schedule, self._defrag_words(rule, "--compaction=false"))
 
-    def _defrag_words(self, rule: str) -> list[str]:
-        return [*self._words("defrag"), "--cluster", f"--defrag-rule={rule}", *self.extra_flags]
+    def _defrag_words(self, rule: str, history_flag: str) -> list[str]:
+        """By default `kvorum defrag` discards the history that backups and rollbacks read."""
+        own = ["--cluster", history_flag, f"--defrag-rule={rule}"]
+        return [*self._words("defrag"), *own, *self.extra_flags]
 
     def _words(self, command: str) -> list[str]:
         return [self.program, command, *self.access.flags()]
 
-    def _cron_job(
-        self, name: str, schedule: str, words: list[str], paths: list[HostPath], secret: str = ""
-    ) -> str:
-        files = self.access.files().items()
-        return CronJob(
-            name=name,
-            schedule=schedule,
-            image=self.image,
-            words=words,
-            paths=[*(HostPath(flag, path, is_file=True) for flag, path in files), *paths],
-            secret=secret,
-        ).text()
+    def _cron_job(self, name: str, schedule: str, words: list[str]) -> str:
+        return CronJob(name=name, schedule=schedule, image=self.image, words=words).text()

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from kvorum.ops.deploy.paths import flag_paths, has_remote_store
+
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+JOB_DEADLINE_S = 3 * 3600
+"""No job starts while the one before runs, so one that hangs must be ended."""
+SCRATCH = "/tmp"
 
 Document = dict[str, object]
 
@@ -37,24 +42,42 @@ class HostPath:
         return {"name": self.name, "hostPath": {"path": self.path, "type": kind}}
 
 
+def host_paths(words: Sequence[str], given: Sequence[HostPath] = ()) -> list[HostPath]:
+    """Return `given`, and a volume for each path in the flags that no other volume holds."""
+    volumes = list(given)
+    for path in flag_paths(words):
+        if not path.is_below(*(volume.path for volume in volumes)):
+            is_taken = any(volume.name == path.flag for volume in volumes)
+            name = f"{path.flag}-{len(volumes)}" if is_taken else path.flag
+            volumes.append(HostPath(name, path.path, path.is_file))
+    return volumes
+
+
+def container_command(words: Sequence[str]) -> list[str]:
+    """Escape a command line: the kubelet expands `$(NAME)`, and reads `$$` as `$`."""
+    return [word.replace("$", "$$") for word in words]
+
+
 @dataclass(frozen=True, kw_only=True)
 class CronJob:
     """A program that Kubernetes runs by a schedule, beside the member of a control plane's node."""
 
     name: str
     schedule: str
-    """As in a crontab, in the time zone of the controller manager: mostly UTC."""
+    """In Kubernetes' dialect of cron, in the time zone of the controller manager: mostly UTC."""
     image: str
     words: Sequence[str]
-    paths: Sequence[HostPath]
-    secret: str = ""
-    """If there is one of this name, the program finds what it has as variables."""
 
     def text(self) -> str:
+        job = {
+            "backoffLimit": 1,
+            "activeDeadlineSeconds": JOB_DEADLINE_S,
+            "template": {"spec": self._pod()},
+        }
         spec: Document = {
             "schedule": self.schedule,
             "concurrencyPolicy": "Forbid",
-            "jobTemplate": {"spec": {"backoffLimit": 1, "template": {"spec": self._pod()}}},
+            "jobTemplate": {"spec": job},
         }
         metadata = {"name": self.name, "namespace": NAMESPACE}
         return as_yaml(
@@ -62,26 +85,26 @@ class CronJob:
         )
 
     def _pod(self) -> Document:
+        paths = host_paths(self.words)
+        mounts, volumes = [path.mount() for path in paths], [path.volume() for path in paths]
+        if all(path.path != SCRATCH for path in paths):
+            mounts.insert(0, {"name": "scratch", "mountPath": SCRATCH})
+            volumes.insert(0, {"name": "scratch", "emptyDir": {}})
         container: Document = {
             "name": self.name,
             "image": self.image,
             "imagePullPolicy": "IfNotPresent",
-            "command": list(self.words),
-            "volumeMounts": [
-                {"name": "scratch", "mountPath": "/tmp"},
-                *(one.mount() for one in self.paths),
-            ],
+            "command": container_command(self.words),
+            "volumeMounts": mounts,
         }
-        if self.secret:
-            container["envFrom"] = [{"secretRef": {"name": self.secret, "optional": True}}]
+        if has_remote_store(self.words):  # its credentials
+            container["envFrom"] = [{"secretRef": {"name": self.name, "optional": True}}]
         return {
             "restartPolicy": "Never",
             "hostNetwork": True,  # the member listens on the node's own 127.0.0.1
+            "dnsPolicy": "ClusterFirstWithHostNet",  # a store may be a Service of the cluster
             "nodeSelector": {CONTROL_PLANE: ""},
             "tolerations": [{"key": CONTROL_PLANE, "operator": "Exists"}],
             "containers": [container],
-            "volumes": [
-                {"name": "scratch", "emptyDir": {}},
-                *(one.volume() for one in self.paths),
-            ],
+            "volumes": volumes,
         }

@@ -8,20 +8,24 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Sequence
-from pathlib import PurePosixPath
+
+from kvorum.errors import ConfigError
+from kvorum.ops.deploy.paths import FlagPath, flag_paths
 
 BIN = "/opt/kvorum/bin"
 """Where the page about it has the programs installed."""
 USER = "etcd"
 """Who runs them."""
-STATE_ROOT = PurePosixPath("/var/lib")
+STATE_ROOT = "/var/lib/"
 """Below it, systemd makes the folder of a service and gives it to the service's user."""
+_READ_ONLY = ("/usr", "/boot", "/efi", "/etc")
+"""Under ProtectSystem=full."""
+_PRIVATE = ("/tmp", "/var/tmp")
+"""Under PrivateTmp=yes, a service finds them empty at every start."""
 
-# Nothing here keeps a program from a folder or a port: where those are is up to its flags.
 _HARDENING = """\
 NoNewPrivileges=yes
 PrivateDevices=yes
-PrivateTmp=yes
 ProtectSystem=full
 ProtectClock=yes
 ProtectControlGroups=yes
@@ -40,6 +44,7 @@ UMask=0077
 """
 
 _PLAIN = re.compile(r"[\w@+=:,./%$*-]+", re.ASCII)
+_USER_NAME = re.compile(r"[\w.@$-]+", re.ASCII)
 
 
 def service(
@@ -49,8 +54,9 @@ def service(
     *,
     user: str = "",
     installed: bool = True,
+    owns_directories: bool = True,
 ) -> str:
-    """A service that runs `words`.
+    """A service that runs `words`, in a sandbox that fits the paths in them.
 
     Args:
         description: what `systemctl status` shows.
@@ -58,14 +64,20 @@ def service(
         options: lines of the section Service that are its own.
         user: who runs it; empty: root.
         installed: whether it starts with the machine; else something else starts it.
+        owns_directories: whether systemd creates its directories below /var/lib, for `user`.
+
+    Raises:
+        ConfigError: a unit cannot express one of the texts.
     """
-    lines = [*options, f"ExecStart={command_line(words)}"]
+    lines = [*options, *_path_settings(words, owns_directories), f"ExecStart={command_line(words)}"]
     if user:
+        if not _USER_NAME.fullmatch(user):
+            raise ConfigError(f"{user!r} is no user name")
         lines += [f"User={user}", "CapabilityBoundingSet="]
     own = "\n".join(lines)
     text = f"""\
 [Unit]
-Description={description}
+Description={_one_line(description)}
 Wants=network-online.target
 After=network-online.target
 
@@ -79,10 +91,10 @@ def timer(description: str, on_calendar: str) -> str:
     """What starts the service of the same name."""
     return f"""\
 [Unit]
-Description={description}
+Description={_one_line(description)}
 
 [Timer]
-OnCalendar={on_calendar}
+OnCalendar={_one_line(on_calendar)}
 Persistent=yes
 
 [Install]
@@ -92,18 +104,49 @@ WantedBy=timers.target
 
 def command_line(words: Sequence[str]) -> str:
     """Words as systemd splits them, one on a line."""
-    return " \\\n    ".join(map(_quoted, words))
+    program, *arguments = words
+    return " \\\n    ".join([_quoted_path(program), *map(_quoted_argument, arguments)])
 
 
-def state_directory(folder: str) -> list[str]:
-    """Have systemd make the folder of a service, where it can."""
-    path = PurePosixPath(folder)
-    if STATE_ROOT not in path.parents:
-        return []
-    return [f"StateDirectory={path.relative_to(STATE_ROOT)}", "StateDirectoryMode=0700"]
+def _path_settings(words: Sequence[str], owns_directories: bool) -> list[str]:
+    paths = [FlagPath("", words[0], is_file=True), *flag_paths(words)]
+    lines = []
+    for directory in (path for path in paths if not path.is_file):
+        if directory.is_below(*_READ_ONLY):
+            lines.append(f"ReadWritePaths={_quoted_path(f'-{directory.path}')}")
+        elif owns_directories and directory.path.startswith(STATE_ROOT):
+            if directory.flag == "log-outputs":
+                continue  # other programs may write there too
+            name = directory.path.removeprefix(STATE_ROOT)
+            # A colon would name a symlink here, and versions differ in how it is escaped.
+            lines.append(f"StateDirectory={_quoted_path(name, forbidden=':')}")
+    if any(line.startswith("StateDirectory=") for line in lines):
+        lines.append("StateDirectoryMode=0700")
+    if not any(path.is_below(*_PRIVATE) for path in paths):
+        lines.append("PrivateTmp=yes")
+    return lines
+
+
+def _quoted_argument(word: str) -> str:
+    return _quoted(word).replace("$", "$$")  # only arguments have variables
+
+
+def _quoted_path(path: str, forbidden: str = "") -> str:
+    for character in path:
+        if character in f"\"'\\{forbidden}" or not character.isprintable():
+            raise ConfigError(f"a systemd unit cannot name the path {path!r}: it has {character!r}")
+    return _quoted(path)
 
 
 def _quoted(word: str) -> str:
-    # systemd takes % as the beginning of a specifier, and $ as that of a variable.
+    if any("\ud800" <= character <= "\udfff" for character in word):
+        raise ConfigError(f"a systemd unit cannot hold {word!r}: it is not UTF-8")
     text = word if _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
-    return text.replace("%", "%%").replace("$", "$$")
+    return text.replace("%", "%%")  # it would begin a specifier
+
+
+def _one_line(text: str) -> str:
+    """Escape the value of a setting that knows no quotes."""
+    if not text.isprintable() or text.rstrip().endswith("\\"):
+        raise ConfigError(f"a systemd unit cannot hold {text!r}: it would not stay on one line")
+    return text.replace("%", "%%")

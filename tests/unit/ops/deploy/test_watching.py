@@ -53,6 +53,8 @@ WELL: Series = {
     f"kvorum_long_reads_refused_total{ONE}": "7+0",
     f"kvorum_backup_healthy{ONE}": "1+0",
     f"kvorum_backup_stores_differ{ONE}": "0+0",
+    f"kvorum_backup_full_due_time_seconds{ONE}": "0+60",
+    f"kvorum_backup_gaps_total{ONE}": "2+0",
 }
 
 GOES_WRONG: dict[str, Series] = {
@@ -76,6 +78,9 @@ GOES_WRONG: dict[str, Series] = {
     "KvorumRefusesLargeReads": {f"kvorum_long_reads_refused_total{ONE}": "0+1"},
     "KvorumBackupLate": {f"kvorum_backup_healthy{ONE}": "0+0"},
     "KvorumBackupStoresDiffer": {f"kvorum_backup_stores_differ{ONE}": "1+0"},
+    "KvorumBackupDown": {f"kvorum_backup_healthy{ONE}": "1 1 stale _"},
+    "KvorumFullBackupOverdue": {f"kvorum_backup_full_due_time_seconds{ONE}": "60+0"},
+    "KvorumBackupGap": {f"kvorum_backup_gaps_total{ONE}": "0x30 1+0"},
 }
 """Alerts that must fire → what makes them."""
 
@@ -99,6 +104,38 @@ def test_each_alert_fires_for_its_cause_and_for_no_other(tmp_path: Path) -> None
         ]
     query = 'group by (alertname, job) (ALERTS{alertstate="firing"})'
     expected = {"expr": query, "eval_time": f"{MINUTES}m", "exp_samples": fired}
+    scene = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
+    (tmp_path / "alerts.yaml").write_text(alerts_text(".*etcd.*"))
+    (tmp_path / "tests.yaml").write_text(
+        yaml.safe_dump({"rule_files": ["alerts.yaml"], "tests": [scene]})
+    )
+    done = promtool("test", "rules", str(tmp_path / "tests.yaml"))
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_backup_alerts_follow_services_that_die_move_or_start(tmp_path: Path) -> None:
+    alive, dead, new = "1x70", "1x10 stale", "_x40 1x30"
+    targets = {
+        ("kvorum-backup", "never-started"): {"up": "0x70"},
+        ("shared", "dead"): {"up": "1x10 0x60", "kvorum_backup_healthy": dead},
+        ("shared", "alive"): {"up": alive, "kvorum_backup_healthy": alive},
+        ("moved", "old"): {"up": dead, "kvorum_backup_healthy": dead},
+        ("moved", "new"): {"up": new, "kvorum_backup_healthy": new},
+        ("starting", "gap"): {"kvorum_backup_gaps_total": new},
+        ("starting", "no-full-yet"): {"kvorum_backup_full_due_time_seconds": "0x70"},
+        ("other", "no-backup"): {"up": "0x70"},
+    }
+    series = [
+        {"series": f'{metric}{{job="{job}", instance="{instance}"}}', "values": values}
+        for (job, instance), metrics in targets.items()
+        for metric, values in metrics.items()
+    ]
+    fired = [
+        {"labels": f'{{alertname="KvorumBackup{name}", instance="{instance}"}}', "value": 1}
+        for name, instance in (("Down", "never-started"), ("Down", "dead"), ("Gap", "gap"))
+    ]
+    query = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+    expected = {"expr": query, "eval_time": "70m", "exp_samples": fired}
     scene = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
     (tmp_path / "alerts.yaml").write_text(alerts_text(".*etcd.*"))
     (tmp_path / "tests.yaml").write_text(

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from kvorum.cli.kvorum.deploying import file_flags, hand_out, image_flag, unit_flags
+from kvorum.cli.kvorum.deploying import (
+    check_absolute_paths,
+    file_flags,
+    hand_out,
+    image_flag,
+    unit_flags,
+    usage_errors,
+)
 from kvorum.cli.kvorum.operation import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Call, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import INT64, PATH, STRING, FlagError
-from kvorum.errors import ConfigError
 from kvorum.ops.deploy.jobs import BACKUP, DEFRAG, Access, Job
 from kvorum.ops.deploy.systemd import timer
 from kvorum.rules.defrag import Rule
@@ -75,9 +79,11 @@ _rule_flag = flag("defrag-rule", STRING, RULE, f'which members are worth it  [de
 @flag("schedule", STRING, EVERY_SIX_HOURS, "full backups: cron, in UTC  [default: every 6 hours]")
 @_on_machine
 def backup_service(call: Call) -> None:
-    text = _job(call, "backup").backup_service(
-        call.text("store"), _schedule(call), call.number("keep")
-    )
+    with usage_errors():
+        schedule = Schedule(call.text("schedule")).text
+        text = _job(call, "backup").backup_service(
+            call.text("store"), schedule, call.number("keep")
+        )
     _hand_out_unit(call, f"{BACKUP}.service", text)
 
 
@@ -99,7 +105,7 @@ node where the job runs.
 @_in_kubernetes
 def backup_yaml(call: Call) -> None:
     text = _job(call, "backup").backup_cron_job(
-        call.text("store"), _schedule(call), call.number("keep")
+        call.text("store"), _cron_job_schedule(call), call.number("keep")
     )
     _hand_out_cron_job(call, f"{BACKUP}.yaml", text)
 
@@ -113,7 +119,8 @@ def backup_yaml(call: Call) -> None:
 @_rule_flag
 @_on_machine
 def defrag_service(call: Call) -> None:
-    text = _job(call, "defrag").defrag_service(_rule(call))
+    with usage_errors():
+        text = _job(call, "defrag").defrag_service(_rule(call))
     _hand_out_unit(call, f"{DEFRAG}.service", text, start=f"{DEFRAG}.timer")
 
 
@@ -126,7 +133,8 @@ def defrag_service(call: Call) -> None:
 @flag("on-calendar", STRING, "*-*-* 03:30:00", 'as systemd has it  [default: "*-*-* 03:30:00"]')
 @file_flags
 def defrag_timer(call: Call) -> None:
-    text = timer("Defragmentation of the etcd cluster by a schedule", call.text("on-calendar"))
+    with usage_errors():
+        text = timer("Defragmentation of the etcd cluster by a schedule", call.text("on-calendar"))
     following = f"systemctl daemon-reload && systemctl enable --now {DEFRAG}.timer"
     hand_out(call, f"{DEFRAG}.timer", text, following=following)
 
@@ -141,7 +149,7 @@ def defrag_timer(call: Call) -> None:
 @flag("schedule", STRING, EVERY_NIGHT, "when: cron  [default: every night]")
 @_in_kubernetes
 def defrag_yaml(call: Call) -> None:
-    text = _job(call, "defrag").defrag_cron_job(_rule(call), _schedule(call))
+    text = _job(call, "defrag").defrag_cron_job(_rule(call), _cron_job_schedule(call))
     _hand_out_cron_job(call, f"{DEFRAG}.yaml", text)
 
 
@@ -155,8 +163,11 @@ def _job(call: Call, command_name: str) -> Job:
             flag_set_of(call.root.child(command_name), ()).parse(call.words_to_pass_on)
         except FlagError as error:
             raise CommandError(Outcome.WRONG_USE, str(error)) from None
+    access = Access(**{name: call.text(name) for name in ("endpoints", "cacert", "cert", "key")})
+    store = f"--store={given.get('store', '')}"
+    check_absolute_paths([*access.flags(), store, *call.words_to_pass_on])
     return Job(
-        access=Access(**{name: call.text(name) for name in ("endpoints", "cacert", "cert", "key")}),
+        access=access,
         extra_flags=tuple(call.words_to_pass_on),
         program=f"{given['bin']}/kvorum" if "bin" in given else "kvorum",
         image=given.get("image", ""),
@@ -164,21 +175,15 @@ def _job(call: Call, command_name: str) -> Job:
     )
 
 
-def _schedule(call: Call) -> str:
-    return _checked(Schedule, call.text("schedule"))
+def _cron_job_schedule(call: Call) -> str:
+    with usage_errors():
+        return Schedule(call.text("schedule")).for_kubernetes()
 
 
 def _rule(call: Call) -> str:
-    return _checked(Rule, call.text("defrag-rule"))
-
-
-def _checked(reader: Callable[[str], object], text: str) -> str:
-    """The text, if `reader` can read it."""
-    try:
-        reader(text)
-    except ConfigError as error:
-        raise CommandError(Outcome.WRONG_USE, str(error)) from None
-    return text
+    with usage_errors():
+        Rule(call.text("defrag-rule"))
+    return call.text("defrag-rule")
 
 
 def _hand_out_unit(call: Call, name: str, text: str, start: str = "") -> None:

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from kvorum.cli.kvorum.deploying import file_flags, hand_out, image_flag, unit_flags
+from kvorum.cli.kvorum.deploying import (
+    check_absolute_paths,
+    file_flags,
+    hand_out,
+    image_flag,
+    unit_flags,
+    usage_errors,
+)
 from kvorum.cli.kvorum.operation import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
@@ -156,10 +163,14 @@ def _hand_out_start(
         image=image,
         is_36=is_36,
     )
+    words = start.pod_words() if form == "pod" else start.words()
     if call.words_to_pass_on:
-        _check_flags(start.words()[1:])
+        _check_flags(words[1:])
+    check_absolute_paths(words)
+    with usage_errors():
+        text = start.text(form)
     example_of = "" if call.own_words else "who the members are: NAME=ADDRESS..."
-    hand_out(call, file, start.text(form), following=following, example_of=example_of)
+    hand_out(call, file, text, following=following, example_of=example_of)
 
 
 def _check_flags(words: Sequence[str]) -> None:

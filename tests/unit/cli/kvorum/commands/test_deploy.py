@@ -103,7 +103,10 @@ def test_the_containerfile_follows_the_rules_for_such_files(
     hadolint = which("hadolint", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     if hadolint is None:
         pytest.skip("no hadolint")
-    text = printed(capfd, "Containerfile", "--base=python:3.12-slim", "--extras=backup-s3")
+    text = printed(
+        capfd, "Containerfile", "--base=python:3.12-slim", "--extras=backup-s3,backup-sftp"
+    )
+    assert "openssh-client" in text
     assert text.count("FROM python:3.12-slim") == 2
     done = subprocess.run(
         [hadolint, "--no-color", "-"], input=text, capture_output=True, text=True, check=False
@@ -184,6 +187,12 @@ def test_a_file_is_written_once_and_replaced_only_if_asked_for(
         (["etcd.yaml", "--", "--election-timeout=5"], "election-timeout"),
         (["kvorum-backup.yaml", "--", "--kep=3"], "unknown flag: --kep"),
         (["alerts.yaml", "--file=/no/such/file"], "there is no folder /no/such"),
+        (["kvorum-backup.yaml", "--schedule=0 0 L * *"], "Kubernetes does not support 'L'"),
+        (["kvorum-backup.yaml", "--store=backups"], "--store needs an absolute path"),
+        (["etcd.service", "--", "--wal-dir", "wal"], "--wal-dir needs an absolute path"),
+        (["etcd.service", "--data-dir=/var/lib/a:b"], "cannot name the path"),
+        (["etcd.service", "--user=etcd\nUser=root"], "is no user name"),
+        (["kvorum-defrag.timer", "--on-calendar=daily\nUnit=other.service"], "one line"),
         (["nothing.yaml"], "unknown command"),
     ],
     ids=str,

@@ -1,0 +1,73 @@
+"""The files and directories that the flags of a command line name.
+
+A container must mount them, and a unit's sandbox must let them through.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+
+STORE_FLAGS = ("store", "second-store")
+_DIRECTORY_FLAGS = ("data-dir", "wal-dir", "work-dir", *STORE_FLAGS)
+_FILE_FLAGS = ("cacert", "cert", "key")
+"""Besides those that end in `-file`."""
+_LOG_STREAMS = ("default", "stderr", "stdout", "systemd/journal", "/dev/stderr", "/dev/stdout")
+
+
+@dataclass(frozen=True)
+class FlagPath:
+    """A directory that the program writes to, or a file that it reads."""
+
+    flag: str
+    path: str
+    is_file: bool = False
+
+    def is_below(self, *directories: str) -> bool:
+        """Whether it is one of the directories, or inside one."""
+        return any(PurePosixPath(self.path).is_relative_to(parent) for parent in directories)
+
+
+def flag_paths(words: Sequence[str]) -> list[FlagPath]:
+    """Return the paths in the flags of `etcd`, `kvorum backup` or `kvorum defrag`."""
+    paths = []
+    for flag, value in _flag_values(words).items():
+        if flag in _DIRECTORY_FLAGS and not _is_remote(value):
+            paths.append(FlagPath(flag, value.removeprefix("file://")))
+        elif flag in _FILE_FLAGS or flag.endswith("-file"):
+            paths.append(FlagPath(flag, value, is_file=True))
+        elif flag == "log-outputs":
+            logs = [output for output in value.split(",") if output not in _LOG_STREAMS]
+            paths += [FlagPath(flag, posixpath.dirname(log) or ".") for log in logs if log]
+        elif flag == "auth-token":
+            options = [option.partition("=") for option in value.split(",")]
+            paths += [
+                FlagPath(flag, key, True) for name, _, key in options if name.endswith("-key")
+            ]
+    return [
+        FlagPath(path.flag, posixpath.normpath(path.path), path.is_file)
+        for path in paths
+        if path.path
+    ]
+
+
+def has_remote_store(words: Sequence[str]) -> bool:
+    """Whether a store of `kvorum backup` is reached over the network."""
+    values = _flag_values(words)
+    return any(_is_remote(values.get(flag, "")) for flag in STORE_FLAGS)
+
+
+def _is_remote(store: str) -> bool:
+    return "://" in store and not store.startswith("file://")
+
+
+def _flag_values(words: Sequence[str]) -> dict[str, str]:
+    """Read `--flag=value` and `--flag value`; the last one counts."""
+    values = {}
+    for word, following in zip(words, [*words[1:], ""], strict=True):
+        if word.startswith("-"):
+            flag, has_value, value = word.lstrip("-").partition("=")
+            values[flag] = value if has_value else following
+    return values
