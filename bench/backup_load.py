@@ -52,7 +52,7 @@ def with_service(watched: Measured, other: Measured, store: Path) -> float:
     flags = [f"--endpoints={watched.server.target}", "--changes-period=5s"]
     with backup_service(str(store), *flags, log=store.with_suffix(".log")):
         wait_until(
-            lambda: (found := backups_of(str(store))) and found[0].pieces, "changes", READY_S
+            lambda: (found := backups_of(str(store))) and found[0].segments, "changes", READY_S
         )
         both = watched, other
         for one in both:

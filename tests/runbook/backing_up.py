@@ -118,7 +118,7 @@ def backup_service(
 def backups_of(store: str) -> list[Backup]:
     """The whole backups of a store; none while it cannot be read."""
     try:
-        return read_catalog(open_store(store), lambda _: None)
+        return list(read_catalog(open_store(store)).backups)
     except KvorumError:
         return []
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import re
+import signal
 import subprocess
 import sys
 import threading
@@ -12,6 +14,7 @@ import time
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -19,12 +22,15 @@ from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.ops.backup import service as service_module
 from kvorum.ops.backup import taking
+from kvorum.ops.backup.fetching import revisions_of
 from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.following import Pace
 from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Plan, Service
+from kvorum.ops.backup.sources import matches, member_hash
+from kvorum.ops.backup.spool import Pace
 from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.taking import UnprovedError, prove, take_backup
+from kvorum.ops.backup.taking import UnprovedError, take_backup
 from kvorum.ops.backup.workplace import Workplace
 from kvorum.rules.schedule import Schedule
 from tests.robustness.calls import Calls
@@ -47,6 +53,11 @@ from tests.unit.server.members import eventually
 def needs_stock(kind: str) -> object:
     skipped = pytest.mark.skipif(stock_35() is None, reason="no stock etcd 3.5")
     return pytest.param(kind, marks=skipped)
+
+
+async def has_hash_of(member: Client, snapshot: Path) -> bool | None:
+    compacted, revision = revisions_of(snapshot)
+    return await matches(await member_hash(member, revision, compacted), snapshot, None, revision)
 
 
 STORE_BYTES = 256 * 1024
@@ -118,30 +129,31 @@ def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_lost_history_is_followed_by_a_full_backup(tmp_path: Path) -> None:
-    store, away = tmp_path / "store", tmp_path / "away"
+def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: Path) -> None:
+    store = tmp_path / "store"
     store.mkdir()
-    with (
-        start_server() as server,
-        History(server.target) as history,
-        Calls(server.target) as calls,
-        backup_service(
-            str(store),
-            f"--endpoints={server.target}",
-            "--changes-size-bytes=1000",
-            log=tmp_path / "log",
-        ),
-    ):
-        wait_until(lambda: newest_of(str(store)) > 50, "some changes")
-        store.rename(away)
-        wait_until(lambda: "is gone" in (tmp_path / "log").read_text(), "the store is missed")
-        # More than the client holds back, so that the watch has to begin anew.
-        behind = history.newest
-        wait_until(lambda: history.newest > behind + 1500, "many changes")
-        calls.compact(history.newest - 10)
-        away.rename(store)
-        wait_until(lambda: len(backups_of(str(store))) == 2, "another full backup")
-        wait_until(lambda: newest_of(str(store)) > history.newest - 10, "its changes")
+    with start_server() as server:
+        flags = [f"--endpoints={server.target}", "--changes-period=1h"]
+        with backup_service(str(store), *flags, log=tmp_path / "log") as service:
+            wait_until(lambda: backups_of(str(store)), "a full backup")
+            with Calls(server.target) as calls:
+                calls.put(b"stable", b"v")
+                calls.put(b"read", b"and not stored yet")
+            wait_until(lambda: watch_events(server) == 2, "the service has the events")
+            service.send_signal(signal.SIGSTOP)
+            server.restart()
+            with Calls(server.target) as calls:
+                calls.compact([calls.put(b"key").header.revision for _ in range(5)][-1])
+            service.send_signal(signal.SIGCONT)
+            wait_until(lambda: len(backups_of(str(store))) == 2, "another full backup")
+    (lineage,) = answer_of("backup", "--list", f"--store={store}")["lineages"]
+    assert (lineage["ranges"], lineage["gaps"]) == ([[1, 3], [8, 8]], [[4, 7]])
+    assert backups_of(str(store))[1].gap == [4, 7]
+
+
+def watch_events(server) -> int:
+    with urlopen(f"{server.client_url}/metrics") as page:
+        return int(re.search(rb"\netcd_debugging_mvcc_events_total (\d+)", page.read())[1])
 
 
 @pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
@@ -157,9 +169,10 @@ async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_pa
             taken = await take_backup(client, stores, Packer(), place, lambda _: None)
             newest = history.newest
             assert taken.backup.revision == newest
+            await taking.receive(client, place / "copy")
             for revision in (*range(newest - 40, newest - 20), newest - 1):
                 await client.kv.compact(revision, physical=revision % 2 == 0)
-                assert await prove(client, taken.database, None, newest) is not None
+                assert await has_hash_of(client, place / "copy")
 
 
 @pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
@@ -237,19 +250,15 @@ async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Pat
 
 
 async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) -> None:
-    store = FolderStore(tmp_path)
-    place = tmp_path / "place"
-    place.mkdir()
     with start_server() as one, start_server() as other:
         for server, value in ((one, b"right"), (other, b"wrong")):
             with Calls(server.target) as calls:
                 calls.put(b"key", value)
         async with Client([one.target]) as client:
-            taken = await take_backup(client, [store], Packer(), place, lambda _: None)
-            assert await prove(client, taken.database, None, 2) == taken.backup.hash_kv
+            await taking.receive(client, tmp_path / "copy")
+            assert await has_hash_of(client, tmp_path / "copy") is True
         async with Client([other.target]) as client:
-            with pytest.raises(UnprovedError, match="differs from the member at revision 2"):
-                await prove(client, taken.database, None, 2)
+            assert await has_hash_of(client, tmp_path / "copy") is False
 
 
 async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
@@ -261,11 +270,11 @@ async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
     place.mkdir()
     figures, ending = Figures(healthy_s_max=10), asyncio.Event()
     pace = Pace(period_s=0.1, size_bytes_max=1000, prove_s=1)
-    plan = Plan(schedule=Schedule("@hourly"), pace=pace, keep=0, thin=False)
+    plan = Plan(schedule=Schedule("@hourly"), pace=pace, retention=Retention())
     store = FolderStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
-            service = Service(client, [store], Packer(), plan, place, figures, lambda _: None)
+            service = Service(client, [store], Packer(), plan, place, figures)
             running = asyncio.create_task(service.run(ending))
             await eventually(lambda: figures.next_full == "2026-12-17T14:00:00Z")
             now -= timedelta(days=1)
@@ -295,20 +304,20 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
 ) -> None:
     for name in ("FINISH_S_MAX", "END_S_MAX"):
         monkeypatch.setattr(service_module, name, 0.2)
-    place, told = tmp_path / "place", list[str]()
+    place = tmp_path / "place"
     place.mkdir()
     figures, ending = Figures(healthy_s_max=10), asyncio.Event()
     pace = Pace(period_s=0.1, size_bytes_max=1000, prove_s=1)
-    plan = Plan(schedule=Schedule("@hourly"), pace=pace, keep=0, thin=False)
+    plan = Plan(schedule=Schedule("@hourly"), pace=pace, retention=Retention())
     store = HangingStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
-            service = Service(client, [store], Packer(), plan, place, figures, told.append)
+            service = Service(client, [store], Packer(), plan, place, figures)
             running = asyncio.create_task(service.run(ending))
             await eventually(lambda: figures.full_backups_total == 1)
             store.well.clear()
             await client.kv.put(b"key", b"value")
-            await eventually(lambda: bool(list(place.rglob("piece"))))
+            await eventually(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
             await asyncio.wait_for(running, 10)
     assert "the last changes are not in it" in figures.last_error

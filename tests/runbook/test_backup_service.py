@@ -14,7 +14,8 @@ from urllib.request import urlopen
 import pyrage
 import pytest
 
-from kvorum.ops.backup.catalog import MANIFEST
+from kvorum.clock import unix_ms
+from kvorum.ops.backup.failing import MANIFEST
 from tests.cluster import start_cluster
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
@@ -172,15 +173,16 @@ def test_below_kubernetes_each_step_waits_for_the_one_before(tmp_path: Path) -> 
     with start_server() as server, Calls(server.target) as calls:
         calls.put(b"key", b"value")
         answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
+    begun_us = unix_ms() * 1000
     for confirmed, code, is_made in ((1, 1, False), (2, 1, True), (6, 0, True)):
         data_dir = tmp_path / f"data{confirmed}"
         words = ["restore", f"--store={tmp_path}", f"--data-dir={data_dir}", "--kubernetes"]
         done = kvorum(*words, typed="\n" * confirmed)
         assert (done.returncode, data_dir.exists()) == (code, is_made), done.stderr
-        assert done.stderr.startswith("1/7 Stop ALL API servers")
+        assert done.stderr.splitlines()[1].startswith("1/7 Stop ALL API servers")
         assert "7/7 Restart the schedulers" in done.stderr
     with start_server(data_dir=data_dir) as restored, Calls(restored.target) as calls:
-        assert calls.revision() == 1_000_000_002
+        assert begun_us <= calls.revision() <= unix_ms() * 1000
 
 
 def test_a_directory_of_the_newest_version_is_restored(tmp_path: Path) -> None:
@@ -280,6 +282,10 @@ def test_encrypted_backups_need_their_key(tmp_path: Path) -> None:
     assert "--age-identity" in done.stderr
     answer_of(*words, f"--age-identity={key}")
     assert keys_in(snapshot) == {b"key": b"a secret"}
+    assert snapshot.stat().st_mode & 0o777 == 0o600
+    verify = ["backup", "--verify", f"--store={second}"]
+    assert answer_of(*verify)["not_decrypted"] == [told["name"]]
+    assert answer_of(*verify, f"--age-identity={key}")["not_decrypted"] == []
 
 
 def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
@@ -315,6 +321,10 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
         (["restore", "--store=.", "--data-dir=x", "--for-stock=3.7"], "ends at 3.6"),
         (["restore", "--store=."], "--data-dir"),
+        (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be 1 or more"),
+        (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "give --data-dir"),
+        (["restore", "--from-data-dir=.", "--data-dir=x", "--backup=b"], "are for a --store"),
+        (["backup", "--store=.", "--list", "--once"], "not both"),
         (["restore", "--data-dir=x"], "say where from"),
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),
     ],

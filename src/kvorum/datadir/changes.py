@@ -4,7 +4,8 @@ A file of changes is a row of records; each has a head, a key and a value:
 
     TIME    key: milliseconds since 1970. What follows was seen then
     KEY     a row of the bucket `key`, as every member has it
-    LEASE   a row of the bucket `lease`
+    GRANT   a row of the bucket `lease`
+    LEASE   the same in format 1, where the TTL may be a guess: the database's own row counts more
 
 Revisions ascend, and so do times. Files put one behind the other are a file of changes again; what
 comes twice counts once.
@@ -17,15 +18,21 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, Literal, Self
 
-from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.hashkv import compact_revision, live_rows, newest_revision
 from kvorum.errors import ConfigError, CorruptionError
+from kvorum.lease.lease import Lease
+from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import check_row, first_row, main_of
-from kvorum.storage.buckets import KEY, LEASE, decode_u64, encode_u64
+from kvorum.storage.buckets import KEY, LEASE, decode_u64, encode_u64, lease_key
 from kvorum.storage.files import DatabaseFile, Row
 
 TIME_KIND: Final = 0
 KEY_KIND: Final = 1
 LEASE_KIND: Final = 2
+GRANT_KIND: Final = 3
+
+LEASE_TTL_S: Final = 60
+"""Of a lease that keys name and no row describes. Its owner, if alive, renews it."""
 
 LIST_BYTES: Final = 1 << 20
 """Rows are handed on in lists of about this size."""
@@ -56,7 +63,7 @@ def read_changes(path: Path) -> Iterator[Record]:
             if len(head) < _HEAD.size:
                 raise _damaged(path, file, "the last record is cut off")
             kind, key_bytes, value_bytes = _HEAD.unpack(head)
-            if kind > LEASE_KIND:
+            if kind > GRANT_KIND:
                 raise _damaged(path, file, f"there is no record of kind {kind}")
             key, value = file.read(key_bytes), file.read(value_bytes)
             if len(value) < value_bytes or len(key) < key_bytes:
@@ -81,6 +88,16 @@ def revision_at(path: Path, unix_ms: int) -> int:
     return newest
 
 
+def last_contiguous(path: Path, revision: int) -> int:
+    """Return how far the changes go on from a revision without skipping one."""
+    for kind, key, _ in read_changes(path):
+        if kind == KEY_KIND:
+            if main_of(key) > revision + 1:
+                break
+            revision = max(revision, main_of(key))
+    return revision
+
+
 class Continued:
     """`source` as it would be at `revision`, which may be before or behind its newest.
 
@@ -103,30 +120,43 @@ class Continued:
         self._source = source
         self._changes = changes
         self._end = first_row(revision + 1)
-        last = source.last(KEY.name)
-        self._joint = b"" if last is None else last[0]
-        """The last row of `source`; what is behind it comes from the changes."""
+        self._revision = revision
+        newest = newest_revision(source, compact_revision(source))
+        self._joint = first_row(newest + 1)
+        """Rows from here on come from the changes."""
         self.path: Path = source.path
         self.kind: Literal["lmdb", "bbolt"] = source.kind
         self.size_bytes: int = source.size_bytes
-        self._leases: dict[bytes, bytes] = {}
-        newest = newest_revision(source, compact_revision(source))
+        self._leases = dict(row for rows in source.rows(LEASE.name) for row in rows)
         for kind, key, value in () if changes is None else read_changes(changes):
-            if kind == LEASE_KIND:
-                self._leases[key] = value
-            elif kind == KEY_KIND:
+            if kind == KEY_KIND:
                 newest = max(newest, main_of(key))
+            elif kind == GRANT_KIND or (kind == LEASE_KIND and key not in self._leases):
+                self._leases[key] = value
         if revision > newest:
             raise ConfigError(f"revision {revision} is not in the backup, which ends at {newest}")
-        if self._leases:
-            for rows in source.rows(LEASE.name):
-                self._leases.update(rows)
+
+    def add_missing_leases(self) -> int:
+        """Give a row to each lease that a live key names and that has none; return how many.
+
+        Nothing would ever delete such a key.
+        """
+        missing = {
+            row: lease_id
+            for rows in self._key_rows(b"")
+            for row, stored in rows
+            if (lease_id := parse(stored).lease) and lease_key(lease_id) not in self._leases
+        }
+        alive = live_rows(self, self._revision) if missing else ()
+        lease_ids = {missing[row] for row in alive if row in missing}
+        self._leases |= {lease_key(one): Lease(one, LEASE_TTL_S).encode() for one in lease_ids}
+        return len(lease_ids)
 
     def bucket_names(self) -> list[bytes]:
         return sorted({*self._source.bucket_names(), KEY.name, LEASE.name})
 
     def rows(self, bucket: bytes, start: bytes = b"") -> Iterator[list[Row]]:
-        if bucket == LEASE.name and self._leases:
+        if bucket == LEASE.name:
             if rows := sorted(row for row in self._leases.items() if row[0] >= start):
                 yield rows
         elif bucket == KEY.name:
@@ -143,7 +173,7 @@ class Continued:
             yield rows
         if self._changes is None:
             return
-        begin = max(start, self._joint + b"\0")
+        begin = max(start, self._joint)
         found: list[Row] = []
         size_bytes = 0
         for kind, key, value in read_changes(self._changes):
@@ -151,7 +181,7 @@ class Continued:
                 continue
             if key >= self._end:
                 break
-            begin = key + b"\0"  # pieces of changes may overlap
+            begin = key + b"\0"  # segments may overlap
             found.append((key, value))
             size_bytes += len(value)
             if size_bytes >= LIST_BYTES:

@@ -1,28 +1,40 @@
 """HashKV of a database file: equal to what the member that wrote it answers.
 
 A running member has an index of all keys to tell which old rows are still seen. For a file it is
-enough to know the newest row of each key at the revision, and only where something was compacted;
-so a file of any size needs memory for its keys once, and for no history.
+enough to know the newest row of each key at the revision, and only where something was compacted.
+That index is kept in a temporary file, so memory does not grow with the database.
 
 Source: docs/facts/disk.md, "Hashes"; `kvorum.mvcc.hashing` is the member's side of it.
 """
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
+from typing import Final
 
 import google_crc32c
 
 from kvorum.datadir.inputs import check_readable, open_input
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.keyvalue import key_of
-from kvorum.mvcc.revision import NEVER_COMPACTED, check_row, first_row, is_tombstone, main_of
+from kvorum.mvcc.revision import (
+    NEVER_COMPACTED,
+    PUT_ROW_BYTES,
+    check_row,
+    first_row,
+    is_tombstone,
+    main_of,
+)
 from kvorum.mvcc.store import FIRST_REVISION
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META, SCHEDULED_COMPACT_REV
 from kvorum.storage.files import DatabaseFile, Row
+
+_INDEX_CACHE_KIB: Final = 32 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,8 +84,27 @@ def hash_at(database: DatabaseFile, revision: int, compacted: int) -> int:
 
 def has_keys(database: DatabaseFile, revision: int) -> bool:
     """Whether a key is alive at a revision."""
-    newest = _newest_rows(database, first_row(revision + 1))
-    return any(not is_tombstone(row) for row in newest.values())
+    return next(live_rows(database, revision), None) is not None
+
+
+def live_rows(database: DatabaseFile, revision: int) -> Iterator[bytes]:
+    """Yield, in order, the row keys of the keys that are alive at a revision.
+
+    Raises:
+        OSError: the temporary directory has no room for the index.
+    """
+    try:
+        # With an empty name SQLite spills into a private file that has no name either.
+        with closing(sqlite3.connect("", check_same_thread=False)) as index:
+            index.execute(f"PRAGMA cache_size = -{_INDEX_CACHE_KIB}")
+            index.execute("CREATE TABLE newest (key BLOB PRIMARY KEY, row BLOB) WITHOUT ROWID")
+            for rows in _until(database, first_row(revision + 1)):
+                pairs = [(key_of(stored), row) for row, stored in rows]
+                index.executemany("REPLACE INTO newest VALUES (?, ?)", pairs)
+            alive = f"SELECT row FROM newest WHERE length(row) = {PUT_ROW_BYTES} ORDER BY row"
+            yield from (row for (row,) in index.execute(alive))
+    except sqlite3.Error as error:
+        raise OSError(f"the temporary index of keys: {error}; set TMPDIR") from None
 
 
 def compact_revision(database: DatabaseFile) -> int:
@@ -92,11 +123,10 @@ def newest_revision(database: DatabaseFile, compacted: int) -> int:
 
 def _kept(database: DatabaseFile, revision: int, compacted: int) -> Iterator[list[Row]]:
     """The rows that count, in order."""
-    seen: dict[bytes, bytes] = {}
-    if compacted >= 0:
-        seen = _newest_rows(database, first_row(revision + 1))
+    live = live_rows(database, revision) if compacted >= 0 else iter(())
+    next_live = next(live, None)
+    some_alive = next_live is not None
     end, boundary = first_row(revision + 1), first_row(max(compacted, 0) + 1)
-    some_alive = any(not is_tombstone(row) for row in seen.values())
     for rows in _until(database, end):
         if rows[0][0] >= boundary:
             yield rows
@@ -106,21 +136,12 @@ def _kept(database: DatabaseFile, revision: int, compacted: int) -> Iterator[lis
         old = [row for row in old if not (is_tombstone(row[0]) and main_of(row[0]) == compacted)]
         # An empty set of what is kept is taken for no set at all, by stock as well.
         if some_alive:
-            old = [row for row in old if _is_seen(seen, row)]
+            candidates, old = old, []
+            for row in candidates:
+                if row[0] == next_live:
+                    old.append(row)
+                    next_live = next(live, None)
         yield old + new
-
-
-def _is_seen(seen: dict[bytes, bytes], row: Row) -> bool:
-    return not is_tombstone(row[0]) and seen.get(key_of(row[1])) == row[0]
-
-
-def _newest_rows(database: DatabaseFile, end: bytes) -> dict[bytes, bytes]:
-    """Row key of the newest row of each key before `end`."""
-    newest: dict[bytes, bytes] = {}
-    for rows in _until(database, end):
-        for row, stored in rows:
-            newest[key_of(stored)] = row
-    return newest
 
 
 def _until(database: DatabaseFile, end: bytes) -> Iterator[list[Row]]:

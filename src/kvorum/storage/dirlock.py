@@ -44,7 +44,7 @@ class FileLock:
             self._fd = os.open(path, flags, 0o600)
             try:
                 self._acquire(deadline_s, wait_s)
-                if self._has_name():
+                if self.has_name():
                     return
             except BaseException:
                 os.close(self._fd)
@@ -66,7 +66,8 @@ class FileLock:
             else:
                 return
 
-    def _has_name(self) -> bool:
+    def has_name(self) -> bool:
+        """Whether the locked file is still the one at `path`."""
         try:
             return os.path.samestat(os.fstat(self._fd), self.path.stat())
         except FileNotFoundError:

@@ -1,23 +1,34 @@
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.catalog import Backup, Piece
-from kvorum.ops.restore import Goal, choose_backup
+from kvorum.ops.backup.catalog import Backup, Catalog, Segment, Unusable, iso
+from kvorum.ops.outcome import OperationError
+from kvorum.ops.restore import Goal, choose_backups
 
 
 def backup(
-    name: str, revision: int, time_ms: int, last: int, last_ms: int, *, cluster: str = "a"
+    name: str,
+    revision: int,
+    time_ms: int,
+    last: int,
+    last_ms: int,
+    *,
+    cluster: str = "a",
+    lineage: str = "one",
 ) -> Backup:
     """One with changes up to `last`, seen at `last_ms`; they begin 10 ms after the full backup."""
-    piece = Piece(
+    piece = Segment(
         name="", first=revision + 1, last=last, begin_ms=time_ms + 10, end_ms=last_ms, sha256=""
     )
     return Backup(
         folder=name,
         file="",
         cluster_id=cluster,
+        lineage=lineage,
         member="m1",
         revision=revision,
         compact_revision=revision - 50,
@@ -25,8 +36,12 @@ def backup(
         size_bytes=1,
         sha256="",
         hash_kv=0,
-        pieces=(piece,) if last > revision else (),
+        segments=(piece,) if last > revision else (),
     )
+
+
+def chosen(goal: Goal, *backups: Backup) -> str:
+    return choose_backups(Catalog(backups), goal)[0].folder
 
 
 FIRST = backup("first", 100, 1000, 210, 2050)
@@ -38,34 +53,61 @@ SECOND = backup("second", 200, 2000, 300, 3000)
     [
         (Goal(), "second"),
         (Goal(revision=300), "second"),
-        (Goal(revision=150), "second"),  # its history begins there
-        (Goal(revision=149), "first"),
+        (Goal(revision=200), "second"),
+        (Goal(revision=150), "first"),  # the second has it too, but with later users
+        (Goal(revision=150, backup="second"), "second"),
+        (Goal(backup="first"), "first"),
         (Goal(time_ms=1999), "first"),
         (Goal(time_ms=2020), "first"),  # which was there to see the changes of that moment
         (Goal(time_ms=2060), "second"),
-        (Goal(time_ms=9999), "second"),
+        (Goal(time_ms=2000), "second"),
+        (Goal(time_ms=3000), "second"),
     ],
 )
 def test_the_backup_that_has_the_goal_is_chosen(goal: Goal, expected: str) -> None:
-    assert choose_backup([FIRST, SECOND], goal).folder == expected
+    assert chosen(goal, FIRST, SECOND) == expected
 
 
 @pytest.mark.parametrize(
-    "goal", [Goal(revision=49), Goal(revision=301), Goal(time_ms=999)], ids=str
+    ("goal", "nearest"),
+    [
+        (Goal(revision=49), "--to-revision=50"),
+        (Goal(revision=301), "--to-revision=300 or --to-revision=450"),
+        (Goal(revision=501), "--to-revision=500"),
+        (Goal(time_ms=999), f"--to-time={iso(1000)}"),
+        (Goal(time_ms=3001), f"--to-time={iso(3000)} or --to-time={iso(5000)}"),
+        (Goal(time_ms=9999), f"--to-time={iso(5000)}"),
+    ],
 )
-def test_what_no_backup_has_is_refused_with_what_there_is(goal: Goal) -> None:
-    with pytest.raises(ConfigError, match=r"begin at revision 50 .* end at revision 300"):
-        choose_backup([FIRST, SECOND], goal)
+def test_what_no_backup_has_is_refused_with_the_nearest_points(goal: Goal, nearest: str) -> None:
+    with pytest.raises(ConfigError, match=f"Nearest: {nearest}$"):
+        chosen(goal, FIRST, SECOND, backup("third", 500, 5000, 500, 5000))
+
+
+def test_time_between_two_backups_of_one_revision_is_restored() -> None:
+    assert chosen(Goal(time_ms=4000), SECOND, backup("idle", 300, 5000, 300, 5000)) == "second"
 
 
 def test_a_single_backup_beside_the_service_does_not_hide_later_changes() -> None:
-    once = backup("once", 250, 2500, 250, 2500)
-    assert choose_backup([FIRST, SECOND, once], Goal()).folder == "second"
+    assert chosen(Goal(), FIRST, SECOND, backup("once", 250, 2500, 250, 2500)) == "second"
 
 
 def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
-    restored = backup("restored", 120, 4000, 130, 4100)
-    assert choose_backup([FIRST, SECOND, restored], Goal()).folder == "restored"
-    other = backup("other", 5, 4000, 6, 4100, cluster="b")
-    with pytest.raises(ConfigError, match="end at revision 6"):
-        choose_backup([FIRST, SECOND, other], Goal(revision=250))
+    restored = backup("restored", 120, 4000, 130, 4100, lineage="two")
+    assert chosen(Goal(), FIRST, SECOND, restored) == "restored"
+    assert chosen(Goal(time_ms=2500), FIRST, SECOND, restored) == "second"
+    other = backup("other", 5, 4000, 6, 4100, cluster="b", lineage="two")
+    for goal in (Goal(revision=250), Goal(time_ms=2500)):
+        with pytest.raises(ConfigError, match=r"--lineage=one \(cluster a\) has revisions 50-300"):
+            chosen(goal, FIRST, SECOND, other)
+        assert chosen(replace(goal, lineage="one"), FIRST, SECOND, other) == "second"
+
+
+def test_older_state_is_not_passed_off_as_the_newest() -> None:
+    behind_gap = replace(SECOND.segments[0], first=310, last=320)
+    with pytest.raises(OperationError, match=r"gap after revision 300.*--to-revision=300"):
+        chosen(Goal(), replace(SECOND, stranded=(behind_gap,)))
+    catalog = Catalog([SECOND], [Unusable("000009-20261217T134500Z-3fa9", "Permission denied")])
+    with pytest.raises(OperationError, match=r"000009.*Permission denied"):
+        choose_backups(catalog, Goal())
+    assert choose_backups(catalog, Goal(revision=300)) == [SECOND]

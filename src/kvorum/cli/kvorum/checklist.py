@@ -13,9 +13,6 @@ from typing import Final
 from kvorum.cli.shared.stdio import write_error
 from kvorum.ops.outcome import OperationError
 
-BUMP_REVISION: Final = 1_000_000_000
-"""No client has seen a revision so far beyond the backup."""
-
 _RESTORE: Final = (
     "This command makes the data directories, with a revision that no client has seen."
 )
@@ -23,8 +20,9 @@ STEPS: Final = (
     "Stop ALL API servers (kubeadm: move kube-apiserver.yaml out of /etc/kubernetes/manifests).",
     "Stop all members of etcd.",
     _RESTORE,
-    "On every machine, move the old data directory away and put the new one in its place.",
-    "Start all members. `kvorum doctor` must find no problem.",
+    "On every machine, move the old data directory away and put that member's own new one in its"
+    " place.",
+    "Start all members. `kvorum doctor`, given the endpoints of all, must find no problem.",
     "Start the API servers.",
     "Restart the schedulers, the controller managers and the kubelets.",
 )

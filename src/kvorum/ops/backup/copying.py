@@ -2,43 +2,71 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Sequence
 from itertools import permutations
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
-from kvorum.ops.backup.catalog import MANIFEST, folders_of
-from kvorum.ops.backup.failing import failures_told
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.catalog import REFUTED, folders_of, read_catalog, segments_of
+from kvorum.ops.backup.failing import MANIFEST
+from kvorum.ops.backup.fetching import download
+from kvorum.ops.backup.mirroring import put_proved
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.taking import put_proved
 
 
-def level(stores: Sequence[Store], workplace: Path) -> None:
-    """Copy what one store has and another lacks, so that all are alike.
+def level(stores: Sequence[Store], workplace: Path, damaged: set[str]) -> None:
+    """Copy what one store has and another lacks. A damaged file is never copied.
+
+    Args:
+        stores: one or more.
+        workplace: has room for one file.
+        damaged: the files that were found damaged before; gets those found now.
 
     Raises:
-        StoreError: one of them; what was copied stays.
+        StoreError: what was copied stays.
+        CorruptionError: a file is newly found damaged; all others were copied.
     """
-    for source, target in permutations(stores, 2):
-        copy_missing(source, target, workplace)
-
-
-def copy_missing(first: Store, second: Store, workplace: Path) -> None:
-    """Copy the files that `second` lacks. Memory does not grow with them."""
-    there = set(second.names())
-    missing = [
-        name
-        for folder, files in folders_of(first.names()).items()
-        if MANIFEST in files
-        for file in files
-        if (name := f"{folder}/{file}") not in there
+    errors = [
+        error
+        for source, target in permutations(stores, 2)
+        for error in _copy_missing(source, target, workplace, damaged)
     ]
-    # Manifests last: with them, a backup exists.
-    missing.sort(key=lambda one: (one.endswith(MANIFEST), one))
-    for name in missing:
-        with NamedTemporaryFile(dir=workplace) as carried:
-            with failures_told(first.url), first.open(name) as source:
-                shutil.copyfileobj(source, carried)
-            carried.flush()
-            put_proved(second, name, Path(carried.name))
+    if errors:
+        raise errors[0]
+
+
+def _copy_missing(
+    source: Store, target: Store, workplace: Path, damaged: set[str]
+) -> list[CorruptionError]:
+    there, errors = folders_of(target.names()), []
+    for folder, files in folders_of(source.names()).items():
+        missing = set(files).difference(there.get(folder, ()))
+        if not missing:
+            continue
+        checksums = {name: "" for name in files if name.startswith(REFUTED)}
+        checksums |= {one.name: one.sha256 for one in segments_of(files)}
+        for backup in read_catalog(source, (f"{folder}/{file}" for file in files)).backups:
+            # The manifest comes last: with it, the backup exists.
+            checksums = {backup.file: backup.sha256, **checksums, MANIFEST: ""}
+        if MANIFEST not in checksums and MANIFEST not in there.get(folder, ()):
+            continue
+        for file in (one for one in checksums if one in missing):
+            name = f"{folder}/{file}"
+            try:
+                if f"{source.url}/{name}" not in damaged:
+                    _copy(source, target, name, checksums[file], workplace)
+                    continue
+            except CorruptionError as error:
+                damaged.add(f"{source.url}/{name}")
+                errors.append(error)
+            if not segments_of([file]):
+                break  # nothing is of use without the snapshot
+    return errors
+
+
+def _copy(source: Store, target: Store, name: str, sha256: str, workplace: Path) -> None:
+    with NamedTemporaryFile(dir=workplace) as carried:
+        download(source, name, sha256, carried)  # type: ignore[arg-type]
+        carried.flush()
+        put_proved(target, name, Path(carried.name))

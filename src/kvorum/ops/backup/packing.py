@@ -22,11 +22,13 @@ COMPRESSED: Final = ".zst"
 ENCRYPTED: Final = ".age"
 PRIVATE: Final = "AGE-SECRET-KEY-"
 """What private keys begin with."""
-_INSTALL: Final = "install Kvorum with the extra for backups: pip install 'kvorum[backup]'"
+_INSTALL: Final = "install the extra for backups: run `pip install '.[backup]'` in Kvorum's source"
 
 
 class Packer:
     """Packs for the recipients; for none, it compresses only.
+
+    It also encrypts for a key that exists only in its memory, so that it can verify its files.
 
     Args:
         recipients: public keys, `age1…` or `ssh-…`.
@@ -38,6 +40,8 @@ class Packer:
     def __init__(self, recipients: Iterable[str] = ()) -> None:
         self._zstd = _zstd()
         self._recipients = [_recipient(one) for one in recipients]
+        self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
+        self._recipients += [key.to_public() for key in self._own_keys]
         self.suffix = COMPRESSED + (ENCRYPTED if self._recipients else "")
         """Behind the name of what is packed."""
 
@@ -50,6 +54,10 @@ class Packer:
         with compressor.stream_reader(source, closefd=False) as compressed:
             _age().encrypt_io(compressed, target, self._recipients)
 
+    def unpacker(self) -> Unpacker:
+        """Return what unpacks the files of this packer."""
+        return Unpacker(keys=self._own_keys)
+
     def pack_bytes(self, content: bytes) -> bytes:
         target = io.BytesIO()
         self.pack(io.BytesIO(content), target)
@@ -61,14 +69,19 @@ class Unpacker:
 
     Args:
         identities: files with private keys of age, or of ssh.
+        keys: private keys that are in no file.
 
     Raises:
         ConfigError: there is no key in one, or a package is missing.
     """
 
-    def __init__(self, identities: Iterable[Path] = ()) -> None:
+    def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
         self._zstd = _zstd()
-        self._identities = [key for path in identities for key in _identities(path)]
+        self._identities = [*keys, *(key for path in identities for key in _identities(path))]
+
+    def can_try(self, name: str) -> bool:
+        """Whether a file is not encrypted, or there is a key to try."""
+        return bool(self._identities) or not name.endswith(ENCRYPTED)
 
     def unpack(self, name: str, source: BinaryIO, target: BinaryIO) -> None:
         """Unpack a file; `name` is the one it was stored under.

@@ -1,19 +1,37 @@
-"""Which backups may go: those beyond a number, or thinned out the older they are.
+"""Retention, applied to each lineage of the cluster by itself. What any rule keeps, stays.
 
-A backup goes with its changes. The newest `ALWAYS_KEPT` stay whatever the clock says.
+A backup goes with its segments. A lineage always keeps its last backup, and the one that reaches
+its newest revision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from datetime import datetime, timedelta
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from kvorum.ops.backup.catalog import MANIFEST, folders_of, new_folder, number_of, time_of
+from kvorum.client import Client
+from kvorum.clock import unix_ms
+from kvorum.ops.backup.apart import apart
+from kvorum.ops.backup.catalog import (
+    Backup,
+    folders_of,
+    number_of,
+    read_catalog,
+    segments_of,
+    time_of,
+)
+from kvorum.ops.backup.failing import MANIFEST
+from kvorum.ops.backup.fetching import check_files
+from kvorum.ops.backup.lineage import Lineage, lineages_of
+from kvorum.ops.backup.sources import is_corrupt
 from kvorum.ops.backup.store import Store
+from kvorum.ops.outcome import Say
+from kvorum.ops.view import look
 
 ALWAYS_KEPT: Final = 3
-"""So many of the newest outlive a clock that leaps ahead."""
+"""`thin` keeps so many of the newest, even if the clock leaps ahead."""
 
 _HOUR, _DAY = timedelta(hours=1), timedelta(days=1)
 STEPS: Final = ((_HOUR, timedelta(0)), (_DAY, _HOUR), (7 * _DAY, _DAY), (28 * _DAY, 7 * _DAY))
@@ -21,32 +39,30 @@ STEPS: Final = ((_HOUR, timedelta(0)), (_DAY, _HOUR), (7 * _DAY, _DAY), (28 * _D
 day for a week, one a week for four weeks."""
 
 
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """The rules. With neither, everything stays."""
+
+    keep: int = 0
+    """So many of the newest backups."""
+    thin: bool = False
+    """Fewer and fewer with age: `STEPS`."""
+
+
 def surplus(folders: Sequence[str], keep: int, *, thin: bool, now: datetime) -> list[str]:
-    """The backups that may go.
-
-    Args:
-        folders: whole backups, oldest first.
-        keep: how many of the newest to keep; 0: all.
-        thin: thin them out by age as well.
-        now: the time.
-    """
-    going = set(folders[:-keep]) if keep else set()
+    """Return the backups of one lineage, given oldest first, that no rule keeps."""
+    if not keep and not thin:
+        return []
+    kept = set(folders[-keep:] if keep else ())
     if thin:
-        kept: set[tuple[timedelta, int]] = set()
-        for folder in folders[:-ALWAYS_KEPT]:
+        kept.update(folders[-ALWAYS_KEPT:])
+        slots: set[tuple[timedelta, int]] = set()
+        for folder in folders:
             slot = _slot(time_of(folder), now)
-            if slot is None or slot in kept:
-                going.add(folder)
-            elif slot[0]:
-                kept.add(slot)
-    return [one for one in folders if one in going]
-
-
-def surplus_after_next(names: Sequence[str], keep: int, *, thin: bool, now: datetime) -> list[str]:
-    """The backups that may go when a store with these files gets one more."""
-    whole = [folder for folder, files in folders_of(names).items() if MANIFEST in files]
-    coming = new_folder(names, int(now.timestamp() * 1000))
-    return surplus([*whole, coming], keep, thin=thin, now=now)
+            if slot is not None and not (slot[0] and slot in slots):
+                slots.add(slot)
+                kept.add(folder)
+    return [one for one in folders if one not in kept]
 
 
 def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:
@@ -57,26 +73,64 @@ def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:
     return None
 
 
-def remove_surplus(store: Store, keep: int, *, thin: bool, now: datetime) -> list[str]:
-    """Remove what may go, and what was left half-written; the names of the backups that went.
+def surplus_of(lineage: Lineage, retention: Retention, now: datetime) -> list[str]:
+    """Return the backups of a lineage that may go."""
+    furthest = max(reversed(lineage.backups), key=lambda one: one.newest)
+    folders = [one.folder for one in lineage.backups]
+    going = surplus(folders, retention.keep, thin=retention.thin, now=now)
+    return [one for one in going if one != furthest.folder]
+
+
+async def prune(
+    client: Client,
+    store: Store,
+    retention: Retention,
+    newest: Backup,
+    in_use: Collection[str],
+    say: Say,
+) -> None:
+    """Apply retention after `newest` was stored. The caller holds the store's lock.
 
     Raises:
-        StoreError
+        WireError, StoreError, CorruptionError: not everything was removed.
     """
-    found = folders_of(store.names())
-    whole = [folder for folder, files in found.items() if MANIFEST in files]
-    going = surplus(whole, keep, thin=thin, now=now)
-    # Something younger than the last whole one, or of today, may be being written just now.
+    if is_corrupt(await look(client)):
+        say(f"nothing is removed from {store.url} while CORRUPT is raised")
+        return
+    now = datetime.fromtimestamp(unix_ms() / 1000, UTC)
+    for folder in await apart(remove_surplus, store, retention, newest, in_use, now):
+        say(f"removed {folder} from {store.url}")
+
+
+def remove_surplus(
+    store: Store, retention: Retention, newest: Backup, in_use: Collection[str], now: datetime
+) -> list[str]:
+    """Remove what may go and what was left half-written. Return the backups that went."""
+    names = store.names()
+    files = folders_of(names)
+    going: list[str] = []
+    for lineage in lineages_of(
+        read_catalog(store, names).backups if retention != Retention() else ()
+    ):
+        if lineage.last.cluster_id == newest.cluster_id:
+            found = [one for one in surplus_of(lineage, retention, now) if one not in in_use]
+            if found and lineage.last.folder != newest.folder:
+                check_files(store, lineage.last)  # it may be all that the lineage has left
+            going += found
+    # A folder of the last day may be being written. One with segments and a snapshot has lost
+    # only its manifest, which the second store may have.
     half = [
         folder
-        for folder, files in found.items()
-        if MANIFEST not in files
-        and whole
-        and number_of(folder) < number_of(whole[-1])
+        for folder, found in files.items()
+        if MANIFEST not in found
+        and len(segments_of(found)) in {0, len(found)}
+        and number_of(folder) < number_of(newest.folder)
         and now - time_of(folder) > _DAY
     ]
     for folder in (*going, *half):
-        # Without its manifest it is no backup any more, however far this comes.
-        for file in sorted(found[folder], key=lambda one: one != MANIFEST):
+        # Newest segment first, snapshot last: wherever this is interrupted, the rest is valid.
+        segments = [one.name for one in reversed(segments_of(files[folder]))]
+        rest = sorted(set(files[folder]).difference(segments), key=lambda one: one != MANIFEST)
+        for file in (*segments, *rest):
             store.remove(f"{folder}/{file}")
     return going

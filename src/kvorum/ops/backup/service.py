@@ -1,46 +1,42 @@
-"""The backup service: full backups by the clock, all changes in between, two stores, retention.
-
-The changes behind a full backup are followed until the next one is proved and stored. So there is
-no moment at which nobody follows, and every revision is in the one or in the other.
-"""
+"""The backup service: scheduled full backups, every revision in between, and retention."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Sequence
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvorum.client import Client
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.apart import apart
+from kvorum.ops.backup.capture import DivergedError
 from kvorum.ops.backup.claim import Claim
 from kvorum.ops.backup.copying import level
 from kvorum.ops.backup.failing import StoreError
 from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.following import FINISH_S_MAX, RETRY_S, RETRY_S_MAX, Follower, Pace
 from kvorum.ops.backup.packing import Packer
-from kvorum.ops.backup.retention import remove_surplus
+from kvorum.ops.backup.recording import Recording
+from kvorum.ops.backup.retention import Retention, prune
+from kvorum.ops.backup.spool import Pace
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.taking import Taken, take_backup
-from kvorum.ops.outcome import Say
+from kvorum.ops.backup.tasks import Backoff, first_of
 from kvorum.rules.schedule import Schedule
 
-POLL_S: Final = 0.25
+POLL_S: Final = 0.1
 COPY_S: Final = 15.0
-"""How often each store gets what only the other has."""
-END_S_MAX: Final = 10.0
-"""At the end, so long for a store that may hang."""
+"""How often copying between the stores and retention are tried, while there is something to do."""
+FINISH_S_MAX: Final = 10.0
+"""At the end, so long to capture the last revisions."""
+END_S_MAX: Final = 15.0
+"""At the end, so long for each step that needs a store, which may hang."""
 STEADY_S: Final = 60.0
-"""Changes that were followed for so long are followed well: if they are lost, that was an accident,
-and the next full backup need not wait."""
-
-
-T = TypeVar("T")
+"""Full backups that the schedule did not ask for slow down to one in so many seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,12 +45,11 @@ class Plan:
 
     schedule: Schedule
     pace: Pace
-    keep: int
-    thin: bool
+    retention: Retention
 
 
 class Service:
-    """Runs until it is ended."""
+    """Runs until it is ended. Afterwards `figures.last_error` says what is not stored."""
 
     def __init__(
         self,
@@ -64,183 +59,197 @@ class Service:
         plan: Plan,
         workplace: Path,
         figures: Figures,
-        say: Say,
     ) -> None:
-        self._client, self._stores = client, stores
-        self._packer, self._plan, self._workplace = packer, plan, workplace
-        self._figures, self._tell = figures, say
-        self._told = ""
-        self._follower: Follower | None = None
-        self._following: asyncio.Task[None] | None = None
-        self._lost_s = RETRY_S
+        self._client, self._stores, self._packer = client, stores, packer
+        self._plan, self._workplace, self._figures = plan, workplace, figures
+        self._claims = [Claim(store, workplace, figures.say) for store in stores]
+        self._recording: Recording | None = None
+        self._newest: Taken | None = None
+        self._divergence = ""
+        """Why the next full backup starts a new lineage."""
+        self._unscheduled = Backoff(STEADY_S)
+        self._unpruned: set[Store] = set()
+        self._has_store, self._has_new_full = asyncio.Event(), asyncio.Event()
+        self._damaged: set[str] = set()
 
     async def run(self, ending: asyncio.Event) -> None:
         """Take backups until `ending` is set; then store what has changed, and return.
 
         Raises:
-            RefusedError: another service uses the store.
+            RefusedError: another service uses a store.
         """
-        claim = Claim(self._stores[0], self._workplace, self._say)
-        await _unless(ending, claim.take())
-        if ending.is_set():
-            await self._in_time(claim.release())
-            return
-        work = asyncio.create_task(self._work(ending))
-        others = [asyncio.create_task(claim.beat()), asyncio.create_task(self._look_after())]
         try:
-            done, _ = await asyncio.wait((work, *others), return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
+            await first_of(self._work(ending), self._look_after(), *map(self._hold, self._claims))
         finally:
-            for task in (work, *others):
-                task.cancel()
-                with suppress(asyncio.CancelledError, KvorumError):
-                    await task
-            await self._in_time(claim.release())
-        await self._in_time(apart(level, self._stores, self._workplace))
+            await self._in_time(_release_all(self._claims), "")
+        for claim in self._claims:  # a store that is still down fails the copy below
+            self._figures.succeeded(f"claim {claim.store.url}")
+        if self._figures.stores_differ and self._newest is not None:
+            await self._in_time(self._level(), "a store hangs, and lacks what the other has")
 
-    async def _in_time(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do something at the end, if the store does not hang."""
-        try:
-            async with asyncio.timeout(END_S_MAX):
-                await work
-        except TimeoutError:
-            self._say("a store hangs, and is not waited for")
+    async def _hold(self, claim: Claim) -> None:
+        """Own a store for as long as the service runs; it may be down now, or later."""
+        activity = f"claim {claim.store.url}"
+        while True:
+            try:
+                await claim.renew()
+            except StoreError as error:
+                self._figures.failed(activity, str(error))
+            else:
+                self._figures.succeeded(activity)
+                self._has_store.set()
+            await asyncio.sleep(claim.interval_s)
 
-    def _say(self, text: str) -> None:
-        """Tell of something; what goes on failing for the same reason is told once."""
-        if text != self._told:
-            self._told = text
-            self._tell(text)
+    # Recording.
 
     async def _work(self, ending: asyncio.Event) -> None:
-        try:
-            while not ending.is_set():
-                taken = await self._take(ending)
-                if taken is None:
-                    break
-                await self._end_following()
-                self._follower = Follower(
-                    self._client,
-                    self._stores,
-                    self._packer,
-                    taken,
-                    self._plan.pace,
-                    self._figures,
-                    self._say,
-                )
-                self._following = asyncio.create_task(self._follower.run())
-                await self._wait_until_due(ending)
-        finally:
-            await self._end_following()
-
-    async def _take(self, ending: asyncio.Event) -> Taken | None:
-        """A full backup, however often it has to be tried; None: the end came first."""
-        delay_s = RETRY_S
+        self._figures.errors.setdefault("full", "no full backup was stored yet")
+        await first_of(self._has_store.wait(), ending.wait())
         while not ending.is_set():
-            work = take_backup(self._client, self._stores, self._packer, self._workplace, self._say)
-            try:
-                taken = await _unless(ending, work)
-            except (KvorumError, OSError) as error:
-                self._figures.failed(error)
-                self._say(f"no full backup: {error}; trying again in {delay_s:g} s")
-                await _pause(ending, delay_s)
-                delay_s = min(2 * delay_s, RETRY_S_MAX)
-                continue
-            if taken is not None:
-                self._note(taken)
-            return taken
-        return None
+            recording = self._recording = Recording(
+                self._client,
+                self._stores,
+                self._packer,
+                self._plan.pace,
+                self._workplace,
+                self._figures,
+            )
+            await first_of(recording.run(), self._record(recording, ending))
 
-    def _note(self, taken: Taken) -> None:
-        backup, figures = taken.backup, self._figures
+    async def _record(self, recording: Recording, ending: asyncio.Event) -> None:
+        """Feed a recording with full backups until it breaks, or the service ends."""
+        await first_of(self._take_all(recording), ending.wait())
+        if recording.broken is None and recording.chains:
+            text = "the cluster did not answer, so its last changes may be missing"
+            await self._in_time(recording.catch_up(), text, FINISH_S_MAX)
+        if recording.broken is not None:
+            self._figures.gaps_total += self._newest is not None
+            self._figures.failed("full", f"{recording.broken}; a new full backup is needed")
+            if isinstance(recording.broken, DivergedError):
+                self._divergence = str(recording.broken)
+            # What was read may exist nowhere else, so a store that is down is waited for.
+            await first_of(recording.flush(), ending.wait())
+        if ending.is_set():
+            text = "a store is down or hangs, and the last changes are not in it"
+            await self._in_time(self._finish(recording), text)
+
+    async def _finish(self, recording: Recording) -> None:
+        await recording.flush()
+        if self._figures.stores_differ:
+            await self._level()
+        await recording.audit()
+        for activity in ("watch", "leases", "check"):  # what they missed was stored after all
+            self._figures.succeeded(activity)
+
+    async def _take_all(self, recording: Recording) -> None:
+        await recording.wait_open()
+        backoff = Backoff(STEADY_S / 2)
+        while recording.broken is None:
+            try:
+                await self._take(recording)
+            except (KvorumError, OSError) as error:
+                self._figures.failed("full", f"no full backup: {error}; trying again")
+                await backoff.wait()
+            else:
+                backoff.reset()
+                await self._wait_until_due(recording)
+
+    async def _take(self, recording: Recording) -> None:
+        figures = self._figures
+        with recording.pinned():
+            taken = await take_backup(
+                self._client,
+                self._stores,
+                self._packer,
+                self._workplace,
+                figures.say,
+                new_lineage=self._divergence,
+                watched_lineage=recording.lineage,
+            )
+            recording.attach(taken)
+        backup, self._newest, self._divergence = taken.backup, taken, ""
+        self._unpruned = set(self._stores)
+        self._has_new_full.set()
+        figures.succeeded("full")
         figures.full_backups_total += 1
         figures.full_revision, figures.full_size_bytes = backup.revision, backup.size_bytes
-        figures.full_time_seconds = backup.time_ms / 1000
-        figures.proved_revision = backup.revision
-        figures.last_error = ""
-        if self._following is None or self._following.done():
-            figures.covered(backup.revision)
-        self._say(f"stored {backup.folder}, revision {backup.revision}")
+        figures.full_time_seconds, figures.lineage = backup.time_ms / 1000, backup.lineage
+        figures.say(f"stored {backup.folder}, revision {backup.revision}")
 
-    async def _wait_until_due(self, ending: asyncio.Event) -> None:
-        """Return when a full backup is due: by the clock, or because changes are not followed."""
-        assert self._following is not None
+    async def _wait_until_due(self, recording: Recording) -> None:
+        """Return when a full backup is due: by the schedule, or because the chain needs one."""
         begun_s, begun = monotonic_s(), _now()
         due = self._plan.schedule.next(begun)
-        while not ending.is_set():
+        while recording.broken is None and not recording.wants_full:
             now = _now()
             if now < begun:  # the clock was set back
                 begun, due = now, self._plan.schedule.next(now)
             self._figures.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
+            self._figures.full_due_time_seconds = due.timestamp()
             if now >= due:
                 return
-            if self._following.done():
-                steady = monotonic_s() - begun_s >= STEADY_S
-                self._lost_s = RETRY_S if steady else min(2 * self._lost_s, STEADY_S)
-                await _pause(ending, self._lost_s)
-                return
-            await _pause(ending, POLL_S)
+            await asyncio.sleep(POLL_S)
+        self._figures.full_due_time_seconds = _now().timestamp()
+        if monotonic_s() - begun_s >= STEADY_S:
+            self._unscheduled.reset()
+        await self._unscheduled.wait()
 
-    async def _end_following(self) -> None:
-        if self._follower is None or self._following is None:
-            return
-        self._follower.end()
-        try:
-            async with asyncio.timeout(FINISH_S_MAX + END_S_MAX):
-                await self._following
-        except TimeoutError:
-            error = StoreError("a store hangs, and the last changes are not in it")
-            self._figures.failed(error)
-            self._say(str(error))
-        except KvorumError as error:
-            self._say(f"a new full backup is needed: {error}")
-        self._follower.discard()
-        self._follower = self._following = None
+    # The stores.
 
     async def _look_after(self) -> None:
-        """Keep the stores alike, and remove what need not be kept. Never ends."""
-        thinned = 0
+        """Keep the stores alike, and apply retention after each full backup. Never ends."""
+        self._figures.stores_differ = int(len(self._stores) > 1)
         while True:
-            await asyncio.sleep(COPY_S)
-            levelling = apart(level, self._stores, self._workplace)
-            self._figures.stores_differ = int(not await self._tried(levelling))
-            if thinned < self._figures.full_backups_total:
-                thinned = self._figures.full_backups_total
-                for store in self._stores:
-                    await self._tried(apart(self._remove_surplus, store))
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._has_new_full.wait(), COPY_S)
+            self._has_new_full.clear()
+            if self._figures.stores_differ:
+                await self._level()
+            for claim in self._claims:
+                if claim.is_held and claim.store in self._unpruned:
+                    await self._prune(claim.store)
 
-    def _remove_surplus(self, store: Store) -> None:
-        plan = self._plan
-        for folder in remove_surplus(store, plan.keep, thin=plan.thin, now=_now()):
-            self._say(f"removed {folder} from {store.url}")
+    async def _level(self) -> None:
+        if await self._tried("copy", apart(level, self._stores, self._workplace, self._damaged)):
+            if self._recording is not None:
+                await self._tried("check", self._recording.audit())
+            self._figures.stores_differ = 0
 
-    async def _tried(self, work: Awaitable[object]) -> bool:
+    async def _prune(self, store: Store) -> None:
+        assert self._newest is not None
+        assert self._recording is not None
+        newest = self._newest.backup
+        in_use = {newest.folder, *(chain.backup.folder for chain in self._recording.chains)}
+        work = prune(self._client, store, self._plan.retention, newest, in_use, self._figures.say)
+        # The previous backup is still being written for a moment: it goes in the next round.
+        if await self._tried(f"retention {store.url}", work) and len(in_use) == 1:
+            self._unpruned.discard(store)
+
+    async def _tried(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
         try:
             await work
         except (KvorumError, OSError) as error:
-            self._figures.failed(error)
-            self._say(str(error))
+            self._figures.failed(activity, str(error))
             return False
+        self._figures.succeeded(activity)
         return True
 
+    async def _in_time(
+        self, work: Coroutine[Any, Any, object], failure: str, seconds: float | None = None
+    ) -> None:
+        """Do a last step, unless it takes too long."""
+        try:
+            async with asyncio.timeout(seconds or END_S_MAX):
+                await work
+        except TimeoutError:
+            if failure:
+                self._figures.failed("end", failure)
+        except StoreError as error:
+            self._figures.failed("end", str(error))
 
-async def _pause(ending: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        await asyncio.wait_for(ending.wait(), seconds)
 
-
-async def _unless(ending: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:
-    """The result of `work`; None when `ending` was set before: then it has been cancelled."""
-    task, waiting = asyncio.create_task(work), asyncio.create_task(ending.wait())
-    try:
-        await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
-        return task.result() if task.done() else None
-    finally:
-        for one in (task, waiting):
-            one.cancel()
-            with suppress(asyncio.CancelledError, KvorumError, OSError):
-                await one
+async def _release_all(claims: Sequence[Claim]) -> None:
+    await asyncio.gather(*(claim.release() for claim in claims))
 
 
 def _now() -> datetime:

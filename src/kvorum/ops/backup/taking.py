@@ -1,44 +1,55 @@
-"""Takes a full backup and proves it.
+"""Takes a full backup and verifies it.
 
-    1. the member sends its database into a file of the workplace
-    2. the file's hash is compared with what the member says
-    3. it is restored beside, and a member is started on it: that one has the file's hash too
-    4. it is packed and stored, and read back from each store: the same bytes
+    1. a member sends its snapshot into the work directory
+    2. the snapshot must have the hash that this member and a second one report
+    3. it is packed, and unpacked again; a member restored from that must have the same hash
+    4. it is stored, and read back from each store
     5. the manifest is stored; only now there is a backup
 
-Whatever ends this before leaves a folder without a manifest, which nobody takes for a backup.
+Whatever ends this earlier leaves a folder without a manifest, which nobody takes for a backup.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
-import shutil
+import secrets
 import sys
 from collections.abc import Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from subprocess import PIPE, STDOUT
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from kvorum.client import Client
 from kvorum.clock import unix_ms
-from kvorum.datadir.changes import Continued
-from kvorum.datadir.hashkv import compact_revision, has_keys, hash_at, newest_revision
+from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
-from kvorum.errors import CompactedError
+from kvorum.errors import Code, WireError, status_of
 from kvorum.logs.logger import Level, Logger
 from kvorum.ops.backup.apart import apart
-from kvorum.ops.backup.catalog import MANIFEST, Backup, new_folder
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.mirroring import in_any
+from kvorum.ops.backup.catalog import (
+    FORMAT,
+    KVORUM,
+    STOCK,
+    Backup,
+    new_folder,
+    number_of,
+    read_catalog,
+)
+from kvorum.ops.backup.failing import MANIFEST
+from kvorum.ops.backup.fetching import revisions_of
+from kvorum.ops.backup.lineage import Lineage, divergence, lineages_of, witnesses_of
+from kvorum.ops.backup.mirroring import in_any, put_proved, sha256_of
 from kvorum.ops.backup.packing import Packer
-from kvorum.ops.backup.store import Store, digest_of
+from kvorum.ops.backup.position import Position, read_position
+from kvorum.ops.backup.sources import choose_members, hash_of, matches, member_hash
+from kvorum.ops.backup.store import Store
 from kvorum.ops.outcome import OperationError, Say
-from kvorum.ops.view import ClusterView, MemberView, client_of, look
+from kvorum.ops.view import NO_QUORUM, ClusterView, MemberView, client_of, look
 from kvorum.proto.rpc_pb2 import HashKVResponse
 
 SILENCE_S_MAX: Final = 900.0
@@ -55,85 +66,225 @@ class UnprovedError(OperationError):
     """A restored backup is not what the member has, or nothing shows that it is."""
 
 
+class OutvotedError(UnprovedError):
+    """No other member has the hash of the source."""
+
+
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """A backup, and what is needed to go on from it."""
+    """A full backup that was just stored."""
 
     backup: Backup
-    database: Path
-    """The snapshot, in a folder of its own."""
-
-
-def choose_member(view: ClusterView) -> MemberView:
-    """Who gives the backup: the follower that is furthest; the leader only when it is alone.
-
-    Without a quorum any member will do: a backup is wanted then more than ever.
-
-    Raises:
-        OperationError: nobody answers.
-    """
-    answering = [one for one in view.members if one.status is not None]
-    if not answering:
-        raise OperationError("no member answers; check --endpoints")
-
-    def worth(member: MemberView) -> tuple[bool, bool, int]:
-        assert member.status is not None
-        follows = member in view.healthy and member.id != view.leader_id
-        return follows, member in view.healthy, member.status.raftAppliedIndex
-
-    return max(answering, key=worth)
+    stores: set[Store]
+    """Those that have it."""
+    position: Position
+    """The cluster's, just before the snapshot."""
 
 
 async def take_backup(
-    client: Client, stores: Sequence[Store], packer: Packer, workplace: Path, say: Say
+    client: Client,
+    stores: Sequence[Store],
+    packer: Packer,
+    workplace: Path,
+    say: Say,
+    *,
+    new_lineage: str = "",
+    watched_lineage: str = "",
 ) -> Taken:
-    """Take a full backup of the cluster, prove it, and store it in one of the stores or more.
+    """Take a full backup of the cluster, verify it, and store it in one of the stores or more.
+
+    `workplace` needs room for three databases. The caller may know more of the cluster's history
+    than the snapshots show: `new_lineage` says why it is another one, and `watched_lineage` names
+    the lineage whose every revision it has seen.
 
     Raises:
         WireError: the member does not give it.
-        UnprovedError: the proof failed, or could not be made. Nothing was stored.
+        UnprovedError: the verification failed, or could not be made. Nothing was stored.
         StoreError: it could not be stored.
         KvorumError, OSError: it could not be restored beside.
     """
+    # First: whatever the stores have by now is older than the snapshot.
+    names, lineages = await apart(_read_stores, stores, say)
     view = await look(client)
-    member = choose_member(view)
-    say(f"taking a backup from {member.label}{_role(view, member)}")
-    folder = new_folder(await apart(_names, stores, say), unix_ms())
-    place = workplace / folder
-    place.mkdir()
-    try:
-        snapshot = place / "full.db"
-        async with client_of(client, member) as source:
-            time_ms, hash_kv = await _receive_proved(source, snapshot, say)
-        compacted, revision = _revisions(snapshot)
-        restored = place / "restored"
-        await asyncio.to_thread(
-            restore, RestoreOptions(snapshot=snapshot, data_dir=restored), QUIET
+    for warning in view.foreign_endpoints:
+        say(f"warning: {warning}")
+    with TemporaryDirectory(dir=workplace, ignore_cleanup_errors=True) as place:
+        snapshot = Path(place, "full.db")
+        backup, position = await _receive_from_any(client, view, snapshot, say)
+        backup = replace(
+            backup, folder=new_folder(names, unix_ms()), file=f"full.db{packer.suffix}"
         )
+        backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
+        # Only a cluster's latest lineage can go on: an older one has ended with a restore.
+        for lineage in [one for one in lineages if one.last.cluster_id == backup.cluster_id][-1:]:
+            with open_input(snapshot) as database:
+                is_watched = lineage.id == watched_lineage
+                reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
+            backup = _in_lineage(backup, lineage, reason, say)
+        packed, restored = Path(place, backup.file), Path(place, "restored")
+        await asyncio.to_thread(_pack, packer, snapshot, packed)
+        options = RestoreOptions(snapshot=snapshot, data_dir=restored)
+        await asyncio.to_thread(restore, options, QUIET)
         await prove_start(snapshot, restored)
-        shutil.rmtree(restored)
-        backup = Backup(
-            folder=folder,
-            file=f"full.db{packer.suffix}",
-            cluster_id=f"{view.id:x}",
-            member=member.label,
-            revision=revision,
-            compact_revision=compacted,
-            time_ms=time_ms,
-            size_bytes=0,
-            sha256="",
-            hash_kv=hash_kv,
+        backup, having = await apart(_store, backup, packed, stores, say)
+    return Taken(backup, having, position)
+
+
+def _read_stores(stores: Sequence[Store], say: Say) -> tuple[list[str], list[Lineage]]:
+    """Return the file names and the lineages of all stores together."""
+    names: list[str] = []
+    found: list[Backup] = []
+
+    def read(store: Store) -> None:
+        own = store.names()
+        names.extend(own)
+        found.extend(read_catalog(store, own).backups)
+
+    in_any(stores, read, say)
+    return names[:], lineages_of(sorted(found, key=lambda one: number_of(one.folder)))
+
+
+def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
+    """Return the backup as the first of a new lineage."""
+    with open_input(snapshot) as database:
+        witnesses = witnesses_of(database, backup)
+    return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
+
+
+def _in_lineage(backup: Backup, lineage: Lineage, divergence: str, say: Say) -> Backup:
+    if divergence:
+        say(f"this starts a new lineage, after {lineage.id}: {divergence}")
+        return backup
+    gap = [lineage.newest + 1, backup.oldest - 1] if backup.oldest > lineage.newest + 1 else []
+    if gap:
+        say(f"gap: revisions {gap[0]} to {gap[1]} were compacted, and are in no backup")
+    return replace(backup, lineage=lineage.id, gap=gap)
+
+
+async def _receive_from_any(
+    client: Client, view: ClusterView, snapshot: Path, say: Say
+) -> tuple[Backup, Position]:
+    """Receive a snapshot from the best member whose hash another one confirms."""
+    members = choose_members(view)
+    for member in members[:-1]:
+        try:
+            return await _receive_from(client, view, member, members, snapshot, say)
+        except OutvotedError as error:
+            say(str(error))
+    return await _receive_from(client, view, members[-1], members, snapshot, say)
+
+
+async def _receive_from(
+    client: Client,
+    view: ClusterView,
+    member: MemberView,
+    members: Sequence[MemberView],
+    snapshot: Path,
+    say: Say,
+) -> tuple[Backup, Position]:
+    say(f"taking a backup from {member.label}{_role(view, member)}")
+    others = [one for one in members if one is not member and not one.is_learner]
+    async with client_of(client, member) as source:
+        try:
+            position = await read_position(source, serializable=not view.has_quorum)
+        except NO_QUORUM:
+            position = await read_position(source, serializable=True)
+        implementation = await _implementation(source)
+        for _ in range(ATTEMPTS_MAX):
+            await asyncio.to_thread(snapshot.unlink, missing_ok=True)
+            time_ms = await receive(source, snapshot)
+            compacted, revision = revisions_of(snapshot)
+            # Both at once, before a compaction can come between.
+            told, *second = await asyncio.gather(
+                member_hash(source, revision, compacted),
+                *(hash_of(client, one, revision, compacted) for one in others[:1]),
+            )
+            verdict = await matches(told, snapshot, None, revision)
+            if verdict is False:
+                raise OutvotedError(f"the snapshot of {member.label} does not have its own hash")
+            if verdict and told is not None:
+                break
+            say(f"the member compacted revision {revision} before the copy was compared")
+        else:
+            raise UnprovedError(
+                f"a compaction overtook the proof {ATTEMPTS_MAX} times, so nothing was stored. Let"
+                " the cluster keep its history for longer than a snapshot takes"
+            )
+    witness = await _cross_check(client, member, others, second, told, snapshot)
+    if not witness and len(view.members) > 1:
+        say(f"no second member could confirm the hash of {member.label}")
+    voters = [f"{one.label}={url}" for one in view.voters for url in one.peer_urls]
+    backup = Backup(
+        folder="",
+        file="",
+        cluster_id=f"{told.header.cluster_id:x}",
+        member=member.label,
+        revision=revision,
+        compact_revision=compacted,
+        time_ms=time_ms,
+        size_bytes=0,
+        sha256="",
+        hash_kv=told.hash,
+        format=FORMAT,
+        server_version=position.status.version,
+        implementation=implementation,
+        member_count=len(view.voters),
+        initial_cluster=",".join(voters),
+        cross_checked_with=witness,
+        raft_offset=position.raft_offset_min,
+    )
+    return backup, position
+
+
+async def _cross_check(
+    client: Client,
+    member: MemberView,
+    others: Sequence[MemberView],
+    known: Sequence[HashKVResponse | None],
+    told: HashKVResponse,
+    snapshot: Path,
+) -> str:
+    """Return a second member that has the snapshot's hash; empty if none can be compared.
+
+    `known` are the hashes of the first of `others`.
+
+    Raises:
+        OutvotedError: all that can be compared differ.
+    """
+    (compacted, revision), differing = revisions_of(snapshot), []
+    for number, other in enumerate(others):
+        is_known = number < len(known)
+        found = known[number] if is_known else await hash_of(client, other, revision, compacted)
+        if found and (found.hash, found.compact_revision) == (told.hash, told.compact_revision):
+            return other.label
+        verdict = await matches(found, snapshot, None, revision)
+        if verdict:
+            return other.label
+        differing += [other.label] if verdict is False else []
+    if differing:
+        raise OutvotedError(
+            f"{member.label} differs from {', '.join(differing)} at revision {revision}, so it is"
+            " not backed up. Compare the members with `etcdctl endpoint hashkv --cluster`"
         )
-        backup = await apart(_store, backup, snapshot, stores, packer, say)
-    except BaseException:
-        shutil.rmtree(place, ignore_errors=True)
-        raise
-    return Taken(backup, snapshot)
+    return ""
+
+
+async def _implementation(source: Client) -> str:
+    """Only Kvorum has the service Insight. It rejects this request without doing anything."""
+    try:
+        await source.maintenance.busiest(0)
+    except WireError as error:
+        return {Code.UNIMPLEMENTED: STOCK, Code.INVALID_ARGUMENT: KVORUM}.get(status_of(error), "")
+    return KVORUM
 
 
 def _role(view: ClusterView, member: MemberView) -> str:
     if member.id == view.leader_id:
-        return ", the leader: there is no follower that is well" if len(view.members) > 1 else ""
+        return (
+            ", the leader: no follower is healthy and free of alarms"
+            if len(view.members) > 1
+            else ""
+        )
     return ", a follower"
 
 
@@ -156,35 +307,13 @@ async def receive(source: Client, path: Path) -> int:
                 file.write(part.blob)
 
 
-def _revisions(snapshot: Path) -> tuple[int, int]:
-    """The revision of the last compaction, and the newest."""
-    with open_input(snapshot) as database:
-        compacted = compact_revision(database)
-        return compacted, newest_revision(database, compacted)
-
-
-async def _receive_proved(source: Client, snapshot: Path, say: Say) -> tuple[int, int]:
-    """Receive a snapshot that has the member's hash; its time and that hash."""
-    for _ in range(ATTEMPTS_MAX):
-        time_ms = await receive(source, snapshot)
-        _, revision = _revisions(snapshot)
-        if (found := await prove(source, snapshot, None, revision)) is not None:
-            return time_ms, found
-        say(f"the member compacted revision {revision} before the copy was compared")
-        await asyncio.to_thread(snapshot.unlink)
-    raise UnprovedError(
-        f"a compaction overtook the proof {ATTEMPTS_MAX} times, so nothing was stored. Let the"
-        " cluster keep its history for longer than a snapshot takes"
-    )
-
-
 async def prove_start(snapshot: Path, data_dir: Path) -> None:
     """Start a member on what was restored from a snapshot, and compare the hashes of the two.
 
     Raises:
         UnprovedError: it does not start, or they differ.
     """
-    compacted, revision = _revisions(snapshot)
+    compacted, revision = revisions_of(snapshot)
     told = await _hash_when_started(data_dir, revision)
 
     def agrees() -> bool:
@@ -223,90 +352,26 @@ async def _hash_when_started(data_dir: Path, revision: int) -> int:
     return int(last)
 
 
-async def _hash_told(source: Client, revision: int, compacted: int) -> HashKVResponse | None:
-    """The member's hash at a revision, of what is left since the compaction; None: it is gone.
-
-    At the revision of a compaction itself a member refuses to answer, or tells the hash from before
-    it, of rows that a copy has no more. But if nothing was written since, that is the present.
-    """
-    with suppress(CompactedError):
-        told = await source.maintenance.hash_kv(revision=revision, timeout_s=None)
-        if told.compact_revision >= compacted:
-            return told
-    told = await source.maintenance.hash_kv(timeout_s=None)
-    return told if told.header.revision == revision else None
-
-
-async def prove(source: Client, database: Path, changes: Path | None, revision: int) -> int | None:
-    """Compare a copy, continued by changes, with what the member has at a revision.
-
-    Returns:
-        The hash of both. None: it cannot be compared, for all of it has been compacted since.
-
-    Raises:
-        UnprovedError: they differ.
-    """
-    with open_input(database) as base:
-        compacted = compact_revision(base)
-    told = await _hash_told(source, revision, compacted)
-    if told is None:
-        return None
-
-    def compare() -> int | None:
-        with open_input(database) as base, Continued(base, changes, revision) as copy:
-            found = hash_at(copy, revision, told.compact_revision)
-            if found == told.hash:
-                return found
-            # With no key alive, the hash is that of what a compaction has not removed yet.
-            if told.compact_revision > 0 and not has_keys(copy, revision):
-                return None
-        raise UnprovedError(
-            f"the copy differs from the member at revision {revision}: hash {found}, and"
-            f" the member says {told.hash}. Compare the members with `etcdctl endpoint hashkv"
-            " --cluster`"
-        )
-
-    return await asyncio.to_thread(compare)
-
-
-def _names(stores: Sequence[Store], say: Say) -> list[str]:
-    found: list[str] = []
-    in_any(stores, lambda store: found.extend(store.names()), say)
-    return found
+def _pack(packer: Packer, snapshot: Path, packed: Path) -> None:
+    """Pack the snapshot, and replace it by what that unpacks to."""
+    expected = sha256_of(snapshot)
+    with snapshot.open("rb") as source, packed.open("xb") as target:
+        packer.pack(source, target)
+    with packed.open("rb") as source, snapshot.open("wb") as target:
+        packer.unpacker().unpack(packed.name, source, target)
+    if sha256_of(snapshot) != expected:
+        raise UnprovedError("the packed backup does not unpack to the snapshot")
 
 
 def _store(
-    backup: Backup, snapshot: Path, stores: Sequence[Store], packer: Packer, say: Say
-) -> Backup:
-    packed = snapshot.with_name(backup.file + ".packed")
-    with snapshot.open("rb") as source, packed.open("xb") as target:
-        packer.pack(source, target)
+    backup: Backup, packed: Path, stores: Sequence[Store], say: Say
+) -> tuple[Backup, set[Store]]:
     backup = replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
-    manifest = snapshot.with_name(MANIFEST)
+    manifest = packed.with_name(MANIFEST)
     manifest.write_bytes(backup.manifest())
 
     def put(store: Store) -> None:
         put_proved(store, f"{backup.folder}/{backup.file}", packed)
         put_proved(store, f"{backup.folder}/{MANIFEST}", manifest)
 
-    in_any(stores, put, say)
-    packed.unlink()
-    return backup
-
-
-def sha256_of(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
-
-
-def put_proved(store: Store, name: str, path: Path) -> None:
-    """Store a file and read it back.
-
-    Raises:
-        StoreError: the store does not take it, or has something else now; then it was removed.
-    """
-    expected = sha256_of(path)  # before a store that hangs can outlive the file
-    store.put(name, path)
-    if digest_of(store, name) != expected:
-        store.remove(name)
-        raise StoreError(f"the store {store.url}: {name} came back damaged, and was removed")
+    return backup, in_any(stores, put, say)

@@ -1,10 +1,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from hashlib import sha256
 from pathlib import Path
 
-from kvorum.ops.backup.catalog import MANIFEST
-from kvorum.ops.backup.retention import ALWAYS_KEPT, remove_surplus, surplus
+import pytest
+
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.catalog import Backup, Segment, segment_name
+from kvorum.ops.backup.failing import MANIFEST
+from kvorum.ops.backup.retention import ALWAYS_KEPT, Retention, remove_surplus, surplus
 from kvorum.ops.backup.store import FolderStore
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
@@ -68,6 +73,71 @@ def test_a_clock_that_leaps_ahead_does_not_empty_the_store() -> None:
     assert gone == folders[:-ALWAYS_KEPT]
 
 
+def test_keep_and_thin_together_keep_what_either_keeps() -> None:
+    folders = every_half_hour(40)
+    by_count, by_age = (
+        surplus(folders, 28, thin=False, now=NOW),
+        surplus(folders, 0, thin=True, now=NOW),
+    )
+    assert set(surplus(folders, 28, thin=True, now=NOW)) == set(by_count) & set(by_age)
+
+
+def stored(
+    store: Path, name: str, lineage: str = "a", cluster: str = "1", reach: int = 0
+) -> Backup:
+    digest = sha256(b"").hexdigest()
+    backup = Backup(
+        folder=name,
+        file="full.db.zst",
+        cluster_id=cluster,
+        member="m",
+        revision=int(name[:6]),
+        compact_revision=-1,
+        time_ms=0,
+        size_bytes=0,
+        sha256=digest,
+        hash_kv=0,
+        format=2,
+        lineage=lineage,
+    )
+    (store / name).mkdir(exist_ok=True)
+    (store / name / backup.file).touch()
+    (store / name / MANIFEST).write_bytes(backup.manifest())
+    if reach:
+        segment = Segment(
+            name="",
+            first=2,
+            last=reach,
+            begin_ms=0,
+            end_ms=0,
+            sha256=digest[:32],
+            predecessor=digest[:12],
+        )
+        (store / name / segment_name(segment, ".zst")).touch()
+    return backup
+
+
+def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None:
+    names = [folder(number, HOUR) for number in range(1, 10)]
+    stored(tmp_path, names[0], "old", reach=99)  # it reaches furthest
+    stored(tmp_path, names[1], "old")
+    stored(tmp_path, names[2], "old")
+    for name in names[3:5]:
+        stored(tmp_path, name, "foreign", cluster="2")
+    newest = [stored(tmp_path, name) for name in names[5:]][-1]
+    gone = remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, {names[6]}, NOW)
+    assert gone == [names[1], names[5], names[7]]
+
+
+def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: Path) -> None:
+    good, damaged = (stored(tmp_path, folder(number, HOUR), "old") for number in (1, 2))
+    (tmp_path / damaged.folder / damaged.file).write_bytes(b"x")
+    newest = stored(tmp_path, folder(3, HOUR))
+    with pytest.raises(CorruptionError):
+        remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, (), NOW)
+    assert (tmp_path / good.folder / MANIFEST).exists()
+
+
 def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:
     names = {
         "old and half": folder(1, timedelta(days=3)),
@@ -80,9 +150,10 @@ def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
         (tmp_path / name / "full.db.zst").touch()
         if what in {"whole", "last"}:
-            (tmp_path / name / MANIFEST).touch()
+            newest = stored(tmp_path, name)
     (tmp_path / "somebody else's").touch()
-    assert remove_surplus(FolderStore(tmp_path), 1, thin=False, now=NOW) == [names["whole"]]
+    gone = remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, (), NOW)
+    assert gone == [names["whole"]]
     left = {path.name for path in tmp_path.iterdir()}
     assert left == {
         "somebody else's",

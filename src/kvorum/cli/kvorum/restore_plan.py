@@ -1,0 +1,119 @@
+"""Which data directories `kvorum restore` makes, from its flags and the backup's manifest."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from kvorum.cli.shared.cobra import Call
+from kvorum.clock import unix_ms
+from kvorum.cluster.urls import parse_initial_cluster
+from kvorum.datadir.inputs import open_input
+from kvorum.datadir.migrate import parse_target_version
+from kvorum.datadir.restore import RestoreOptions
+from kvorum.errors import ConfigError
+from kvorum.mvcc.revision import main_of
+from kvorum.ops.backup.catalog import STOCK, Backup
+from kvorum.ops.outcome import Say
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION, NEWEST_STOCK, Version, parse_version
+from kvorum.storage.buckets import KEY
+
+BUMP_REVISION = 1_000_000_000
+"""What Kubernetes' documentation suggests. It is too little for a second restore."""
+
+
+def stock_version(call: Call, backup: Backup | None, say: Say) -> Version | None:
+    """Return the version of stock etcd to make the directories for; None: for Kvorum."""
+    if text := call.text("for-stock"):
+        version = parse_target_version(text, lowest=Version(3, 4, 0))
+        if version > NEWEST_STOCK:
+            raise ConfigError(
+                f"--for-stock ends at {NEWEST_STOCK.short}; the next etcd starts on that too"
+            )
+        return version
+    if backup is None or not backup.implementation:
+        if call.on("kubernetes"):
+            say("the directories will be Kvorum's; if the members run stock etcd, add --for-stock")
+        return None
+    source = parse_version(backup.server_version).cluster
+    if source > DEFAULT_SERVER_VERSION:
+        say(f"a member of Kvorum needs --emulated-version={source.short} for this backup")
+    if backup.implementation != STOCK:
+        return None
+    version = min(max(source, Version(3, 4, 0)), NEWEST_STOCK.cluster)
+    if call.on("kubernetes"):  # Kvorum starts on such a directory too
+        say(f"the backup is of stock etcd, so --for-stock={version.short} applies")
+        return version
+    say(f"the backup is of stock etcd, which needs --for-stock={version.short}; this is for Kvorum")
+    return None
+
+
+def members(call: Call, backup: Backup | None, say: Say) -> list[RestoreOptions]:
+    """Return what is to be made. The snapshot is not known yet, nor the bump that it needs."""
+    folder, wal_dir = call.text("data-dir"), call.text("wal-dir")
+    given, kubernetes = call.flag_set.changed, call.on("kubernetes")
+    options = RestoreOptions(
+        snapshot=Path(),
+        data_dir=Path(folder),
+        wal_dir=Path(wal_dir) if wal_dir else None,
+        name=call.text("name"),
+        initial_cluster=call.text("initial-cluster"),
+        initial_cluster_token=call.text("initial-cluster-token"),
+        initial_advertise_peer_urls=call.text("initial-advertise-peer-urls"),
+        bump_revision=call.number("bump-revision") or (BUMP_REVISION if kubernetes else 0),
+        mark_compacted=call.on("mark-compacted") or kubernetes,
+    )
+    every_member = call.on("every-member")
+    recorded = backup.initial_cluster if backup else ""
+    if recorded and "initial-cluster" not in given and (kubernetes or every_member):
+        say(f"the members are those of the backup: --initial-cluster={recorded}")
+        options, peers = replace(options, initial_cluster=recorded), parse_initial_cluster(recorded)
+        every_member |= len(peers) > 1 and "name" not in given
+        name = options.name if "name" in given else next(iter(peers))
+        if name in peers and "initial-advertise-peer-urls" not in given:
+            options = replace(options, name=name, initial_advertise_peer_urls=",".join(peers[name]))
+    peers = parse_initial_cluster(options.initial_cluster)
+    if backup and backup.member_count not in {0, len(peers)}:
+        say(
+            f"warning: the backup is of {backup.member_count} members, and this makes a cluster of"
+            f" {len(peers)}. Copies of one directory do not form a cluster: see --every-member"
+        )
+    elif kubernetes and not recorded and "initial-cluster" not in given:
+        say("warning: this makes a cluster of one member; for more, see --every-member")
+    if not every_member:
+        if kubernetes and len(peers) > 1 and "bump-revision" not in given:
+            say(
+                "warning: all members need the same bump, so it is fixed. If this cluster was"
+                f" restored before, give each of them --bump-revision={_clock_revision()}"
+            )
+        return [options]
+    if wal_dir:
+        raise ConfigError("--wal-dir is of one member; with --every-member the logs are inside")
+    return [
+        replace(
+            options,
+            data_dir=options.data_dir / name,
+            name=name,
+            initial_advertise_peer_urls=",".join(urls),
+        )
+        for name, urls in peers.items()
+    ]
+
+
+def bump(call: Call, planned: list[RestoreOptions], snapshot: Path, revision: int) -> int:
+    """Return the `bump_revision` for all members of a restore of `revision`."""
+    amount = planned[0].bump_revision
+    if not amount:
+        return 0
+    is_whole = len(planned) == len(parse_initial_cluster(planned[0].initial_cluster))
+    if is_whole and "bump-revision" not in call.flag_set.changed and _clock_revision() > revision:
+        amount = _clock_revision() - revision
+    # It counts from the last row, and a compaction may have removed the newest rows.
+    with open_input(snapshot) as database:
+        last = database.last(KEY.name)
+    return amount + (revision - main_of(last[0]) if last else revision)
+
+
+def _clock_revision() -> int:
+    """The time in microseconds: beyond whatever any earlier restore and its writes reached."""
+    return unix_ms() * 1000

@@ -1,0 +1,150 @@
+"""One full backup that the service appends segments to, and its checks against the stores."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from kvorum.client import Client
+from kvorum.clock import monotonic_s
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.apart import apart
+from kvorum.ops.backup.catalog import (
+    PREDECESSOR_DIGITS,
+    REFUTED,
+    Backup,
+    read_catalog,
+    segment_name,
+)
+from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.fetching import check_files, fetch_full, fetch_segments
+from kvorum.ops.backup.mirroring import in_any, put_proved
+from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.sources import choose_members, hash_of, matches
+from kvorum.ops.backup.spool import Spooled
+from kvorum.ops.backup.store import Store
+from kvorum.ops.outcome import Say
+from kvorum.ops.view import look
+
+
+class Chain:
+    """A backup as the stores should have it.
+
+    Attributes:
+        reached: the last revision that was stored.
+        complete: the stores that have all of it, as far as is known.
+        until: a later backup takes over at this revision; None: this is the newest.
+        is_confirmed: the capture was seen to be of the same history, after the snapshot.
+        proved: the last revision at which the stored chain had a member's hash.
+    """
+
+    def __init__(
+        self, backup: Backup, stores: Sequence[Store], complete: set[Store], say: Say
+    ) -> None:
+        self.backup, self.complete = backup, complete
+        self._stores, self._say = stores, say
+        self.reached = self.proved = backup.revision
+        self.until: int | None = None
+        self.is_confirmed = False
+        self.taken_s = monotonic_s()
+        self.unpacked_bytes = 0
+        self._digest = backup.sha256
+        self._damaged: set[Store] = set()
+
+    async def append(self, spooled: Spooled, packer: Packer) -> None:
+        """Store the next segment. Raises StoreError."""
+        segment = replace(spooled.segment, predecessor=self._digest[:PREDECESSOR_DIGITS])
+        assert segment.first <= self.reached + 1 <= segment.last, (segment, self.reached)
+        self.complete &= await self._put(segment_name(segment, packer.suffix), spooled.path)
+        self.reached, self._digest = segment.last, segment.sha256
+        self.unpacked_bytes += spooled.unpacked_bytes
+
+    async def _put(self, name: str, path: Path) -> set[Store]:
+        def put(store: Store) -> None:
+            put_proved(store, f"{self.backup.folder}/{name}", path)
+
+        return await apart(in_any, self._stores, put, self._say)
+
+    async def audit(self) -> dict[Store, Backup]:
+        """List the chain in each store, and return those that have all of it.
+
+        Raises:
+            StoreError: no store can be listed.
+        """
+        found: dict[Store, Backup] = {}
+        reached = self.reached
+
+        def read(store: Store) -> None:
+            catalog = read_catalog(store, store.names(self.backup.folder))
+            for unusable in catalog.unusable:
+                if unusable.is_unreadable:  # the store may have gone down after the listing
+                    raise StoreError(unusable.reason)
+            for stored in catalog.backups:
+                if stored.newest >= reached and stored.sha256 == self.backup.sha256:
+                    found[store] = stored
+
+        await apart(in_any, self._stores, read, self._say)
+        intact = {store: stored for store, stored in found.items() if store not in self._damaged}
+        if self.reached == reached or not intact:
+            self.complete = set(intact)
+        return intact
+
+    async def verify(self, client: Client, unpacker: Unpacker, folder: Path) -> bool:
+        """Read the chain back from the stores, and compare it with the members' hashes.
+
+        Returns:
+            False if members reported a hash and none had that of the chain. A store with a damaged
+            file is taken out of `complete` for good.
+
+        Raises:
+            StoreError, WireError, OperationError: it could not be done.
+        """
+        stored = await self.audit()
+        revision = min((one.newest for one in stored.values()), default=self.reached)
+        compacted = self.backup.compact_revision
+        first, *others = choose_members(await look(client))
+        # Before the download: the revision may be compacted during it.
+        told = await hash_of(client, first, revision, compacted)
+        with TemporaryDirectory(dir=folder, ignore_cleanup_errors=True) as place:
+            full, changes = Path(place, "full.db"), Path(place, "changes")
+            if not await self._read_back(stored, unpacker, full, changes):
+                return True
+            verdict = await matches(told, full, changes, revision)
+            for member in others if verdict is False else ():
+                told = await hash_of(client, member, revision, compacted)
+                verdict = verdict or bool(await matches(told, full, changes, revision))
+        if verdict:
+            self.proved = revision
+        return verdict is not False
+
+    async def _read_back(
+        self, stored: dict[Store, Backup], unpacker: Unpacker, full: Path, changes: Path
+    ) -> bool:
+        """Unpack the chain from one store and check the others. Return whether one is intact."""
+        is_unpacked = False
+        for store, backup in stored.items():
+            try:
+                if is_unpacked:
+                    await apart(check_files, store, backup)
+                    continue
+                await apart(fetch_full, store, backup, unpacker, full)
+                await apart(fetch_segments, store, backup, backup.segments, unpacker, changes)
+                is_unpacked = True
+            except CorruptionError as error:
+                self._say(str(error))
+                self._damaged.add(store)
+                self.complete.discard(store)
+        return is_unpacked
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether some store has a damaged file of it."""
+        return bool(self._damaged)
+
+    async def refute(self, folder: Path) -> None:
+        """Mark the segments that no hash has confirmed, so that nobody restores them."""
+        marker = folder / "refuted"
+        marker.write_text("The later segments did not have the hash of any member.\n")
+        await self._put(f"{REFUTED}{self.proved}", marker)

@@ -1,0 +1,130 @@
+"""Lineages: the backups of one history of one cluster.
+
+A revision number means something only within a lineage. A full backup joins one if the joint can be
+verified: the cluster id is the same, neither the revision, the Raft offset (`position`) nor the
+compaction revision went back, no witness differs, and at least one is still there. Witnesses are
+checksums of a snapshot's newest rows, which a restore undoes, and of its oldest live rows, which
+tend to survive compactions.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from kvorum.datadir.hashkv import live_rows
+from kvorum.mvcc.keyvalue import without_value
+from kvorum.mvcc.revision import main_of, row_key
+from kvorum.ops.backup.catalog import FORMAT, Backup
+from kvorum.ops.backup.packing import ENCRYPTED
+from kvorum.ops.backup.position import Position
+from kvorum.storage.buckets import KEY
+from kvorum.storage.files import DatabaseFile
+
+WITNESSES_MAX: Final = 32
+"""Of each kind."""
+
+Span = tuple[int, int]
+"""First and last revision."""
+
+
+@dataclass(frozen=True, slots=True)
+class Lineage:
+    """One or more backups, oldest first."""
+
+    backups: Sequence[Backup]
+
+    @property
+    def id(self) -> str:
+        return self.last.lineage
+
+    @property
+    def last(self) -> Backup:
+        return self.backups[-1]
+
+    @property
+    def newest(self) -> int:
+        """The last revision that can be restored."""
+        return max(one.newest for one in self.backups)
+
+    @property
+    def newest_known(self) -> int:
+        """The last revision that a file has, whether it can be restored or not."""
+        stranded = (segment.last for one in self.backups for segment in one.stranded)
+        return max(self.newest, *stranded, 0)
+
+    @property
+    def ranges(self) -> list[Span]:
+        """The revisions that can be restored."""
+        merged: list[Span] = []
+        for first, last in sorted((one.oldest, one.newest) for one in self.backups):
+            if merged and first <= merged[-1][1] + 1:
+                merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
+            else:
+                merged.append((first, last))
+        return merged
+
+    @property
+    def gaps(self) -> list[Span]:
+        """The revisions between and after the ranges that existed and cannot be restored."""
+        ranges = self.ranges
+        starts = [*(first for first, _ in ranges[1:]), self.newest_known + 1]
+        between = ((end + 1, start - 1) for (_, end), start in zip(ranges, starts, strict=True))
+        return [(first, last) for first, last in between if first <= last]
+
+
+def lineages_of(backups: Iterable[Backup]) -> list[Lineage]:
+    """Group backups, given oldest first. The lineage of the newest backup comes last."""
+    grouped: dict[str, list[Backup]] = {}
+    for backup in backups:
+        grouped[backup.lineage] = [*grouped.pop(backup.lineage, ()), backup]
+    return [Lineage(found) for found in grouped.values()]
+
+
+def spans_text(spans: Iterable[Span]) -> str:
+    return ", ".join(f"{first}-{last}" if first < last else str(first) for first, last in spans)
+
+
+def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
+    """Return the snapshot's witnesses, by row key in hex; none if no key is alive."""
+    rows = list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
+    if rows:
+        first = max(backup.revision - WITNESSES_MAX, backup.compact_revision, 0) + 1
+        rows += map(row_key, range(first, backup.revision + 1))
+    found = ((row, _witness(snapshot, row, backup)) for row in rows)
+    return {row.hex(): checksum for row, checksum in found if checksum is not None}
+
+
+def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
+    stored = snapshot.get(KEY.name, row)
+    if stored is None:
+        return None
+    # The manifest is not encrypted: it must not help to guess a value.
+    return zlib.crc32(without_value(stored) if backup.file.endswith(ENCRYPTED) else stored) & 0xFFFF
+
+
+def divergence(
+    lineage: Lineage, position: Position, new: Backup, snapshot: DatabaseFile, is_watched: bool
+) -> str:
+    """Say why a new full backup does not continue a lineage; empty if it does.
+
+    `is_watched`: a watch has seen every revision since, so no witness has to survive.
+    """
+    last = lineage.last
+    if last.format < FORMAT:
+        return "its backups have format 1, which records too little to verify the joint"
+    if reason := position.divergence(last.cluster_id, lineage.newest_known, last.raft_offset):
+        return reason
+    if new.compact_revision < last.compact_revision:
+        return "the compaction revision went back"
+    is_confirmed = is_watched or not last.witnesses
+    for text, expected in last.witnesses.items():
+        row = bytes.fromhex(text)
+        found = _witness(snapshot, row, last)
+        if found != expected and (found is not None or main_of(row) > new.compact_revision):
+            return f"revision {main_of(row)} is not the one that was backed up"
+        is_confirmed |= found == expected
+    return "" if is_confirmed else "the keys that could verify the joint were all compacted away"

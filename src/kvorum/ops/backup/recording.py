@@ -1,0 +1,269 @@
+"""One unbroken recording of a cluster: a capture, and the full backups whose chains it feeds.
+
+The watch is open before a full backup begins, and the spool keeps what comes meanwhile. So each
+chain starts at its own snapshot, and the previous chain goes on until it reaches that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final
+
+from kvorum.client import Client
+from kvorum.clock import monotonic_s
+from kvorum.errors import KvorumError
+from kvorum.ops.backup.capture import BrokenChainError, Capture, DivergedError
+from kvorum.ops.backup.chain import Chain
+from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.lease_ttls import LeaseTtls
+from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.spool import Pace, Spool
+from kvorum.ops.backup.store import Store
+from kvorum.ops.backup.taking import Taken
+from kvorum.ops.backup.tasks import Backoff, first_of
+
+OPEN_S_MAX: Final = 10.0
+"""A full backup waits so long for the watch. Without a quorum it is taken all the same."""
+CHANGES_BYTES_MAX: Final = 1 << 30
+"""With more in its chain a restore would take long, so a new full backup is due."""
+AUDIT_S: Final = 10.0
+"""How often the newest chain is looked up in the stores."""
+POLL_S: Final = 0.05
+
+
+class Recording:
+    """Stores every revision until the capture breaks.
+
+    Attributes:
+        chains: the newest last.
+        broken: why the capture has ended; None while it runs.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        stores: Sequence[Store],
+        packer: Packer,
+        pace: Pace,
+        workplace: Path,
+        figures: Figures,
+    ) -> None:
+        self._client, self._stores, self._packer = client, stores, packer
+        self._pace, self._figures = pace, figures
+        self._folder = Path(mkdtemp(dir=workplace))
+        self._leases = LeaseTtls(client, figures)
+        self._spool = Spool(self._folder, packer, self._leases, pace, figures)
+        self._capture = Capture(client, self._spool, pace.period_s, figures)
+        self.chains: list[Chain] = []
+        self.broken: BrokenChainError | None = None
+        self._pinned: int | None = None
+        """Segments after this revision stay in the spool for a full backup that is being taken."""
+        self._stopping = asyncio.Event()
+        self._is_stopped = False
+
+    async def run(self) -> None:
+        """Work until cancelled. A broken capture does not end it: what was read is still stored."""
+        try:
+            work = self._leases.run(), self._spool.run(), self._run_upload(), self._run_checks()
+            await first_of(self._run_capture(), *work)
+        finally:
+            shutil.rmtree(self._folder, ignore_errors=True)
+
+    # For the service.
+
+    @property
+    def wants_full(self) -> bool:
+        """Whether a full backup is needed before the schedule asks for one."""
+        if not self.chains:
+            return True
+        return self.chains[-1].is_damaged or self.chains[-1].unpacked_bytes > CHANGES_BYTES_MAX
+
+    @property
+    def lineage(self) -> str:
+        """The lineage that the watch has continued without a break; empty if there is none."""
+        confirmed = [one for one in self.chains if one.is_confirmed and self.broken is None]
+        return confirmed[-1].backup.lineage if confirmed else ""
+
+    async def wait_open(self) -> None:
+        with suppress(TimeoutError):
+            opened = self._spool.wait_for(lambda: self._capture.connections or self.broken)
+            await asyncio.wait_for(opened, OPEN_S_MAX)
+
+    @contextmanager
+    def pinned(self) -> Iterator[None]:
+        """Keep what is captured from now on, for a full backup that `attach` gets in the block."""
+        self._pinned = self._capture.revision
+        try:
+            yield
+        finally:
+            self._pinned = None
+
+    def attach(self, taken: Taken) -> None:
+        """Continue a new full backup from now on."""
+        chain = Chain(taken.backup, self._stores, taken.stores, self._figures.say)
+        if self.chains:
+            self.chains[-1].until = taken.backup.revision
+        else:
+            self._figures.complete_s, self._figures.covered_revision = taken.position.asked_s, 0
+        self.chains.append(chain)
+        self._figures.proved_revision = chain.proved
+        self._capture.poll_soon()
+        self._report()
+
+    async def catch_up(self) -> None:
+        """Return when everything acknowledged before the call has been captured."""
+        asked_s, capture = monotonic_s(), self._capture
+        capture.poll_soon()
+        await self._spool.wait_for(lambda: self._is_polled_since(asked_s) or self.broken)
+        if self.broken is None and capture.position is not None:
+            wanted = capture.position.revision
+            while capture.revision < wanted and self.broken is None:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)  # a notification for each revision would cost more
+
+    async def flush(self) -> None:
+        """Stop capturing, and return when all that was captured is stored."""
+        self._stopping.set()
+        await self._spool.wait_for(lambda: self._is_stopped)
+        self._spool.close_segment()
+        await self._spool.wait_for(
+            lambda: all(self._is_finished(one) for one in self.chains if one.is_confirmed)
+        )
+
+    async def audit(self) -> None:
+        """Give the newest chain up if no store has all of it. Raises StoreError."""
+        if self.chains and not await (chain := self.chains[-1]).audit():
+            self._drop(chain, f"no store has all of {chain.backup.folder} any more")
+
+    # Capturing and storing.
+
+    async def _run_capture(self) -> None:
+        try:
+            await first_of(self._capture.run(), self._stopping.wait())
+        except BrokenChainError as error:
+            self._break(error)
+        self._is_stopped = True
+        self._spool.notify()
+        await asyncio.Future()  # the others go on
+
+    def _break(self, error: BrokenChainError) -> None:
+        self.broken = self.broken or error
+        self._stopping.set()
+        self._report()
+
+    def _is_polled_since(self, moment_s: float) -> bool:
+        position = self._capture.position
+        return position is not None and position.asked_s >= moment_s
+
+    def _is_finished(self, chain: Chain) -> bool:
+        return chain.reached >= min(chain.until or self._capture.revision, self._capture.revision)
+
+    def _confirm(self, chain: Chain) -> None:
+        """Let a chain have segments once the capture is known to continue its snapshot."""
+        capture, backup = self._capture, chain.backup
+        if self.broken or not capture.first or not self._is_polled_since(chain.taken_s):
+            return
+        assert capture.position is not None
+        if why := capture.position.divergence(
+            backup.cluster_id, backup.revision, backup.raft_offset
+        ):
+            self._break(DivergedError(why))
+        elif max(self._spool.released, capture.first - 1) > backup.revision:
+            self._break(BrokenChainError(f"revision {backup.revision + 1} was not captured"))
+        else:
+            chain.is_confirmed = True
+
+    def _next(self) -> Chain | None:
+        """Bring the bookkeeping up to date, and return a chain for which a segment waits."""
+        for chain in self.chains:
+            if not chain.is_confirmed:
+                self._confirm(chain)
+        self.chains = [one for one in self.chains if one.until is None or one.reached < one.until]
+        needed = [one.reached for one in self.chains]
+        needed += [] if self._pinned is None else [self._pinned]
+        self._spool.release(min(needed, default=self._capture.revision))
+        self._report()
+        waiting = (one for one in self.chains if self._spool.after(one.reached))
+        return next((one for one in waiting if one.is_confirmed), None)
+
+    async def _run_upload(self) -> None:
+        backoff, figures = Backoff(), self._figures
+        while True:
+            await self._spool.wait_for(self._next)
+            chain = self._next()
+            assert chain is not None
+            spooled = self._spool.after(chain.reached)
+            assert spooled is not None
+            try:
+                await chain.append(spooled, self._packer)
+            except (KvorumError, OSError) as error:
+                figures.failed("segment", f"{error}; trying again")
+                await backoff.wait()
+                continue
+            backoff.reset()
+            figures.succeeded("segment")
+            figures.pieces_total += 1
+            figures.pieces_size_bytes_total += spooled.size_bytes
+            self._spool.notify()
+
+    def _report(self) -> None:
+        """Publish what can be restored now."""
+        figures, polls = self._figures, self._capture.polls
+        intact = [one for one in self.chains if one.complete]
+        figures.is_restorable = bool(intact) and self.broken is None
+        figures.stores_differ |= any(len(one.complete) < len(self._stores) for one in self.chains)
+        if intact:
+            figures.covered_revision = max(
+                figures.covered_revision, *(one.reached for one in intact)
+            )
+            confirmed = max((one.reached for one in intact if one.is_confirmed), default=0)
+            while polls and polls[0][1] <= confirmed:
+                figures.complete_s = max(figures.complete_s, polls.popleft()[0])
+
+    # Checking the stores.
+
+    async def _run_checks(self) -> None:
+        verified_s, connections = monotonic_s(), 1
+        while True:
+            await asyncio.sleep(min(AUDIT_S, max(self._pace.prove_s, self._pace.period_s)))
+            # After a reconnect, a hash proves the joint.
+            is_due = self._capture.connections > connections
+            is_due |= monotonic_s() - verified_s >= self._pace.prove_s
+            try:
+                await self.audit()
+                if is_due and self.chains and self.chains[-1].is_confirmed:
+                    connections = max(self._capture.connections, 1)
+                    await self._verify(self.chains[-1])
+                    verified_s = monotonic_s()
+            except (KvorumError, OSError) as error:
+                self._figures.failed("check", f"the stored backup was not verified: {error}")
+            else:
+                self._figures.succeeded("check")
+            self._spool.notify()
+
+    async def _verify(self, chain: Chain) -> None:
+        if await chain.verify(self._client, self._packer.unpacker(), self._folder):
+            self._figures.proved_revision = max(self._figures.proved_revision, chain.proved)
+            if chain.is_damaged and not chain.complete:
+                self._drop(chain, f"{chain.backup.folder} is damaged")
+            return
+        # Hashes of another history would say nothing about these segments.
+        await self.catch_up()
+        if self.broken is None:
+            await chain.refute(self._folder)
+            text = f"the segments after revision {chain.proved} do not have the members' hash"
+            self._drop(chain, text)
+            self._break(BrokenChainError(text))
+
+    def _drop(self, chain: Chain, reason: str) -> None:
+        if chain in self.chains:
+            self._figures.failed("full", f"{reason}; a new full backup is needed")
+            if chain.until is None:
+                self.chains, self._figures.covered_revision = [], 0
+            else:
+                self.chains.remove(chain)
+            self._report()

@@ -1,0 +1,175 @@
+"""Cuts captured revisions into segments, and keeps these on disk until a store has them.
+
+The spool is bounded. When it is full the watch is not read, and the member keeps the history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from kvorum.clock import unix_ms
+from kvorum.datadir.changes import KEY_KIND, encode, encode_time
+from kvorum.mvcc.keyvalue import encode_tombstone
+from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
+from kvorum.ops.backup.catalog import SHA_DIGITS, Segment
+from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.lease_ttls import LeaseTtls
+from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.tasks import Backoff
+from kvorum.proto.kv_pb2 import Event
+
+MEMORY_BYTES_MAX: Final = 32 << 20
+"""Of segments that wait to be packed."""
+DISK_BYTES_MAX: Final = 1 << 30
+SEGMENTS_MAX: Final = 20_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pace:
+    """How changes are cut into segments, and how often the stored chain is verified."""
+
+    period_s: float
+    size_bytes_max: int
+    prove_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Spooled:
+    """A packed segment. It gets its name and predecessor when it joins a chain."""
+
+    segment: Segment
+    path: Path
+    size_bytes: int
+    unpacked_bytes: int
+
+
+@dataclass(slots=True)
+class _Unpacked:
+    first: int
+    begin_ms: int
+    last: int = 0
+    end_ms: int = 0
+    content: bytearray = field(default_factory=bytearray)
+    leases: set[int] = field(default_factory=set)
+
+
+class Spool:
+    """Takes revisions in order, and has them as `segments` a period later.
+
+    It is also where the tasks of one recording wait for each other: see `wait_for`.
+    """
+
+    def __init__(
+        self, folder: Path, packer: Packer, leases: LeaseTtls, pace: Pace, figures: Figures
+    ) -> None:
+        self._folder, self._packer, self._leases = folder, packer, leases
+        self._pace, self._figures = pace, figures
+        self.segments: deque[Spooled] = deque()
+        self.released = 0
+        """The last revision that has left the spool."""
+        self._open: _Unpacked | None = None
+        self._closed: deque[_Unpacked] = deque()
+        self._memory_bytes = self._disk_bytes = self._newest_ms = 0
+        self._changed = asyncio.Event()
+
+    def notify(self) -> None:
+        """Make those who wait test their conditions again."""
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def wait_for(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            await self._changed.wait()
+
+    @property
+    def is_full(self) -> bool:
+        return (
+            self._memory_bytes > MEMORY_BYTES_MAX
+            or self._disk_bytes > DISK_BYTES_MAX
+            or len(self.segments) + len(self._closed) > SEGMENTS_MAX
+        )
+
+    def add(self, revision: int, events: Sequence[Event]) -> None:
+        """Append the events of one revision, as rows of the database."""
+        now_ms = self._newest_ms = max(self._newest_ms, unix_ms())  # a clock may be set back
+        unpacked = self._open = self._open or _Unpacked(revision, now_ms)
+        if now_ms != unpacked.end_ms:
+            unpacked.content += encode_time(now_ms)
+        unpacked.last, unpacked.end_ms = revision, now_ms
+        for sub, event in enumerate(events):
+            row, pair = row_key(revision, sub), event.kv
+            if event.type == Event.DELETE:
+                self._leases.note_delete()
+                row, stored = row + TOMBSTONE_MARK, encode_tombstone(pair.key)
+            else:
+                stored = pair.SerializeToString()
+                if pair.lease:
+                    unpacked.leases.add(pair.lease)
+                    self._leases.want(pair.lease)
+            unpacked.content += encode(KEY_KIND, row, stored)
+        if len(unpacked.content) >= self._pace.size_bytes_max:
+            self.close_segment()
+
+    def close_segment(self) -> None:
+        """End the segment that is being filled."""
+        if self._open is not None:
+            self._closed.append(self._open)
+            self._memory_bytes += len(self._open.content)
+            self._open = None
+            self.notify()
+
+    async def run(self) -> None:
+        """Pack segments until cancelled."""
+        backoff = Backoff()
+        while True:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self.wait_for(lambda: self._closed), self._pace.period_s)
+            if not self._closed:
+                self.close_segment()
+                continue
+            unpacked = self._closed[0]
+            content = bytes(unpacked.content) + await self._leases.records(unpacked.leases)
+            try:
+                spooled = await asyncio.to_thread(self._pack, unpacked, content)
+            except OSError as error:
+                self._figures.failed("spool", f"--work-dir: {error.strerror}; trying again")
+                await backoff.wait()
+                continue
+            self._figures.succeeded("spool")
+            self._memory_bytes -= len(self._closed.popleft().content)
+            self._disk_bytes += spooled.size_bytes
+            self.segments.append(spooled)
+            self.notify()
+
+    def _pack(self, unpacked: _Unpacked, content: bytes) -> Spooled:
+        packed, path = self._packer.pack_bytes(content), self._folder / f"{unpacked.first}.segment"
+        path.write_bytes(packed)
+        segment = Segment(
+            name="",
+            first=unpacked.first,
+            last=unpacked.last,
+            begin_ms=unpacked.begin_ms,
+            end_ms=unpacked.end_ms,
+            sha256=sha256(packed).hexdigest()[:SHA_DIGITS],
+        )
+        return Spooled(segment, path, len(packed), len(content))
+
+    def after(self, revision: int) -> Spooled | None:
+        """Return the first segment that goes beyond a revision."""
+        return next((one for one in self.segments if one.segment.last > revision), None)
+
+    def release(self, revision: int) -> None:
+        """Remove the segments that end at or before a revision."""
+        while self.segments and self.segments[0].segment.last <= revision:
+            spooled = self.segments.popleft()
+            spooled.path.unlink(missing_ok=True)
+            self._disk_bytes -= spooled.size_bytes
+            self.released = spooled.segment.last
+            self.notify()

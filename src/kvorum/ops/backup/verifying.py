@@ -1,0 +1,66 @@
+"""`kvorum backup --verify`: reads every file of a store, and finds what can be restored."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.catalog import Backup, Catalog, Unusable, read_catalog
+from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.fetching import download, fetch_full, fetch_segments
+from kvorum.ops.backup.packing import Unpacker
+from kvorum.ops.backup.store import Store
+from kvorum.ops.outcome import Say
+
+
+@dataclass(frozen=True, slots=True)
+class Verified:
+    """A store after all its files were read."""
+
+    catalog: Catalog
+    """Without what is damaged."""
+    damage: list[str]
+    """What is wrong with segments. Full backups that are damaged are in `catalog.unusable`."""
+    not_decrypted: list[str]
+    """Backups of which only the checksums were checked."""
+
+
+def verify_store(store: Store, unpacker: Unpacker, folder: Path, say: Say) -> Verified:
+    """Check each file's checksum and, unless it is encrypted and there is no key, its content.
+
+    Raises:
+        StoreError: the store cannot be listed.
+        ConfigError: a backup is encrypted for another key than the given ones.
+    """
+    listed = read_catalog(store)
+    backups, unusable, damage = [], list(listed.unusable), list[str]()
+    for backup in listed.backups:
+        say(f"verifying {backup.folder} and {len(backup.segments)} segments")
+        try:
+            backups.append(_verify(store, backup, unpacker, folder / "file", damage))
+        except (StoreError, CorruptionError) as error:
+            unusable.append(Unusable(backup.folder, str(error), backup.newest_ms))
+    not_decrypted = [one.folder for one in backups if not unpacker.can_try(one.file)]
+    return Verified(Catalog(backups, unusable), damage, not_decrypted)
+
+
+def _verify(
+    store: Store, backup: Backup, unpacker: Unpacker, path: Path, damage: list[str]
+) -> Backup:
+    """Return the backup up to its first damaged segment."""
+    unpacks = unpacker.can_try(backup.file)
+    if unpacks:
+        fetch_full(store, backup, unpacker, path)
+    else:
+        download(store, f"{backup.folder}/{backup.file}", backup.sha256, None)
+    for segment in backup.segments:
+        try:
+            if unpacks:
+                fetch_segments(store, backup, [segment], unpacker, path)
+            else:
+                download(store, f"{backup.folder}/{segment.name}", segment.sha256, None)
+        except (StoreError, CorruptionError) as error:
+            damage.append(str(error))
+            return backup.ending_before(segment)
+    return backup

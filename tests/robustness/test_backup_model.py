@@ -1,0 +1,405 @@
+"""The life cycle of a backup store under random actions, against a model of each history.
+
+Whatever the store offers is restored and equals the model at that revision; whatever it does not
+offer is refused. While the service runs, no compaction loses a revision. The seed fixes the
+actions, but not their timing.
+"""
+
+import itertools
+import shutil
+import signal
+import tempfile
+from collections import Counter
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvorum.clock import unix_ms
+from kvorum.datadir.changes import LEASE_TTL_S
+from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.inputs import open_input
+from kvorum.errors import KvorumError
+from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.revision import is_tombstone
+from kvorum.ops.backup.catalog import read_catalog
+from kvorum.ops.backup.lineage import lineages_of
+from kvorum.ops.backup.packing import Unpacker
+from kvorum.ops.backup.store import FolderStore
+from kvorum.ops.backup.verifying import verify_store
+from kvorum.ops.restore import Goal, assemble, choose_backups
+from kvorum.proto.lease_pb2 import Lease
+from tests.cluster import start_member, wait_for
+from tests.random_requests import Connection
+from tests.runbook.backing_up import backup_service
+from tests.runbook.operating import answer_of, kvorum
+from tests.seeds import seeds
+
+STEPS = 14
+STEADY_S = 120.0
+SAMPLES = 6
+KEYS = [b"key%d" % number for number in range(8)]
+
+
+def quiet(_):
+    pass
+
+
+@dataclass
+class History:
+    """One history of one cluster: `states[revision][key]` is value, create, mod, version, lease."""
+
+    cluster_id: str
+    begun_ms: int
+    states: dict = field(default_factory=lambda: {1: {}})
+    ttls: dict = field(default_factory=dict)
+    alive: set = field(default_factory=set)
+    recorded: set = field(default_factory=set)
+    """Leases that are alive, and whose TTL the service has had time to store."""
+    compacted: int = 0
+
+    @property
+    def revision(self):
+        return max(self.states)
+
+    def apply(self, revision, puts=(), deletes=()):
+        keys = {key: one for key, one in self.states[self.revision].items() if key not in deletes}
+        for put in puts:
+            _, created, _, version, _ = keys.get(put["key"], (b"", revision, 0, 0, 0))
+            keys[put["key"]] = (put["value"], created, revision, version + 1, put["lease"])
+        if keys != self.states[self.revision]:
+            assert revision == self.revision + 1
+            self.states[revision] = keys
+
+
+def contents_of(snapshot):
+    """The revision, the keys and the lease TTLs that a member started on a snapshot has."""
+    keys = {}
+    with open_input(snapshot) as database:
+        for row, stored in itertools.chain.from_iterable(database.rows(b"key")):
+            kv = parse(stored)
+            keys[kv.key] = (kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+            if is_tombstone(row) or not kv.key:
+                del keys[kv.key]
+        rows = itertools.chain.from_iterable(database.rows(b"lease"))
+        ttls = {(lease := Lease.FromString(row)).ID: lease.TTL for _, row in rows}
+        return newest_revision(database, compact_revision(database)), keys, ttls
+
+
+class Site:
+    """A cluster of one member, and the model of its present history."""
+
+    def __init__(self, world, *flags):
+        self.world, self.random = world, world.random
+        self.server = world.stack.enter_context(start_member(world.kind, *flags))
+        self.begin()
+
+    def begin(self, **inherited):
+        self.member = self.world.stack.enter_context(Connection(self.server))
+        cluster_id = f"{self.member.call('Status').header.cluster_id:x}"
+        begun_ms = inherited.pop("begun_ms", 0)
+        self.history = History(cluster_id, begun_ms, **inherited)
+        self.world.histories.append(self.history)
+
+    def put(self):
+        history, random = self.history, self.random
+        if random.random() < 0.1:
+            lease_id, ttl = next(self.world.numbers), random.randrange(3600, 7200)
+            self.member.call("LeaseGrant", ID=lease_id, TTL=ttl)
+            history.ttls[lease_id] = ttl
+            history.alive.add(lease_id)
+        lease = random.choice([0, 0, *sorted(history.alive)[-2:]])
+        value = b"%d" % next(self.world.numbers)
+        return {"key": random.choice(KEYS), "value": value, "lease": lease}
+
+    def write(self):
+        history, random = self.history, self.random
+        kind = random.choices(("put", "delete", "txn", "revoke"), (5, 3, 3, 1))[0]
+        if kind == "revoke" and history.alive:
+            lease_id = random.choice(sorted(history.alive))
+            history.alive.remove(lease_id)
+            history.recorded.discard(lease_id)
+            gone = [
+                key for key, one in history.states[history.revision].items() if one[4] == lease_id
+            ]
+            history.apply(self.member.call("LeaseRevoke", ID=lease_id).header.revision, (), gone)
+            return
+        puts = [] if kind == "delete" else [self.put()]
+        others = [key for key in KEYS if not puts or key != puts[0]["key"]]
+        deletes = [] if kind == "put" else random.sample(others, random.randint(1, 2))
+        operations = [{"request_delete_range": {"key": key}} for key in deletes]
+        operations += [{"request_put": put} for put in puts]
+        random.shuffle(operations)
+        history.apply(self.member.call("Txn", success=operations).header.revision, puts, deletes)
+
+    def burst(self):
+        for _ in range(self.random.randint(1, 25)):
+            self.write()
+            if self.random.random() < 0.15 and self.history.compacted < self.history.revision:
+                self.history.compacted = self.history.revision
+                self.member.call("Compact", revision=self.history.revision, physical=True)
+
+
+class World:
+    def __init__(self, seed, kind, folder, stack):
+        self.random, self.kind, self.folder, self.stack = Random(seed), kind, folder, stack
+        self.path = folder / "store"
+        self.path.mkdir()
+        self.store = FolderStore(self.path)
+        self.histories, self.numbers = [], itertools.count(1)
+        self.site, self.other = Site(self), None
+        self.is_damaged = False
+        self.counts = Counter()
+        self._service_stack, self.service = stack.enter_context(ExitStack()), None
+        self.start_service()
+
+    def start_service(self):
+        flags = [f"--endpoints={self.site.server.target}", "--prove-interval=1s"]
+        flags += self.random.choice(([], [], ["--keep=2"], ["--changes-size-bytes=300"]))
+        running = backup_service(str(self.path), *flags, log=self.folder / "service.log")
+        self.service = self._service_stack.enter_context(running)
+
+    def history_of(self, backup):
+        own = [one for one in self.histories if one.cluster_id == backup.cluster_id]
+        return [one for one in own if one.begun_ms <= backup.time_ms][-1]
+
+    def offered(self):
+        """A listing cannot see damage inside a file; a verification can."""
+        if not self.is_damaged:
+            return read_catalog(self.store)
+        with tempfile.TemporaryDirectory(dir=self.folder) as place:
+            return verify_store(self.store, Unpacker(), Path(place), quiet).catalog
+
+    def chains(self):
+        found = self.offered().backups
+        return [one for one in found if one.segments and self.history_of(one) is self.site.history]
+
+    def wait_steady(self):
+        """Return when the service stores segments of the present history in an intact chain."""
+        history, begun = self.site.history, self.site.history.revision
+
+        def is_steady():
+            assert self.service.poll() is None
+            if any(one.newest > begun for one in self.chains()):
+                return True
+            self.site.write()
+            return None
+
+        wait_for(is_steady, STEADY_S, "the service does not recover", pause_s=0.3)
+        return history.revision
+
+    def wait_lossless(self, first):
+        history = self.site.history
+        wanted = set(range(first, history.revision + 1))
+
+        def is_offered():
+            spans = (range(one.oldest, one.newest + 1) for one in self.chains())
+            return wanted.issubset(itertools.chain(*spans)) or None
+
+        wait_for(
+            is_offered, STEADY_S / 2, f"revisions {first} to {history.revision} are not offered"
+        )
+        self.counts["revisions under compaction"] += len(wanted)
+        used = {one[4] for revision in wanted for one in history.states[revision].values()}
+        history.recorded |= used & history.alive
+
+    # Actions.
+
+    def traffic(self):
+        first = self.wait_steady()
+        self.site.burst()
+        self.wait_lossless(first)
+
+    def store_outage(self):
+        first, away = self.wait_steady(), self.folder / "away"
+        self.path.rename(away)
+        self.site.burst()
+        away.rename(self.path)
+        self.wait_lossless(first)
+
+    def kill_service(self):
+        self.site.burst()
+        self._service_stack.close()
+        if self.random.random() < 0.5:
+            self.site.burst()
+        self.start_service()
+
+    @contextmanager
+    def paused(self):
+        self.service.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.service.send_signal(signal.SIGCONT)
+
+    def restart_member(self):
+        with self.paused():
+            self.site.server.kill9()
+            self.site.server.restart()
+            self.site.member = self.stack.enter_context(Connection(self.site.server))
+            self.site.burst()
+
+    def wipe_member(self):
+        self.replace_history(lambda: {})
+
+    def restore_cluster(self):
+        self.wait_steady()
+
+        def restore():
+            backup = self.random.choice(self.chains() or [None])
+            if backup is None:
+                return {}
+            old, server = self.site.history, self.site.server
+            revision = self.random.randint(backup.revision, backup.newest)
+            token = self.random.choice(("etcd-cluster", f"restored{next(self.numbers)}"))
+            answer_of(
+                "restore", f"--store={self.path}", f"--backup={backup.folder}",
+                f"--to-revision={revision}", f"--data-dir={server.data_dir}", "--name=m1",
+                f"--initial-cluster=m1={server.peer_url}", f"--initial-cluster-token={token}",
+                f"--initial-advertise-peer-urls={server.peer_url}",
+                *([f"--for-stock={self.kind[5:]}"] if self.kind != "kvorum" else []),
+            )  # fmt: skip
+            states = {number: old.states[number] for number in range(1, revision + 1)}
+            # Leases whose TTL was not recorded would expire under the test.
+            alive = {one[4] for one in states[revision].values()} - {0}
+            return {"states": states, "ttls": old.ttls, "alive": alive, "compacted": revision}
+
+        self.replace_history(restore)
+
+    def replace_history(self, make_directory):
+        """The service is paused, so that the new history may pass the old revision unseen."""
+        site, reached = self.site, self.site.history.revision
+        with self.paused():
+            site.server.kill9()
+            shutil.rmtree(site.server.data_dir)
+            begun_ms, inherited = unix_ms(), make_directory()
+            site.server.restart()
+            site.begin(begun_ms=begun_ms, **inherited)
+            history = site.history
+            for lease_id in sorted(history.alive):
+                keys = history.states[history.revision]
+                gone = [key for key, one in keys.items() if one[4] == lease_id]
+                history.apply(
+                    site.member.call("LeaseRevoke", ID=lease_id).header.revision, (), gone
+                )
+            history.alive.clear()
+            while history.revision <= reached and self.random.random() < 0.99:
+                site.write()
+
+    def back_up_once(self):
+        if self.random.random() < 0.5:
+            site = self.other = self.other or Site(self, "--initial-cluster-token=other")
+            site.burst()
+        else:
+            site = self.site
+        before = lineages_of(read_catalog(self.store).backups)
+        self._service_stack.close()  # else its lock forbids retention
+        done = kvorum(
+            "backup",
+            "--once",
+            "--keep=1",
+            f"--store={self.path}",
+            f"--endpoints={site.server.target}",
+        )
+        assert done.returncode == 0 or self.is_damaged, done.stderr
+        after = {one.id: one for one in lineages_of(read_catalog(self.store).backups)}
+        for lineage in before:
+            assert after[lineage.id].newest >= lineage.newest, "retention removed too much"
+        self.start_service()
+
+    def damage_file(self):
+        self.wait_steady()
+        with self.paused():
+            files = [one for one in self.path.glob("*/*") if one.suffix != ".part"]
+            file, self.is_damaged = self.random.choice(sorted(files)), True
+            content = file.read_bytes()
+            middle = len(content) // 2
+            match self.random.randrange(3):
+                case 0:
+                    file.unlink()
+                case 1:
+                    file.write_bytes(content[:middle])
+                case _:
+                    file.write_bytes(content[:middle] + b"\xff\x00" + content[middle + 2 :])
+        self._service_stack.close()
+        self.start_service()
+
+    # The invariant.
+
+    def restored(self, goal):
+        with tempfile.TemporaryDirectory(dir=self.folder) as place:
+            backups = choose_backups(read_catalog(self.store), goal)
+            snapshot, revision, backup = assemble(
+                self.store, backups, goal, Unpacker(), Path(place), quiet
+            )
+            reached, keys, ttls = contents_of(snapshot)
+        history = self.history_of(backup)
+        assert reached == revision == (goal.revision or revision)
+        assert keys == history.states[revision], (backup.folder, revision)
+        for lease_id in {one[4] for one in keys.values()} - {0}:
+            allowed = {
+                history.ttls[lease_id],
+                *([] if lease_id in history.recorded else [LEASE_TTL_S]),
+            }
+            assert ttls.get(lease_id) in allowed, (backup.folder, revision, lease_id)
+        self.counts["restores"] += 1
+        return keys
+
+    def check(self):
+        with self.paused():
+            catalog = self.offered()
+            for lineage in lineages_of(catalog.backups):
+                offered = [at for first, last in lineage.ranges for at in range(first, last + 1)]
+                history = self.history_of(lineage.last)
+                for revision in {offered[0], offered[-1], *self.random.choices(offered, k=SAMPLES)}:
+                    keys = self.restored(Goal(revision=revision, lineage=lineage.id))
+                    assert keys == history.states[revision], "a lineage has two histories"
+                for first, last in [*lineage.gaps, (lineage.newest_known + 1,) * 2]:
+                    goal = Goal(revision=self.random.randint(first, last), lineage=lineage.id)
+                    with pytest.raises(KvorumError):
+                        self.restored(goal)
+                    self.counts["refusals"] += 1
+            for backup in catalog.backups[-2:]:
+                self.restored(Goal(time_ms=backup.newest_ms, backup=backup.folder))
+            with suppress(KvorumError):
+                self.restored(Goal())
+
+
+ACTIONS = {
+    World.traffic: 4,
+    World.store_outage: 2,
+    World.kill_service: 2,
+    World.restart_member: 1,
+    World.wipe_member: 1,
+    World.restore_cluster: 2,
+    World.back_up_once: 2,
+    World.damage_file: 1,
+}
+
+
+def run(seed, kind, folder):
+    with ExitStack() as stack:
+        world = World(seed, kind, folder, stack)
+        try:
+            for action in world.random.choices(list(ACTIONS), list(ACTIONS.values()), k=STEPS):
+                print(action.__name__, end=" ", flush=True)
+                action(world)
+                world.check()
+            world.traffic()
+        except BaseException:
+            print((folder / "service.log").read_text()[-4000:])
+            raise
+        assert "Traceback" not in (folder / "service.log").read_text()
+        print(dict(world.counts))
+        assert world.counts["restores"] > STEPS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["stock3.5", "stock3.6", "kvorum"])
+def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
+    for seed in seeds(1):
+        (folder := tmp_path / str(seed)).mkdir()
+        run(f"{kind}/{seed}", kind, folder)
+        shutil.rmtree(folder)

@@ -1,0 +1,289 @@
+"""A backup is called good, and a service healthy, only if a restore gives what the cluster had."""
+
+import asyncio
+import json
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kvorum.client import Client, op_put
+from kvorum.ops.backup import recording
+from kvorum.ops.backup.catalog import read_catalog
+from kvorum.ops.backup.failing import MANIFEST, StoreError
+from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.retention import Retention
+from kvorum.ops.backup.service import Plan, Service
+from kvorum.ops.backup.spool import Pace, Spool
+from kvorum.ops.backup.store import FolderStore
+from kvorum.ops.backup.workplace import Workplace
+from kvorum.proto.rpc_pb2 import TxnRequest
+from kvorum.rules.schedule import Schedule
+from tests.cluster import start_cluster
+from tests.random_requests import Connection
+from tests.robustness.calls import Calls
+from tests.robustness.test_backup_model import contents_of
+from tests.runbook.backing_up import DEADLINE_S, backups_of, keys_in
+from tests.runbook.operating import FAILED, answer_of, kvorum
+from tests.servers import start_server
+
+
+async def until(condition):
+    async with asyncio.timeout(DEADLINE_S):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+@asynccontextmanager
+async def serving(*stores, packer=None, prove_s=3600):
+    """A member and a service in this process, once its first full backup is stored."""
+    figures, ending = Figures(healthy_s_max=DEADLINE_S), asyncio.Event()
+    pace = Pace(period_s=0.1, size_bytes_max=1 << 20, prove_s=prove_s)
+    plan = Plan(schedule=Schedule("0 0 29 2 *"), pace=pace, retention=Retention())
+    with start_server() as server, Workplace() as place:
+        async with Client([server.target]) as client:
+            service = Service(client, stores, packer or Packer(), plan, place.folder, figures)
+            running = asyncio.create_task(service.run(ending))
+            try:
+                await until(lambda: figures.healthy or running.done())
+                yield client, figures
+            finally:
+                ending.set()
+                await running
+
+
+async def stored(client, figures, key=b"key", value=b"value"):
+    revision = (await client.kv.put(key, value)).header.revision
+    await until(lambda: figures.covered_revision >= revision)
+    return revision
+
+
+def restore(store, *flags):
+    snapshot = store / "restored.db"
+    snapshot.unlink(missing_ok=True)
+    answer_of("restore", f"--store={store}", f"--save-snapshot={snapshot}", *flags)
+    return snapshot
+
+
+async def test_every_lease_keeps_its_ttl_and_a_huge_revision_stays_whole(tmp_path):
+    async with serving(FolderStore(tmp_path)) as (client, figures):
+        granted = await asyncio.gather(*(client.leases.grant(1000 + n) for n in range(400)))
+        puts = [op_put(b"%d" % one.ID, b"", lease=one.ID) for one in granted]
+        for at in range(0, len(puts), 100):
+            await client.kv.commit(TxnRequest(success=puts[at : at + 100]))
+        for number in range(4):  # deleted together, they need several watch fragments
+            await client.kv.put(b"x%d" % number + b"k" * 1_000_000, b"")
+        await client.kv.delete(b"x", b"y")
+        await stored(client, figures)
+    _, keys, ttls = contents_of(restore(tmp_path))
+    assert ttls == {one.ID: one.TTL for one in granted}
+    assert len(keys) == len(granted) + 1
+
+
+@pytest.mark.parametrize("harm", ["base removed", "segment removed", "segment damaged"])
+async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
+    async with serving(FolderStore(tmp_path), prove_s=0.2) as (client, figures):
+        await stored(client, figures)
+        (segment,) = tmp_path.glob("*/*.changes.zst")
+        if harm == "base removed":
+            shutil.rmtree(segment.parent)
+        elif harm == "segment removed":
+            segment.unlink()
+        else:
+            segment.write_bytes(segment.read_bytes()[::-1])
+        await until(lambda: not figures.healthy)
+        await until(lambda: figures.full_backups_total == 2 and figures.healthy)
+        await stored(client, figures, b"later")
+    assert keys_in(restore(tmp_path)) == {b"key": b"value", b"later": b"value"}
+
+
+async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_path, monkeypatch):
+    add = Spool.add
+
+    def losing_a_write(spool, revision, events):
+        add(spool, revision, events[:1])
+
+    monkeypatch.setattr(Spool, "add", losing_a_write)
+    async with serving(FolderStore(tmp_path), prove_s=0.2) as (client, figures):
+        good = await stored(client, figures)
+        await until(lambda: figures.proved_revision == good)
+        await client.kv.commit(TxnRequest(success=[op_put(b"kept", b"1"), op_put(b"lost", b"1")]))
+        await until(lambda: figures.full_backups_total == 2)
+    first, _ = backups_of(str(tmp_path))
+    assert (first.newest, len(first.stranded)) == (good, 1)
+    assert b"lost" in keys_in(restore(tmp_path, f"--to-revision={good + 1}"))
+
+
+class RationedStore(FolderStore):
+    """Takes so many more segments."""
+
+    room = 10**6
+
+    def put(self, name, source):
+        if ".changes" in name:
+            if not self.room:
+                raise StoreError("it is full")
+            self.room -= 1
+        super().put(name, source)
+
+
+async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
+    store = RationedStore(tmp_path)
+    async with serving(store) as (client, figures):
+        store.room = 0
+        first = (await client.kv.put(b"first", b"")).header.revision
+        await until(lambda: figures.failures_total)
+        await client.kv.put(b"second", b"")
+        written_s = recording.monotonic_s()
+        await until(lambda: figures.failures_total > 2)
+        store.room = 1
+        await until(lambda: figures.covered_revision == first)
+        assert figures.complete_s < written_s
+        store.room = 10**6
+        await until(lambda: figures.complete_s > written_s)
+
+
+@pytest.mark.parametrize("down", [0, 1], ids=["first store", "second store"])
+async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, down, monkeypatch):
+    monkeypatch.setattr("kvorum.ops.backup.service.COPY_S", 0.2)
+    stores = [FolderStore(tmp_path / name) for name in ("one", "other")]
+    stores[1 - down].folder.mkdir()
+    async with serving(*stores) as (client, figures):
+        await stored(client, figures)
+        assert figures.stores_differ
+        stores[down].folder.mkdir()
+        await until(lambda: not figures.stores_differ)
+    assert read_catalog(stores[0]) == read_catalog(stores[1])
+    assert figures.last_error == ""
+
+
+async def test_once_removes_nothing_from_the_store_of_a_service(tmp_path):
+    async with serving(FolderStore(tmp_path)) as (client, figures):
+        flags = [f"--store={tmp_path}", f"--endpoints={client.endpoints[0]}", "--keep=1"]
+        done = await asyncio.to_thread(kvorum, "backup", "--once", *flags)
+        assert (done.returncode, "nothing is removed" in done.stderr) == (0, True)
+        await stored(client, figures)
+    assert len({one.lineage for one in backups_of(str(tmp_path))}) == 1
+    assert keys_in(restore(tmp_path)) == {b"key": b"value"}
+
+
+def test_damaged_backup_is_reported_passed_over_and_never_copied(tmp_path):
+    store, second = tmp_path / "store", tmp_path / "second"
+    store.mkdir(), second.mkdir()
+    with start_server() as server, Calls(server.target) as calls:
+        once = ["backup", "--once", f"--store={store}", f"--endpoints={server.target}"]
+        calls.put(b"key", b"value")
+        good, bad = (answer_of(*once) for _ in range(2))
+        assert answer_of("backup", "--verify", f"--store={store}")["problems"] == []
+        (store / bad["name"] / "full.db.zst").write_bytes(b"damaged")
+        found = answer_of("backup", "--verify", f"--store={store}", code=FAILED)
+        assert [one["name"] for one in found["unusable"]] == [bad["name"]]
+        assert keys_in(restore(store)) == {b"key": b"value"}
+        assert keys_in(restore(store, f"--to-time={good['time']}")) == {b"key": b"value"}
+        assert kvorum(*once, f"--second-store={second}").returncode == FAILED
+    assert bad["name"] not in [one.folder for one in backups_of(str(second))]
+    assert len(backups_of(str(second))) == 2
+
+
+def test_manifest_may_have_unknown_fields_but_not_an_unknown_format(tmp_path):
+    with start_server() as server:
+        name = answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")[
+            "name"
+        ]
+    path = tmp_path / name / MANIFEST
+    manifest = json.loads(path.read_text())
+    assert (manifest["format"], manifest["implementation"], manifest["member_count"]) == (
+        2,
+        "kvorum",
+        1,
+    )
+    path.write_text(json.dumps(manifest | {"later": {"field": 1}}))
+    assert len(read_catalog(FolderStore(tmp_path)).backups) == 1
+    for change in ({"format": 3}, {"revision": "1"}, {"file": "../x"}, {"witnesses": {"x": 1}}):
+        path.write_text(json.dumps(manifest | change))
+        catalog = read_catalog(FolderStore(tmp_path))
+        assert (catalog.backups, len(catalog.unusable)) == ([], 1)
+
+
+def test_lineage_survives_compaction_and_ends_with_a_wipe(tmp_path):
+    def back_up(stable):
+        with Calls(server.target) as calls:
+            if stable:
+                calls.put(b"stable", stable)
+            calls.compact([calls.put(b"hot").header.revision for _ in range(writes)][-1])
+        flags = [f"--store={tmp_path}", f"--endpoints={server.target}", "--keep=1"]
+        return answer_of("backup", "--once", *flags)["lineage"]
+
+    with start_server() as server:
+        writes = 50
+        first = back_up(b"before")
+        assert back_up(b"") == first
+        server.kill9()
+        shutil.rmtree(server.data_dir)
+        server.restart()
+        writes = 150  # passes the old revision, and with these the old Raft offset too
+        with Connection(server) as member:
+            for _ in range(20):
+                member.call("LeaseGrant", TTL=600)
+        assert back_up(b"after") != first
+    assert [one.revision for one in backups_of(str(tmp_path))] == [102, 152]
+
+
+@pytest.mark.slow
+def test_member_whose_hash_no_other_has_is_never_the_source(tmp_path):
+    stores = {value: tmp_path / value.decode() for value in (b"right", b"wrong")}
+    for value, store in stores.items():
+        store.mkdir()
+        with start_server() as server, Calls(server.target) as calls:
+            calls.put(b"key", value)
+            answer_of("backup", "--once", f"--store={store}", f"--endpoints={server.target}")
+    with start_cluster(wait=False, flags=["--feature-gates=InitialCorruptCheck=false"]) as cluster:
+        for index, member in enumerate(cluster.members):
+            cluster.kill(index)
+            shutil.rmtree(member.data_dir, ignore_errors=True)
+            answer_of(
+                "restore", f"--store={stores[b'right' if index else b'wrong']}",
+                f"--data-dir={member.data_dir}", f"--name={member.name}",
+                f"--initial-cluster={cluster.initial_cluster}",
+                f"--initial-advertise-peer-urls={member.peer_url}",
+            )  # fmt: skip
+        cluster.start()
+        cluster.wait_healthy()
+        cluster.move_leader(1)
+        once = ["backup", "--once", f"--store={tmp_path}", f"--endpoints={cluster.targets[1]}"]
+        found = answer_of(*once)
+        assert {found["member"], found["cross_checked_with"]} == {"m2", "m3"}
+        cluster.stop(2)
+        assert "differs from" in kvorum(*once).stderr
+        with Connection(cluster.members[1]) as member:
+            corrupt = cluster.status(0).header.member_id
+            member.call("Alarm", action="ACTIVATE", alarm="CORRUPT", memberID=corrupt)
+        assert answer_of(*once, "--keep=1")["member"] == "m2"
+    assert len(backups_of(str(tmp_path))) == 2
+    assert keys_in(restore(tmp_path)) == {b"key": b"right"}
+
+
+@pytest.mark.slow
+def test_kubernetes_procedure_restores_the_original_cluster_twice(tmp_path):
+    store, seen = tmp_path / "store", 0
+    store.mkdir()
+    with start_cluster(["stock3.6"] * 3) as cluster:
+        endpoints = f"--endpoints={','.join(cluster.endpoints)}"
+        with Calls(cluster.targets[0]) as calls:
+            calls.put(b"/registry/a", b"v")
+        answer_of("backup", "--once", f"--store={store}", endpoints)
+        for attempt in ("first", "second"):
+            words = ["restore", f"--store={store}", f"--data-dir={tmp_path / attempt}"]
+            done = kvorum(*words, "--kubernetes", typed="\n" * 6)
+            assert done.returncode == 0, done.stderr
+            for index, member in enumerate(cluster.members):
+                cluster.kill(index)
+                shutil.rmtree(member.data_dir)
+                shutil.move(tmp_path / attempt / member.name, member.data_dir)
+            cluster.start()
+            cluster.wait_healthy()
+            with Calls(cluster.targets[0]) as calls:
+                assert calls.get(b"/registry/a").header.revision > seen
+                seen = [calls.put(b"new").header.revision for _ in range(20)][-1]
+            cluster.wait_equal_hashes()
