@@ -74,13 +74,15 @@ def _s3_http_session() -> type:
 
 
 class RemoteStore:
-    """See `Store`. Credentials and endpoints come from the environment, at the first use.
+    """See `Store`. Credentials and endpoints come from the environment.
 
     Raises:
-        ConfigError: the protocol is unknown, or its package is missing.
+        ConfigError: the protocol is unknown, or its package is missing; or the library rejects
+            its settings, and the store must not be down.
+        StoreError: the library fails to start, and the store must not be down.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, *, may_be_down: bool = False) -> None:
         self.url = url
         self._protocol = url.partition("://")[0]
         try:
@@ -96,6 +98,12 @@ class RemoteStore:
             ) from None
         self._library: Any = fsspec
         self._client: tuple[Any, str] | None = None
+        if not may_be_down:
+            with failures_told(url):
+                try:
+                    self._client = self._connect()
+                except ValueError as error:
+                    raise ConfigError(f"{url}: {error}") from None
 
     def names(self, folder: str = "") -> list[str]:
         with self._session() as (files, root):
@@ -105,10 +113,9 @@ class RemoteStore:
             else:
                 paths = files.find(f"{root}/{folder}" if folder else root)
         skipped = len(root.strip("/")) + 1
-        # A name that ends in a slash is the folder marker of a web console.
-        return sorted(
-            path.lstrip("/")[skipped:] for path in paths if not path.endswith((PART, "/"))
-        )
+        names = (path.lstrip("/")[skipped:] for path in paths)
+        # Neither is a file: the root, which older s3fs lists, and a web console's folder marker.
+        return sorted(name for name in names if name and not name.endswith((PART, "/")))
 
     def put(self, name: str, source: Path) -> None:
         with self._session() as (files, root):

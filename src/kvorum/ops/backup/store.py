@@ -50,7 +50,8 @@ class Store(Protocol):
 def open_store(url: str, *, may_be_down: bool = False) -> Store:
     """The store at a URL, or in the folder of that path.
 
-    A remote store is not contacted before its first use, and reconnects after every failure.
+    A remote store that may be down is first contacted when it is used. Any remote store
+    reconnects after a failure.
 
     Raises:
         ConfigError: a package is missing; or the folder is, and the store must not be down.
@@ -63,7 +64,7 @@ def open_store(url: str, *, may_be_down: bool = False) -> Store:
         return FolderStore(folder)
     if protocol == "sftp":
         return SftpStore(url)
-    return RemoteStore(url)
+    return RemoteStore(url, may_be_down=may_be_down)
 
 
 def digest_of(store: Store, name: str) -> str:

@@ -2,10 +2,11 @@ from __future__ import annotations
 
 import sys
 
+import fsspec
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import failures_told
+from kvorum.ops.backup.failing import StoreError, failures_told
 from kvorum.ops.backup.remote import library_options
 from kvorum.ops.backup.store import open_store
 
@@ -36,6 +37,22 @@ def test_missing_package_hint_installs_from_the_source_folder(
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(ConfigError, match=rf"pip install '\.\[{extra}\]'"):
         open_store(url, may_be_down=True)
+
+
+def test_rejected_settings_are_wrong_use_unless_the_store_may_be_down(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def reject(*_: object, **__: object) -> None:
+        raise ValueError("no account")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(fsspec.get_filesystem_class("memory"), "__init__", reject)
+        with pytest.raises(ConfigError, match="no account"):
+            open_store("memory://rejected")
+        store = open_store("memory://rejected", may_be_down=True)
+        with pytest.raises(StoreError, match="no account"):
+            store.names()
+    assert store.names() == []
 
 
 def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
