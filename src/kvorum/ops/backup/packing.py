@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from kvorum.errors import ConfigError, CorruptionError
+from kvorum.ops.backup.failing import install_hint
 
 LEVEL: Final = 3
 """zstd's own default: 300 MB/s and more on one core."""
@@ -22,7 +23,7 @@ COMPRESSED: Final = ".zst"
 ENCRYPTED: Final = ".age"
 PRIVATE: Final = "AGE-SECRET-KEY-"
 """What private keys begin with."""
-_INSTALL: Final = "install the extra for backups: run `pip install '.[backup]'` in Kvorum's source"
+_INSTALL: Final = install_hint("backup")
 
 
 class Packer:
