@@ -115,6 +115,18 @@ async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_pat
     assert b"lost" in keys_in(restore(tmp_path, f"--to-revision={good + 1}"))
 
 
+async def test_idle_service_is_not_healthy_while_its_store_is_gone(tmp_path):
+    store = tmp_path / "store"
+    store.mkdir()
+    async with serving(FolderStore(store), prove_s=0.1) as (_, figures):
+        figures.healthy_s_max = 1
+        store.rename(tmp_path / "away")
+        await until(lambda: not figures.healthy and figures.seconds_behind < 1)
+        (tmp_path / "away").rename(store)
+        await until(lambda: figures.healthy)
+    assert figures.full_backups_total == 1
+
+
 class RationedStore(FolderStore):
     """Takes so many more segments."""
 

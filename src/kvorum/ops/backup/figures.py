@@ -55,6 +55,8 @@ class Figures:
     """A store has an intact chain, and the capture continues it."""
     complete_s: float = field(default_factory=monotonic_s)
     """Every write that was acknowledged before this time is stored."""
+    store_seen_s: float = field(default_factory=monotonic_s)
+    """When a store last showed the chain, or took a part of it."""
     errors: dict[str, str] = field(default_factory=dict)
     """The failure of each activity that has not succeeded since, the newest last."""
     _logged: str = ""
@@ -84,7 +86,8 @@ class Figures:
 
     @property
     def healthy(self) -> bool:
-        return self.is_restorable and self.seconds_behind <= self.healthy_s_max
+        age_s = monotonic_s() - min(self.complete_s, self.store_seen_s)
+        return self.is_restorable and age_s <= self.healthy_s_max
 
     def document(self) -> dict[str, Any]:
         """All of them, for programs."""

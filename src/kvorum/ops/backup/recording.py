@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import mkdtemp
@@ -55,6 +55,7 @@ class Recording:
     ) -> None:
         self._client, self._stores, self._packer = client, stores, packer
         self._pace, self._figures = pace, figures
+        self._check_s = min(AUDIT_S, max(pace.prove_s, pace.period_s))
         self._folder = Path(mkdtemp(dir=workplace))
         self._leases = LeaseTtls(client, figures)
         self._spool = Spool(self._folder, packer, self._leases, pace, figures)
@@ -69,8 +70,10 @@ class Recording:
     async def run(self) -> None:
         """Work until cancelled. A broken capture does not end it: what was read is still stored."""
         try:
-            work = self._leases.run(), self._spool.run(), self._run_upload(), self._run_checks()
-            await first_of(self._run_capture(), *work)
+            work = self._leases.run(), self._spool.run(), self._run_upload()
+            await first_of(
+                self._run_capture(), *work, self._run_audits(), self._run_verifications()
+            )
         finally:
             shutil.rmtree(self._folder, ignore_errors=True)
 
@@ -111,7 +114,7 @@ class Recording:
         else:
             self._figures.complete_s, self._figures.covered_revision = taken.position.asked_s, 0
         self.chains.append(chain)
-        self._figures.proved_revision = chain.proved
+        self._figures.proved_revision, self._figures.store_seen_s = chain.proved, monotonic_s()
         self._capture.poll_soon()
         self._report()
 
@@ -138,6 +141,7 @@ class Recording:
         """Give the newest chain up if no store has all of it. Raises StoreError."""
         if self.chains and not await (chain := self.chains[-1]).audit():
             self._drop(chain, f"no store has all of {chain.backup.folder} any more")
+        self._figures.store_seen_s = monotonic_s()
 
     # Capturing and storing.
 
@@ -206,6 +210,7 @@ class Recording:
                 continue
             backoff.reset()
             figures.succeeded("segment")
+            figures.store_seen_s = monotonic_s()
             figures.pieces_total += 1
             figures.pieces_size_bytes_total += spooled.size_bytes
             self._spool.notify()
@@ -226,24 +231,31 @@ class Recording:
 
     # Checking the stores.
 
-    async def _run_checks(self) -> None:
+    async def _run_audits(self) -> None:
+        while True:
+            await asyncio.sleep(self._check_s)
+            await self._checked("audit", self.audit())
+
+    async def _run_verifications(self) -> None:
         verified_s, connections = monotonic_s(), 1
         while True:
-            await asyncio.sleep(min(AUDIT_S, max(self._pace.prove_s, self._pace.period_s)))
+            await asyncio.sleep(self._check_s)
             # After a reconnect, a hash proves the joint.
-            is_due = self._capture.connections > connections
-            is_due |= monotonic_s() - verified_s >= self._pace.prove_s
-            try:
-                await self.audit()
-                if is_due and self.chains and self.chains[-1].is_confirmed:
-                    connections = max(self._capture.connections, 1)
-                    await self._verify(self.chains[-1])
-                    verified_s = monotonic_s()
-            except (KvorumError, OSError) as error:
-                self._figures.failed("check", f"the stored backup was not verified: {error}")
-            else:
-                self._figures.succeeded("check")
-            self._spool.notify()
+            opened = self._capture.connections
+            is_due = opened > connections or monotonic_s() - verified_s >= self._pace.prove_s
+            chain = self.chains[-1] if is_due and self.chains else None
+            if chain and chain.is_confirmed and await self._checked("check", self._verify(chain)):
+                verified_s, connections = monotonic_s(), max(opened, 1)
+
+    async def _checked(self, activity: str, check: Awaitable[None]) -> bool:
+        try:
+            await check
+        except (KvorumError, OSError) as error:
+            self._figures.failed(activity, f"the stored backup was not verified: {error}")
+            return False
+        self._figures.succeeded(activity)
+        self._spool.notify()
+        return True
 
     async def _verify(self, chain: Chain) -> None:
         if await chain.verify(self._client, self._packer.unpacker(), self._folder):

@@ -138,7 +138,12 @@ class Service:
         if self._figures.stores_differ:
             await self._level()
         await recording.audit()
-        for activity in ("watch", "leases", "check"):  # what they missed was stored after all
+        for activity in (
+            "watch",
+            "leases",
+            "audit",
+            "check",
+        ):  # what they missed was stored after all
             self._figures.succeeded(activity)
 
     async def _take_all(self, recording: Recording) -> None:
@@ -212,7 +217,7 @@ class Service:
     async def _level(self) -> None:
         if await self._tried("copy", apart(level, self._stores, self._workplace, self._damaged)):
             if self._recording is not None:
-                await self._tried("check", self._recording.audit())
+                await self._tried("audit", self._recording.audit())
             self._figures.stores_differ = 0
 
     async def _prune(self, store: Store) -> None:
