@@ -41,7 +41,7 @@ from tests.runbook.backing_up import (
     object_store,
 )
 from tests.runbook.commands import wait_until
-from tests.runbook.operating import answer_of
+from tests.runbook.operating import answer_of, kvorum
 from tests.runbook.test_backup_service import iso_ms, page
 from tests.servers import free_port
 
@@ -193,7 +193,7 @@ def check_moments(
         snapshot = world.folder / f"{number}.db"
         if number % 2:
             moment_ms = world.rng.randrange(begun_ms, ended_ms)
-            told = restored(world, snapshot, f"--to-time={iso_ms(moment_ms)}", *restore)
+            told = restored(world, snapshot, covered_time(world, moment_ms, restore), *restore)
             revision = told["revision"]
             newest = puts[bisect_right(puts, revision, key=lambda one: one.revision) - 1]
             assert newest.begun_ms <= moment_ms, "a change that came later was restored"
@@ -207,6 +207,14 @@ def check_moments(
         assert keys_in(found[revision]) == keys, f"other keys at revision {revision}"
     print(f"{MOMENTS} moments restored; before the times: {sorted(late_ms)} ms")
     assert max(late_ms) <= 1000 * SEEN_LATE_S_MAX
+
+
+def covered_time(world: World, moment_ms: int, flags: list[str]) -> str:
+    """The flag for a moment or, if the service was dead then, for the nearest earlier one."""
+    wanted = f"--to-time={iso_ms(moment_ms)}"
+    words = ["restore", wanted, *flags, f"--save-snapshot={world.folder / 'none'}", "--dry-run"]
+    done = kvorum(*words, f"--work-dir={world.folder}", env=world.s3.env)
+    return wanted if done.returncode == 0 else done.stderr.split("Nearest: ")[1].split()[0]
 
 
 def restored(world: World, snapshot: Path, *flags: str) -> dict[str, int]:

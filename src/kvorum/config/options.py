@@ -151,7 +151,7 @@ class TracingOptions(Options):
 
     enable_distributed_tracing: bool = option(
         False,
-        "Tell an OpenTelemetry collector of gRPC calls. Needs the extra kvorum[tracing].",
+        "Tell an OpenTelemetry collector of gRPC calls. Needs the extra `tracing`.",
         Section.TRACING,
         experimental=True,
     )

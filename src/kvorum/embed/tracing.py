@@ -4,7 +4,7 @@ Spans go to a collector by OTLP over gRPC, in batches, from a thread of their ow
 faster than the collector takes them, spans are dropped. Like etcd's, a member tells of calls whose
 caller is traced and sampled (header `traceparent`), and of so many in a million of the others as
 `--distributed-tracing-sampling-rate` says. The packages needed are those of the extra
-`kvorum[tracing]`; they are imported here and only when they are used.
+`tracing`; they are imported here and only when they are used.
 
 Source: etcd server/embed/config_tracing.go; names and attributes: otelgrpc.
 """
