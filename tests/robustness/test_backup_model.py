@@ -362,7 +362,12 @@ class World:
                         self.restored(goal)
                     self.counts["refusals"] += 1
             for backup in catalog.backups[-2:]:
-                self.restored(Goal(time_ms=backup.newest_ms, backup=backup.folder))
+                for revision, time_ms in (
+                    (backup.revision, backup.time_ms),
+                    (backup.newest, backup.newest_ms),
+                ):
+                    keys = self.restored(Goal(time_ms=time_ms, backup=backup.folder))
+                    assert keys == self.history_of(backup).states[revision]
             with suppress(KvorumError):
                 self.restored(Goal())
 

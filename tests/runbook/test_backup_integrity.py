@@ -8,16 +8,19 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvorum.client import Client, op_put
+from kvorum.clock import unix_ms
+from kvorum.errors import ConfigError
 from kvorum.ops.backup import recording
 from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.failing import MANIFEST, StoreError
 from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.packing import Packer, Unpacker
 from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.spool import Pace, Spool
 from kvorum.ops.backup.store import FolderStore
 from kvorum.ops.backup.workplace import Workplace
+from kvorum.ops.restore import Goal, assemble, choose_backups
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster
@@ -36,14 +39,15 @@ async def until(condition):
 
 
 @asynccontextmanager
-async def serving(*stores, packer=None, prove_s=3600):
+async def serving(*stores, prove_s=3600, before=lambda server: None):
     """A member and a service in this process, once its first full backup is stored."""
     figures, ending = Figures(healthy_s_max=DEADLINE_S), asyncio.Event()
     pace = Pace(period_s=0.1, size_bytes_max=1 << 20, prove_s=prove_s)
     plan = Plan(schedule=Schedule("0 0 29 2 *"), pace=pace, retention=Retention())
     with start_server() as server, Workplace() as place:
+        before(server)
         async with Client([server.target]) as client:
-            service = Service(client, stores, packer or Packer(), plan, place.folder, figures)
+            service = Service(client, stores, Packer(), plan, place.folder, figures)
             running = asyncio.create_task(service.run(ending))
             try:
                 await until(lambda: figures.healthy or running.done())
@@ -101,8 +105,8 @@ async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
 async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_path, monkeypatch):
     add = Spool.add
 
-    def losing_a_write(spool, revision, events):
-        add(spool, revision, events[:1])
+    def losing_a_write(spool, revision, events, since_ms):
+        add(spool, revision, events[:1], since_ms)
 
     monkeypatch.setattr(Spool, "add", losing_a_write)
     async with serving(FolderStore(tmp_path), prove_s=0.2) as (client, figures):
@@ -125,6 +129,36 @@ async def test_idle_service_is_not_healthy_while_its_store_is_gone(tmp_path):
         (tmp_path / "away").rename(store)
         await until(lambda: figures.healthy)
     assert figures.full_backups_total == 1
+
+
+async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkeypatch):
+    async with serving(FolderStore(tmp_path)) as (client, figures):
+        known = await stored(client, figures)
+        # As if the next revision came a minute after the last poll.
+        monkeypatch.setattr("kvorum.ops.backup.spool.unix_ms", lambda: unix_ms() + 60_000)
+        await stored(client, figures, b"missed")
+    catalog = read_catalog(FolderStore(tmp_path))
+    seen, late = catalog.backups[0].segments
+
+    def revision_at(time_ms):
+        goal = Goal(time_ms=time_ms)
+        found = choose_backups(catalog, goal)
+        return assemble(FolderStore(tmp_path), found, goal, Unpacker(), tmp_path, print)[1]
+
+    assert (revision_at(seen.end_ms), revision_at(late.end_ms)) == (known, known + 1)
+    with pytest.raises(ConfigError, match=f"cut off.*Nearest: --to-revision={known}"):
+        revision_at(late.end_ms - 30_000)
+
+
+async def test_gap_from_before_the_start_is_counted(tmp_path):
+    def leave_a_gap(server):
+        with Calls(server.target) as calls:
+            calls.put(b"stable")
+            answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
+            calls.compact([calls.put(b"key").header.revision for _ in range(5)][-1])
+
+    async with serving(FolderStore(tmp_path), before=leave_a_gap) as (_, figures):
+        assert figures.gaps_total == 1
 
 
 class RationedStore(FolderStore):

@@ -3,6 +3,7 @@
 A file of changes is a row of records; each has a head, a key and a value:
 
     TIME    key: milliseconds since 1970. What follows was seen then
+    LATE    key: the same. The next revision was made at some time since then, not when it was seen
     KEY     a row of the bucket `key`, as every member has it
     GRANT   a row of the bucket `lease`
     LEASE   the same in format 1, where the TTL may be a guess: the database's own row counts more
@@ -30,6 +31,7 @@ TIME_KIND: Final = 0
 KEY_KIND: Final = 1
 LEASE_KIND: Final = 2
 GRANT_KIND: Final = 3
+LATE_KIND: Final = 4
 
 LEASE_TTL_S: Final = 60
 """Of a lease that keys name and no row describes. Its owner, if alive, renews it."""
@@ -63,7 +65,7 @@ def read_changes(path: Path) -> Iterator[Record]:
             if len(head) < _HEAD.size:
                 raise _damaged(path, file, "the last record is cut off")
             kind, key_bytes, value_bytes = _HEAD.unpack(head)
-            if kind > GRANT_KIND:
+            if kind > LATE_KIND:
                 raise _damaged(path, file, f"there is no record of kind {kind}")
             key, value = file.read(key_bytes), file.read(value_bytes)
             if len(value) < value_bytes or len(key) < key_bytes:
@@ -86,6 +88,19 @@ def revision_at(path: Path, unix_ms: int) -> int:
         if kind == KEY_KIND:
             newest = main_of(key)
     return newest
+
+
+def unobserved_since(path: Path, revision: int, unix_ms: int) -> int | None:
+    """If the revision after this one may have been made by a time, return the earliest it was."""
+    since_ms = None
+    for kind, key, _ in read_changes(path):
+        if kind == LATE_KIND:
+            since_ms = decode_u64(key)
+        elif kind == KEY_KIND:
+            if main_of(key) > revision:
+                return since_ms if since_ms is not None and since_ms < unix_ms else None
+            since_ms = None
+    return None
 
 
 def last_contiguous(path: Path, revision: int) -> int:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvorum.datadir.changes import LEASE_TTL_S, Continued, revision_at
+from kvorum.datadir.changes import LEASE_TTL_S, Continued, revision_at, unobserved_since
 from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
@@ -37,7 +37,7 @@ class Goal:
     time_ms: int | None = None
     backup: str = ""
     lineage: str = ""
-    """With neither name, it is the lineage of the newest backup."""
+    """With neither name, it is the lineage that was recorded last."""
 
 
 def choose_backups(catalog: Catalog, goal: Goal) -> list[Backup]:
@@ -109,7 +109,7 @@ def _check_newest(catalog: Catalog, lineage: Lineage, goal: Goal) -> None:
             f"the newest state cannot be restored: there is a gap after revision {lineage.newest},"
             f" and segments up to revision {lineage.newest_known} lie behind it. {instead}"
         )
-    newest_ms = max(one.newest_ms for one in lineage.backups)
+    newest_ms = lineage.newest_ms
     for one in () if goal.backup or goal.lineage else catalog.unusable:
         if number_of(one.folder) > number_of(lineage.last.folder) or one.newest_ms > newest_ms:
             raise OperationError(
@@ -138,7 +138,7 @@ def _not_there(catalog: Catalog, lineages: Sequence[Lineage], lineage: Lineage, 
     lines += [
         f"--lineage={one.id} (cluster {one.last.cluster_id}) has revisions"
         f" {spans_text(one.ranges)}, from {iso(one.backups[0].time_ms)} to"
-        f" {iso(one.last.newest_ms)}"
+        f" {iso(one.newest_ms)}"
         for one in others[-NAMED_MAX:]
     ]
     lines += [f"{one.folder} cannot be used: {one.reason}" for one in catalog.unusable[-NAMED_MAX:]]
@@ -177,6 +177,13 @@ def _assemble(
     revision = goal.revision or backup.newest
     if goal.time_ms is not None:
         revision = max(revision_at(changes, goal.time_ms), backup.revision)
+        known_ms = unobserved_since(changes, revision, goal.time_ms)
+        if known_ms is not None:
+            raise ConfigError(
+                f"the service was cut off from the cluster at {iso(goal.time_ms)}, so the times of"
+                f" the revisions after {revision} are unknown. Nearest: --to-revision={revision},"
+                f" the state at {iso(known_ms)}, or a later revision"
+            )
     if revision == backup.revision:
         return full, revision
     if revision < backup.revision:

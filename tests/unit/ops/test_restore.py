@@ -92,6 +92,11 @@ def test_a_single_backup_beside_the_service_does_not_hide_later_changes() -> Non
     assert chosen(Goal(), FIRST, SECOND, backup("once", 250, 2500, 250, 2500)) == "second"
 
 
+def test_single_backup_in_a_lineage_of_its_own_does_not_hide_the_service() -> None:
+    once = backup("once", 250, 2500, 250, 2500, lineage="two")
+    assert chosen(Goal(), FIRST, SECOND, once) == "second"
+
+
 def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
     restored = backup("restored", 120, 4000, 130, 4100, lineage="two")
     assert chosen(Goal(), FIRST, SECOND, restored) == "restored"

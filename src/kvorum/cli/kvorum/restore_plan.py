@@ -109,9 +109,17 @@ def bump(call: Call, planned: list[RestoreOptions], snapshot: Path, revision: in
     if is_whole and "bump-revision" not in call.flag_set.changed and _clock_revision() > revision:
         amount = _clock_revision() - revision
     # It counts from the last row, and a compaction may have removed the newest rows.
+    amount += revision - bumped(snapshot, 0)
+    if bumped(snapshot, amount) >= 2**63:
+        raise ConfigError(f"--bump-revision is too large: revisions end at {2**63 - 1}")
+    return amount
+
+
+def bumped(snapshot: Path, amount: int) -> int:
+    """Return the revision that a restore with this `bump_revision` starts at."""
     with open_input(snapshot) as database:
         last = database.last(KEY.name)
-    return amount + (revision - main_of(last[0]) if last else revision)
+    return amount + (main_of(last[0]) if last else 0)
 
 
 def _clock_revision() -> int:

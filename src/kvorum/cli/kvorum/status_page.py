@@ -35,8 +35,8 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
     if not url:
         yield
         return
-    parts = urlsplit(url)
     try:
+        parts = urlsplit(url)
         if parts.scheme != "http" or not parts.hostname or parts.port is None:
             raise ValueError("it must be like http://127.0.0.1:2390")
         server = _Server(parts.hostname, parts.port, _handler(figures))

@@ -20,7 +20,7 @@ from kvorum.client import EVERYTHING_AFTER, Client
 from kvorum.client.calls.methods import WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.watcher import cancel_error
-from kvorum.clock import monotonic_s
+from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CompactedError, KvorumError, WireError
 from kvorum.ops.backup.figures import Figures
 from kvorum.ops.backup.position import Position, read_position
@@ -69,6 +69,8 @@ class Capture:
         self._last_events: Sequence[Event] | None = None
         self._expects_joint = False
         self._heard_s = 0.0
+        self._polled_ms = self._complete_ms = unix_ms()
+        """When the last poll began; and the last one whose revision has been captured."""
 
     def poll_soon(self) -> None:
         self._poll_now.set()
@@ -155,8 +157,13 @@ class Capture:
                 return
         if revision != self.revision + 1:
             raise BrokenChainError(f"the watch went from revision {self.revision} to {revision}")
-        self._spool.add(revision, events)
+        self._note_complete()
+        self._spool.add(revision, events, self._complete_ms)
         self.revision, self._last_events = revision, events
+
+    def _note_complete(self) -> None:
+        if self.position is not None and self.position.revision <= self.revision:
+            self._complete_ms = self._polled_ms
 
     async def _keep_polling(self, source: Client) -> None:
         while True:
@@ -177,7 +184,7 @@ class Capture:
 
     async def _poll(self, source: Client) -> Position:
         """Ask how far the cluster is, and check that its history is still the same."""
-        captured, known = self.revision, self.position
+        captured, known, asked_ms = self.revision, self.position, unix_ms()
         position = await read_position(source)
         if known is not None:
             reached = max(captured, known.revision)
@@ -188,7 +195,8 @@ class Capture:
         if self.polls and (self.polls[-1][1] == position.revision or len(self.polls) >= POLLS_MAX):
             self.polls.pop()
         self.polls.append((position.asked_s, position.revision))
-        self.position = position
+        self._note_complete()
+        self.position, self._polled_ms = position, asked_ms
         self._spool.notify()
         return position
 

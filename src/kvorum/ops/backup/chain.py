@@ -50,15 +50,22 @@ class Chain:
         self.is_confirmed = False
         self.taken_s = monotonic_s()
         self.unpacked_bytes = 0
-        self._digest = backup.sha256
+        self._digest, self._end_ms = backup.sha256, backup.time_ms
         self._damaged: set[Store] = set()
 
     async def append(self, spooled: Spooled, packer: Packer) -> None:
         """Store the next segment. Raises StoreError."""
-        segment = replace(spooled.segment, predecessor=self._digest[:PREDECESSOR_DIGITS])
+        # Times rise strictly along a chain, so that each listed time names one end of it.
+        begin_ms = max(spooled.segment.begin_ms, self._end_ms + 1)
+        segment = replace(
+            spooled.segment,
+            begin_ms=begin_ms,
+            end_ms=max(spooled.segment.end_ms, begin_ms),
+            predecessor=self._digest[:PREDECESSOR_DIGITS],
+        )
         assert segment.first <= self.reached + 1 <= segment.last, (segment, self.reached)
         self.complete &= await self._put(segment_name(segment, packer.suffix), spooled.path)
-        self.reached, self._digest = segment.last, segment.sha256
+        self.reached, self._digest, self._end_ms = segment.last, segment.sha256, segment.end_ms
         self.unpacked_bytes += spooled.unpacked_bytes
 
     async def _put(self, name: str, path: Path) -> set[Store]:

@@ -51,6 +51,10 @@ class Lineage:
         return max(one.newest for one in self.backups)
 
     @property
+    def newest_ms(self) -> int:
+        return max(one.newest_ms for one in self.backups)
+
+    @property
     def newest_known(self) -> int:
         """The last revision that a file has, whether it can be restored or not."""
         stranded = (segment.last for one in self.backups for segment in one.stranded)
@@ -77,11 +81,19 @@ class Lineage:
 
 
 def lineages_of(backups: Iterable[Backup]) -> list[Lineage]:
-    """Group backups, given oldest first. The lineage of the newest backup comes last."""
+    """Group backups, given oldest first. The lineage that was recorded last comes last."""
     grouped: dict[str, list[Backup]] = {}
     for backup in backups:
         grouped[backup.lineage] = [*grouped.pop(backup.lineage, ()), backup]
-    return [Lineage(found) for found in grouped.values()]
+    lineages = [Lineage(found) for found in grouped.values()]
+    # A single backup that could not verify its joint must not hide the service that goes on.
+    for lineage in lineages[:-1]:
+        last = lineages[-1]
+        is_ahead = lineage.newest > last.newest and lineage.newest_ms > last.newest_ms
+        if is_ahead and lineage.last.cluster_id == last.last.cluster_id:
+            lineages.remove(lineage)
+            lineages.append(lineage)
+    return lineages
 
 
 def spans_text(spans: Iterable[Span]) -> str:

@@ -172,6 +172,8 @@ class Service:
                 watched_lineage=recording.lineage,
             )
             recording.attach(taken)
+        if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
+            figures.gaps_total += 1
         backup, self._newest, self._divergence = taken.backup, taken, ""
         self._unpruned = set(self._stores)
         self._has_new_full.set()
@@ -207,8 +209,9 @@ class Service:
         while True:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_new_full.wait(), COPY_S)
+            has_new_full = self._has_new_full.is_set()
             self._has_new_full.clear()
-            if self._figures.stores_differ:
+            if self._figures.stores_differ or has_new_full:
                 await self._level()
             for claim in self._claims:
                 if claim.is_held and claim.store in self._unpruned:
@@ -219,6 +222,8 @@ class Service:
             if self._recording is not None:
                 await self._tried("audit", self._recording.audit())
             self._figures.stores_differ = 0
+        else:
+            self._figures.stores_differ = 1
 
     async def _prune(self, store: Store) -> None:
         assert self._newest is not None

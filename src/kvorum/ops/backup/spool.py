@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.clock import unix_ms
-from kvorum.datadir.changes import KEY_KIND, encode, encode_time
+from kvorum.datadir.changes import KEY_KIND, LATE_KIND, encode, encode_time
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
 from kvorum.ops.backup.catalog import SHA_DIGITS, Segment
@@ -24,11 +24,14 @@ from kvorum.ops.backup.lease_ttls import LeaseTtls
 from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.proto.kv_pb2 import Event
+from kvorum.storage.buckets import encode_u64
 
 MEMORY_BYTES_MAX: Final = 32 << 20
 """Of segments that wait to be packed."""
 DISK_BYTES_MAX: Final = 1 << 30
 SEGMENTS_MAX: Final = 20_000
+LATE_MS: Final = 15_000
+"""A revision that may be older than this when it arrives has no usable time. Three polls."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,10 +99,14 @@ class Spool:
             or len(self.segments) + len(self._closed) > SEGMENTS_MAX
         )
 
-    def add(self, revision: int, events: Sequence[Event]) -> None:
-        """Append the events of one revision, as rows of the database."""
+    def add(self, revision: int, events: Sequence[Event], since_ms: int) -> None:
+        """Append the events of a revision that was made after `since_ms`, as database rows."""
         now_ms = self._newest_ms = max(self._newest_ms, unix_ms())  # a clock may be set back
-        unpacked = self._open = self._open or _Unpacked(revision, now_ms)
+        is_late = now_ms - since_ms > LATE_MS
+        begin_ms = since_ms if is_late else now_ms
+        unpacked = self._open = self._open or _Unpacked(revision, begin_ms)
+        if is_late:
+            unpacked.content += encode(LATE_KIND, encode_u64(since_ms))
         if now_ms != unpacked.end_ms:
             unpacked.content += encode_time(now_ms)
         unpacked.last, unpacked.end_ms = revision, now_ms

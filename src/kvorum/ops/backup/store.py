@@ -133,6 +133,8 @@ class FolderStore:
     def remove(self, name: str) -> None:
         path = self.folder / name
         with failures_told(self.url):
+            if path.parent != self.folder and path.parent.is_symlink():
+                path.parent.unlink()  # what it leads to is outside of the store
             path.unlink(missing_ok=True)
             if path.parent != self.folder:
                 left = list(path.parent.glob("*")) if path.parent.is_dir() else []

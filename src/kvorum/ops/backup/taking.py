@@ -116,11 +116,16 @@ async def take_backup(
         )
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         # Only a cluster's latest lineage can go on: an older one has ended with a restore.
-        for lineage in [one for one in lineages if one.last.cluster_id == backup.cluster_id][-1:]:
+        own = [one for one in lineages if one.last.cluster_id == backup.cluster_id]
+        for lineage in [one for one in own if one.id == watched_lineage] or own[-1:]:
             with open_input(snapshot) as database:
                 is_watched = lineage.id == watched_lineage
                 reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
-            backup = _in_lineage(backup, lineage, reason, say)
+            if reason:
+                say(f"this starts a new lineage, after {lineage.id}: {reason}")
+            else:  # a watch has the revisions in between, even if they are not stored yet
+                gap = [] if is_watched else _gap(lineage, backup, say)
+                backup = replace(backup, lineage=lineage.id, gap=gap)
         packed, restored = Path(place, backup.file), Path(place, "restored")
         await asyncio.to_thread(_pack, packer, snapshot, packed)
         options = RestoreOptions(snapshot=snapshot, data_dir=restored)
@@ -151,14 +156,12 @@ def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
     return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
 
 
-def _in_lineage(backup: Backup, lineage: Lineage, divergence: str, say: Say) -> Backup:
-    if divergence:
-        say(f"this starts a new lineage, after {lineage.id}: {divergence}")
-        return backup
-    gap = [lineage.newest + 1, backup.oldest - 1] if backup.oldest > lineage.newest + 1 else []
-    if gap:
-        say(f"gap: revisions {gap[0]} to {gap[1]} were compacted, and are in no backup")
-    return replace(backup, lineage=lineage.id, gap=gap)
+def _gap(lineage: Lineage, backup: Backup, say: Say) -> list[int]:
+    first, last = lineage.newest + 1, backup.oldest - 1
+    if first > last:
+        return []
+    say(f"gap: revisions {first} to {last} were compacted, and are in no backup yet")
+    return [first, last]
 
 
 async def _receive_from_any(

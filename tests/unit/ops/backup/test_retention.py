@@ -138,6 +138,16 @@ def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: 
     assert (tmp_path / good.folder / MANIFEST).exists()
 
 
+def test_retention_removes_a_link_and_not_what_it_leads_to(tmp_path: Path) -> None:
+    store = tmp_path / "store"
+    store.mkdir()
+    old, newest = stored(tmp_path, folder(1, HOUR)), stored(store, folder(2, HOUR))
+    (store / old.folder).symlink_to(tmp_path / old.folder)
+    assert remove_surplus(FolderStore(store), Retention(keep=1), newest, (), NOW) == [old.folder]
+    assert not (store / old.folder).is_symlink()
+    assert len(list((tmp_path / old.folder).iterdir())) == 2
+
+
 def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:
     names = {
         "old and half": folder(1, timedelta(days=3)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import aclosing
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -206,6 +207,8 @@ async def _serve(operation: Operation) -> None:
     )
     if min(pace.period_s, pace.size_bytes_max) <= 0:
         raise ConfigError("--changes-period and --changes-size-bytes must be above 0")
+    if pace.prove_s < 0:
+        raise ConfigError("--prove-interval must not be below 0")
     plan = Plan(schedule=Schedule(call.text("schedule")), pace=pace, retention=_retention(call))
     if operation.dry_run:
         await _preview(operation, stores, plan)
@@ -227,6 +230,11 @@ def _parts(call: Call, *, may_be_down: bool) -> tuple[list[Store], Packer]:
     _retention(call)
     urls = filter(None, (call.text("store"), call.text("second-store")))
     stores = [open_store(url, may_be_down=may_be_down) for url in urls]
+    places = {
+        os.path.realpath(one.url) if "://" not in one.url else one.url.rstrip("/") for one in stores
+    }
+    if len(places) < len(stores):
+        raise ConfigError("--second-store is the same as --store")
     return stores, Packer(call.strings("age-recipient"))
 
 

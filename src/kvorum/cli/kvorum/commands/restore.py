@@ -76,7 +76,7 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
 @flag("from-data-dir", STRINGS, [], "or: what is left of a member; the newest of several counts")
 @flag("from-wal-dir", STRINGS, [], "the --wal-dir of each --from-data-dir, in the same order")
 @flag("backup", STRING, "", "use this full backup and its segments, by its name in --list")
-@flag("lineage", STRING, "", "use this history  [default: that of the newest backup]")
+@flag("lineage", STRING, "", "use this history  [default: the one recorded last]")
 @flag("to-revision", UINT64, 0, "the last revision to have")
 @flag("to-time", STRING, "", "the moment to go back to: 2026-12-17T09:30:00Z (UTC if not said)")
 @flag("age-identity", STRINGS, [], "file with the private key of encrypted backups")
@@ -128,6 +128,8 @@ def _restore(call: Call) -> None:
         if saved:
             _save(snapshot, Path(saved))
         bump = restore_plan.bump(call, members, snapshot, revision) if members else 0
+        if bump:
+            say(f"the members will start at revision {restore_plan.bumped(snapshot, bump)}")
         for member in members:
             say(f"making {member.data_dir}, revision {revision}")
             _make(replace(member, snapshot=snapshot, bump_revision=bump), version)
@@ -236,8 +238,10 @@ def _goal(call: Call) -> Goal:
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     time_ms = (moment - EPOCH) // timedelta(milliseconds=1)
-    if time_ms > unix_ms():
-        raise ConfigError(f"--to-time {text} is in the future")
+    if not 0 <= time_ms <= unix_ms():
+        raise ConfigError(
+            f"--to-time {text} is {'in the future' if time_ms > 0 else 'before 1970'}"
+        )
     return replace(goal, time_ms=time_ms)
 
 
