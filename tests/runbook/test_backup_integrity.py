@@ -27,7 +27,8 @@ from tests.cluster import start_cluster
 from tests.random_requests import Connection
 from tests.robustness.calls import Calls
 from tests.robustness.test_backup_model import contents_of
-from tests.runbook.backing_up import DEADLINE_S, backups_of, keys_in
+from tests.runbook.backing_up import DEADLINE_S, backup_service, backups_of, keys_in, newest_of
+from tests.runbook.commands import wait_until
 from tests.runbook.operating import FAILED, answer_of, kvorum
 from tests.servers import start_server
 
@@ -274,6 +275,25 @@ def test_lineage_survives_compaction_and_ends_with_a_wipe(tmp_path):
                 member.call("LeaseGrant", TTL=600)
         assert back_up(b"after") != first
     assert [one.revision for one in backups_of(str(tmp_path))] == [102, 152]
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+def test_lineage_goes_on_after_a_service_only_if_its_last_revision_is_unchanged(tmp_path, is_wiped):
+    with start_server() as server:
+        endpoints = f"--endpoints={server.target}"
+        with backup_service(str(tmp_path), endpoints, log=tmp_path / "log"):
+            wait_until(lambda: backups_of(str(tmp_path)), "a backup of the empty cluster")
+            with Calls(server.target) as calls:
+                calls.put(b"key", b"first history")
+            wait_until(lambda: newest_of(str(tmp_path)) == 2, "the segment")
+        if is_wiped:
+            server.kill9()
+            shutil.rmtree(server.data_dir)
+            server.restart()
+            with Calls(server.target) as calls:
+                calls.put(b"key", b"second history")
+        answer_of("backup", "--once", f"--store={tmp_path}", endpoints)
+    assert len({one.lineage for one in backups_of(str(tmp_path))}) == 1 + is_wiped
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
     000042-20261217T134500Z-3fa9/
         full.db.zst.age
         manifest.json                 written after the snapshot: with it, the backup exists
-        <first>-<last>-<from ms>-<to ms>-<sha256>-<predecessor's sha256>.changes.zst.age
+        <first>-<last>-<from ms>-<to ms>-<sha256>-<predecessor's sha256>-<witness>.changes.zst.age
         refuted-after-<revision>      later segments did not match the cluster
 
 The leading number orders backups, because a clock can be set back. A segment's name holds all its
@@ -37,7 +37,8 @@ _TIME_MS_MAX: Final = 10**14
 _FOLDER = re.compile(r"(\d{6,})-(\d{8}T\d{6}Z)-[0-9a-f]{4}")
 _FULL = re.compile(r"full\.db\.zst(\.age)?")
 _SEGMENT = re.compile(
-    r"(\d+)-(\d+)-(\d{1,14})-(\d{1,14})-([0-9a-f]{32})(?:-([0-9a-f]{12}))?\.changes\.zst(?:\.age)?"
+    r"(\d+)-(\d+)-(\d{1,14})-(\d{1,14})-([0-9a-f]{32})"
+    r"(?:-([0-9a-f]{12})-([0-9a-f]{4}))?\.changes\.zst(?:\.age)?"
 )
 _ROW = re.compile(r"[0-9a-f]{34}")
 _REFUTED = re.compile(rf"{REFUTED}(\d+)")
@@ -58,6 +59,8 @@ class Segment:
     """The first digits, of the file as it is stored."""
     predecessor: str = ""
     """The same of the previous segment, or of the full backup."""
+    witness: int = 0
+    """Of the first row of revision `last`; see `lineage.witness_of`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +180,7 @@ def new_folder(names: Iterable[str], unix_ms: int) -> str:
 def segment_name(segment: Segment, suffix: str) -> str:
     return (
         f"{segment.first:016d}-{segment.last:016d}-{segment.begin_ms}-{segment.end_ms}"
-        f"-{segment.sha256}-{segment.predecessor}.changes{suffix}"
+        f"-{segment.sha256}-{segment.predecessor}-{segment.witness:04x}.changes{suffix}"
     )
 
 
@@ -192,6 +195,7 @@ def segments_of(files: Iterable[str]) -> list[Segment]:
             end_ms=int(read[4]),
             sha256=read[5],
             predecessor=read[6] or "",
+            witness=int(read[7] or "0", 16),
         )
         for name in files
         if (read := _SEGMENT.fullmatch(name))

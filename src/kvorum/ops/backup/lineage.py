@@ -4,7 +4,8 @@ A revision number means something only within a lineage. A full backup joins one
 verified: the cluster id is the same, neither the revision, the Raft offset (`position`) nor the
 compaction revision went back, no witness differs, and at least one is still there. Witnesses are
 checksums of a snapshot's newest rows, which a restore undoes, and of its oldest live rows, which
-tend to survive compactions.
+tend to survive compactions. If segments go beyond the last snapshot, the witness of their last
+revision must be there: the history may have forked among them.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Final
 
 from kvorum.datadir.hashkv import live_rows
 from kvorum.mvcc.keyvalue import without_value
-from kvorum.mvcc.revision import main_of, row_key
+from kvorum.mvcc.revision import TOMBSTONE_MARK, main_of, row_key
 from kvorum.ops.backup.catalog import FORMAT, Backup
 from kvorum.ops.backup.packing import ENCRYPTED
 from kvorum.ops.backup.position import Position
@@ -112,10 +113,12 @@ def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
 
 def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
     stored = snapshot.get(KEY.name, row)
-    if stored is None:
-        return None
-    # The manifest is not encrypted: it must not help to guess a value.
-    return zlib.crc32(without_value(stored) if backup.file.endswith(ENCRYPTED) else stored) & 0xFFFF
+    return None if stored is None else witness_of(stored, backup.file)
+
+
+def witness_of(stored: bytes, file: str) -> int:
+    """Return a short checksum of a row. That of an encrypted file must not reveal the value."""
+    return zlib.crc32(without_value(stored) if file.endswith(ENCRYPTED) else stored) & 0xFFFF
 
 
 def divergence(
@@ -139,4 +142,12 @@ def divergence(
         if found != expected and (found is not None or main_of(row) > new.compact_revision):
             return f"revision {main_of(row)} is not the one that was backed up"
         is_confirmed |= found == expected
+    segments = (one for backup in lineage.backups for one in (*backup.segments, *backup.stranded))
+    tail = max(segments, key=lambda one: one.last, default=None)
+    if tail is not None and tail.last > last.revision and not is_watched:
+        row = row_key(tail.last)
+        stored = snapshot.get(KEY.name, row) or snapshot.get(KEY.name, row + TOMBSTONE_MARK)
+        is_confirmed = stored is not None and witness_of(stored, tail.name) == tail.witness
+        if not is_confirmed and (stored is not None or tail.last > new.compact_revision):
+            return f"revision {tail.last} is not the one that was backed up"
     return "" if is_confirmed else "the keys that could verify the joint were all compacted away"

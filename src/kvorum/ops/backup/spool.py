@@ -21,6 +21,7 @@ from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
 from kvorum.ops.backup.catalog import SHA_DIGITS, Segment
 from kvorum.ops.backup.figures import Figures
 from kvorum.ops.backup.lease_ttls import LeaseTtls
+from kvorum.ops.backup.lineage import witness_of
 from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.proto.kv_pb2 import Event
@@ -59,6 +60,7 @@ class _Unpacked:
     begin_ms: int
     last: int = 0
     end_ms: int = 0
+    witness_row: bytes = b""
     content: bytearray = field(default_factory=bytearray)
     leases: set[int] = field(default_factory=set)
 
@@ -121,6 +123,8 @@ class Spool:
                     unpacked.leases.add(pair.lease)
                     self._leases.want(pair.lease)
             unpacked.content += encode(KEY_KIND, row, stored)
+            if not sub:
+                unpacked.witness_row = stored
         if len(unpacked.content) >= self._pace.size_bytes_max:
             self.close_segment()
 
@@ -165,6 +169,7 @@ class Spool:
             begin_ms=unpacked.begin_ms,
             end_ms=unpacked.end_ms,
             sha256=sha256(packed).hexdigest()[:SHA_DIGITS],
+            witness=witness_of(unpacked.witness_row, self._packer.suffix),
         )
         return Spooled(segment, path, len(packed), len(content))
 
