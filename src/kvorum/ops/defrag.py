@@ -1,7 +1,7 @@
 """Defragmentation of a whole cluster, by rule: one member at a time, the leader last.
 
 A member may not answer while it writes its database anew, so it must not be missed: the next one's
-turn comes when all others are well again.
+turn comes when all others are healthy again.
 
 Source: the README of ahrtr/etcd-defrag for what its flags mean.
 """

@@ -46,7 +46,7 @@ _TIMEOUT = Flag(
 )
 
 _TEXT = """\
-One member at a time is defragmented, the leader last, and only while all others are well.
+One member at a time is defragmented, the leader last, and only while all others are healthy.
 
 First the cluster is compacted to its current revision, as etcd-defrag does. That discards all \
 history: watches, `kvorum keys rollback` and incremental backups cannot read older revisions any \
