@@ -230,5 +230,5 @@ async def test_without_its_packages_it_is_refused_with_what_to_install(
         return real(name, *rest)
 
     monkeypatch.setattr(builtins, "__import__", without)
-    with pytest.raises(ConfigError, match=r"pip install 'kvorum\[tracing\]'"):
+    with pytest.raises(ConfigError, match=r"pip install '\.\[tracing\]'"):
         await Member(config_of(tmp_path, "127.0.0.1:1")).start()
