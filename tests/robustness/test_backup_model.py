@@ -6,6 +6,7 @@ actions, but not their timing.
 """
 
 import itertools
+import os
 import shutil
 import signal
 import tempfile
@@ -229,6 +230,8 @@ class World:
     @contextmanager
     def paused(self):
         self.service.send_signal(signal.SIGSTOP)
+        # The signal is asynchronous: until every thread has stopped, one may still rename a file.
+        os.waitid(os.P_PID, self.service.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         try:
             yield
         finally:
