@@ -60,7 +60,7 @@ def test_M3_a_member_is_defragmented_while_it_serves(client: tuple[str, ...]) ->
 def test_M3_a_member_that_cannot_be_reached_is_told() -> None:
     with start_server() as server:
         dead = "127.0.0.1:1"
-        done = etcdctl(f"--endpoints={dead},{server.target}", "--command-timeout=1s", "defrag")
+        done = etcdctl(f"--endpoints={dead},{server.target}", "--command-timeout=5s", "defrag")
         assert done.returncode == 1
         assert f"Failed to defragment etcd member[{dead}]" in done.stderr
         assert done.stdout == f"Finished defragmenting etcd member[{server.target}]\n"

@@ -78,7 +78,8 @@ def _choose_lineage(catalog: Catalog, lineages: Sequence[Lineage], goal: Goal) -
     named = [one for one in lineages if goal.lineage in {"", one.id}]
     if not named:
         what = f"backup {goal.backup}" if goal.backup else f"lineage {goal.lineage}"
-        raise ConfigError(f"the store has no {what}; `kvorum backup --list` shows what it has")
+        advice = "`kvorum backup --list --store=STORE` shows what it has"
+        raise ConfigError(f"the store has no {what}; {advice}")
     return named[-1]
 
 

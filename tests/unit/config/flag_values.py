@@ -113,8 +113,9 @@ SPECIAL: dict[str, Case] = {
         "@daily",
         "@daily",
         "x",
-        "--kvorum-defrag-schedule: schedule 'x': five fields are needed: minute hour day month "
-        'weekday, such as "0 */6 * * *"',
+        "--kvorum-defrag-schedule: schedule 'x': five fields are needed: minute (0-59), "
+        "hour (0-23), day of the month (1-31), month (1-12 or jan-dec) and day of the week "
+        '(0-7 or sun-sat), such as "0 */6 * * *"',
         "'@daily'",
     ),
     "kvorum-defrag-rule": _whole(

@@ -102,5 +102,5 @@ def _fetch(store: Store, name: str, sha: str, unpacker: Unpacker, path: Path, mo
 
 
 def _damaged(store: Store, name: str, reason: str) -> CorruptionError:
-    advice = "`kvorum backup --verify` shows what is intact; choose with --backup or --store"
+    advice = "`kvorum backup --verify --store=STORE` shows what is intact; choose with --backup"
     return CorruptionError(f"{store.url}/{name}", None, reason, advice)

@@ -100,17 +100,14 @@ def _restore(call: Call) -> None:
     _check_target(call)
     # What the flags alone show to be wrong comes before the store is read.
     if not saved:
-        restore_plan.stock_version(call, None, _silence)
+        version = restore_plan.stock_version(call, None, _silence)
         if not (kubernetes or call.on("every-member")):
-            check_options(restore_plan.members(call, None, _silence)[0])
+            _check_member(restore_plan.members(call, None, _silence)[0], version)
     source, backup = _source(call, goal, say)
     version = None if saved else restore_plan.stock_version(call, backup, say)
     members = [] if saved else restore_plan.members(call, backup, say)
     for member in members:  # before a large backup is fetched
-        check_options(member)
-        if version is not None:
-            _check_new(member.data_dir, "--data-dir")
-        Staging(member.data_dir, member.wal_dir).check()
+        _check_member(member, version)
     work_dir = call.text("work-dir")
     made = [saved] if saved else [str(one.data_dir) for one in members]
     steps = checklist.walking_through() if kubernetes and not dry_run else nullcontext()
@@ -146,6 +143,13 @@ def _check_target(call: Call) -> None:
     for name in sorted(of_directories.intersection(call.flag_set.changed)):
         raise ConfigError(f"--{name} is for data directories; give --data-dir, not --save-snapshot")
     _check_new(Path(saved), "--save-snapshot")
+
+
+def _check_member(member: RestoreOptions, stock: Version | None) -> None:
+    check_options(member)
+    if stock is not None:
+        _check_new(member.data_dir, "--data-dir")
+    Staging(member.data_dir, member.wal_dir).check()
 
 
 def _check_new(path: Path, flag_name: str) -> None:
@@ -190,7 +194,7 @@ def _source(call: Call, goal: Goal, tell: Say) -> tuple[Source, Backup | None]:
     if (count := len(lineages_of(catalog.backups))) > 1 and not (goal.backup or goal.lineage):
         tell(
             f"the store has {count} lineages, and this is {backups[0].lineage} of cluster"
-            f" {backups[0].cluster_id}; `kvorum backup --list` shows the others"
+            f" {backups[0].cluster_id}; `kvorum backup --list --store=STORE` shows the others"
         )
 
     def stored(folder: Path) -> tuple[Path, int, str]:
