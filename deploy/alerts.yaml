@@ -8,7 +8,7 @@ groups:
       severity: warning
     annotations:
       summary: The etcd member {{ $labels.instance }} does not answer.
-      description: 'Start it again. If its disk is lost: `kvorum member replace`.'
+      description: 'Start it again. If its disk is lost: `kvorum member replace --help`.'
   - alert: EtcdMajorityAtRisk
     expr: sum by (cluster, job) (up{job=~".*etcd.*"}) < count by (cluster, job) (up{job=~".*etcd.*"}) and sum by (cluster, job) (up{job=~".*etcd.*"}) <= floor(count by (cluster, job) (up{job=~".*etcd.*"}) / 2) + 1
     for: 3m
@@ -148,7 +148,7 @@ groups:
       severity: warning
     annotations:
       summary: The backups of {{ $labels.instance }} lack revisions, which cannot be restored.
-      description: '`kvorum backup --list` shows the gap. Keep more history when you compact.'
+      description: '`kvorum backup --list --store=STORE` shows the gap. Compact less of the history.'
   - alert: KvorumBackupLate
     expr: kvorum_backup_healthy == 0
     for: 5m

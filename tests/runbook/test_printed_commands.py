@@ -44,7 +44,9 @@ def messages(path: Path) -> list[str]:
 def test_every_command_in_advice_exists_and_has_its_required_flags() -> None:
     folder = Path(ops.__file__).parent
     paths = [
-        path for part in (".", "backup", "doctor", "keys") for path in folder.glob(f"{part}/*.py")
+        path
+        for part in (".", "backup", "deploy", "doctor", "keys")
+        for path in folder.glob(f"{part}/*.py")
     ]
     texts = "\n".join(text for path in paths for text in messages(path))
     lines = set(re.findall(r"`((?:kvorum|etcdctl) [^`\n]+)`", texts))

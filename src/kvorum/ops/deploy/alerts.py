@@ -35,7 +35,7 @@ ETCD = (
         wait="5m",
         severity=WARNING,
         summary="The etcd member {{ $labels.instance }} does not answer.",
-        cure="Start it again. If its disk is lost: `kvorum member replace`.",
+        cure="Start it again. If its disk is lost: `kvorum member replace --help`.",
     ),
     Alert(
         name="EtcdMajorityAtRisk",
@@ -221,7 +221,7 @@ BACKUP = (
         wait="1m",
         severity=WARNING,
         summary="The backups of {{ $labels.instance }} lack revisions, which cannot be restored.",
-        cure="`kvorum backup --list` shows the gap. Keep more history when you compact.",
+        cure="`kvorum backup --list --store=STORE` shows the gap. Compact less of the history.",
     ),
     Alert(
         name="KvorumBackupLate",

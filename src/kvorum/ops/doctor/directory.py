@@ -26,7 +26,7 @@ def examine(data_dir: Path, wal_dir: Path | None) -> Findings:
     """
     if problems := verify_data_dir(data_dir, wal_dir):
         cure = (
-            "If the other members are well, see `kvorum member replace --help`. "
+            "If the other members are healthy, see `kvorum member replace --help`. "
             "If not, see `kvorum restore --help`."
         )
         yield from (Finding(Weight.PROBLEM, "files", problem, cure) for problem in problems)
