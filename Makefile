@@ -12,7 +12,6 @@ DATA := .kvorum
 # the cluster in $(DATA) has already.
 PORTS ?=
 STOCK := .stock/3.5.1
-STOCK36 := .stock/3.6
 PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11; do \
 	$$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$p && break; done)
 
@@ -40,7 +39,8 @@ LOWEST_TESTS := tests/compat/test_smoke.py tests/unit/cli/shared/test_progress.p
 # Tests start thousands of Python programs: none is to compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help up check test lowest interop wheel lint format bench robustness soak stock stock36 clean
+.PHONY: help up check test lowest interop wheel lint format bench robustness soak clean
+.PHONY: stock stock32 stock33 stock36 stock37 kubernetes
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -87,7 +87,15 @@ soak: $(VENV)/.dev $(STOCK)/.done $(BUILD)  ## the tests that take minutes each:
 
 stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock, to test and measure against
 
-stock36: $(STOCK36)/.done  ## build stock etcd 3.6 into .stock, to test against (2 minutes; needs Go)
+stock32: .stock/3.2/.done  ## fetch stock etcd 3.2 from conda-forge into .stock (needs micromamba)
+
+stock33: .stock/3.3/.done  ## the same for 3.3
+
+stock36: .stock/3.6/.done  ## build stock etcd 3.6 into .stock, to test against (2 minutes; needs Go)
+
+stock37: .stock/3.7/.done  ## the same for 3.7
+
+kubernetes: .stock/kubernetes/.done  ## fetch a Kubernetes control plane from conda-forge (needs micromamba)
 
 clean:  ## remove everything that was made here, but not .kvorum (your data)
 	rm -rf $(VENV) $(LOWEST) .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
@@ -138,11 +146,23 @@ $(STOCK)/.done: $(VENV)/bin/python
 	$(STOCK)/bin/etcd --version
 	@touch $@
 
-$(STOCK36)/.done: tools/stock36/go.mod tools/stock36/go.sum
-	rm -rf $(STOCK36)
-	mkdir -p $(STOCK36)/bin
-	cd tools/stock36 && for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do \
-		CGO_ENABLED=0 go build -trimpath -o ../../$(STOCK36)/bin/$${program%=*} \
+.stock/3.%/.done: tools/stock3%/go.mod tools/stock3%/go.sum
+	rm -rf $(@D)
+	mkdir -p $(@D)/bin
+	cd $(<D) && for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do \
+		CGO_ENABLED=0 go build -trimpath -o ../../$(@D)/bin/$${program%=*} \
 			go.etcd.io/etcd/$${program#*=}/v3 || exit 1; done
-	$(STOCK36)/bin/etcd --version
+	$(@D)/bin/etcd --version
+	@touch $@
+
+CONDA = rm -rf $(@D) && micromamba create --quiet --yes --prefix $(CURDIR)/$(@D) --channel conda-forge
+
+.stock/3.2/.done .stock/3.3/.done:
+	$(CONDA) etcd=$(notdir $(@D))
+	$(@D)/bin/etcd --version
+	@touch $@
+
+.stock/kubernetes/.done:
+	$(CONDA) kubernetes-server=1.34 kubernetes-client=1.34
+	$(@D)/bin/kube-apiserver --version
 	@touch $@

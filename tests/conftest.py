@@ -51,6 +51,8 @@ STARTS_PROGRAMS = {
     "start_server",
     "start_cluster",
     "start_stock_etcd",
+    "require_kubernetes",
+    "require_stock",
     "require_stock_34",
     "require_stock_35",
     "etcdctl",
