@@ -17,7 +17,9 @@ sys.path.insert(0, str(ROOT / "src"))
 from kvorum.config.flag import Flag  # noqa: E402
 from kvorum.config.flags import FLAGS, IGNORED, REFUSED, SUPPORTED  # noqa: E402
 from kvorum.config.gates import ALL_OF_STAGE, GATES  # noqa: E402
+from kvorum.config.retired import RETIRED, RETIRED_VALUES  # noqa: E402
 from kvorum.option import Section  # noqa: E402
+from kvorum.proto.flag_versions import FLAG_VALUES, removed_in  # noqa: E402
 
 PAGE = ROOT / "docs" / "configuration.md"
 BEGIN, END = "<!-- tables: tools/gen_config.py -->", "<!-- end of the tables -->"
@@ -30,6 +32,7 @@ def tables() -> str:
     later = ", ".join(f"`--{flag.name}`" for flag in REFUSED if not flag.help)
     parts.append(f"## Not supported yet\n\nTaken with their defaults alone: {later}.\n")
     parts.append(_old_names())
+    parts.append(_retired())
     parts.append(_gates())
     old = ", ".join(f"`--{name}`" for name in IGNORED)
     parts.append(f"## Flags of long ago\n\nAccepted without effect, as in etcd: {old}.\n")
@@ -61,6 +64,26 @@ def _old_names() -> str:
         for flag in names
     )
     return f"## Older names\n\n| older name | stands for |\n| --- | --- |\n{rows}"
+
+
+def _retired() -> str:
+    rows = []
+    for flag in RETIRED.values():
+        effect = f"No effect: {flag.help}."
+        if flag.replaced_by:
+            effect = f"Sets `--{flag.replaced_by}`."
+        elif flag.refusal:
+            taken = f"`{flag.default}`" if flag.default else "empty"
+            effect = f"Refused unless {taken}: {flag.refusal.partition(': ')[2]}."
+        rows.append(f"| `--{flag.name}` | {removed_in(flag.name).short} | {effect} |\n")
+    for name, (value, reason) in RETIRED_VALUES.items():
+        removed = min(version for version, flags in FLAG_VALUES.items() if name in flags)
+        rows.append(f"| `--{name}={value}` | {removed.short} | No effect: {reason}. |\n")
+    return (
+        "## Flags of older versions\n\n"
+        "Accepted with an `--emulated-version` below the one that removed them.\n\n"
+        f"| flag | removed in | in Kvorum |\n| --- | --- | --- |\n{''.join(rows)}"
+    )
 
 
 def _gates() -> str:

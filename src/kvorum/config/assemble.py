@@ -10,12 +10,13 @@ Source: docs/facts/flags.md, "Flags" and "Variables and the file"; checked again
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from kvorum.config.config import Config
-from kvorum.config.flag import Flag
+from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS, GATES_FLAG, SUPPORTED
 from kvorum.config.gates import GATES_SINCE, gate_fields
+from kvorum.config.retired import flags_of, replace_retired
 from kvorum.errors import ConfigError
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version, server_version
 
@@ -25,13 +26,6 @@ _NOBODY = ","
 """What an `--initial-cluster` that is given and empty stands for: to a `Config`, an empty one is
 this member alone, and whoever forgot to fill in a variable does not want to found that."""
 _BOOTSTRAP_FLAGS = (_INITIAL_CLUSTER, "discovery", "discovery-endpoints", "discovery-srv")
-
-
-class Given(NamedTuple):
-    """The value of one flag: parsed, and as it was written."""
-
-    value: Any
-    text: str
 
 
 def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
@@ -44,8 +38,9 @@ def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
     Raises:
         ConfigError: a value cannot be, is not supported, or contradicts another.
     """
+    flags, given = flags_of(_version(given)), replace_retired(given)
     for name, one in given.items():
-        FLAGS[name].check_supported(one.value, one.text)
+        flags[name].check_supported(one.value, one.text)
     renamed = _with_new_names(given)
     _check_one_bootstrap(renamed)
     values: dict[str, Any] = {**_fields(renamed), **_gates(renamed)}

@@ -16,13 +16,14 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from kvorum.config.assemble import Given
 from kvorum.config.check import not_supported
-from kvorum.config.flag import Flag
+from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS
+from kvorum.config.retired import flags_of
 from kvorum.config.values import NS_PER_S, parse_duration_ns
 from kvorum.errors import ConfigError
 from kvorum.option import Kind
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, server_version
 
 MAX_FILE_BYTES = 1 << 20
 _STRUCT = "configYAML"
@@ -35,6 +36,7 @@ _SECURITY = {
         "client-cert-auth": "client-cert-auth",
         "trusted-ca-file": "trusted-ca-file",
         "auto-tls": "auto-tls",
+        "ca-file": "ca-file",
         "allowed-hostname": "client-cert-allowed-hostname",
     },
     "peer-transport-security": {
@@ -45,6 +47,7 @@ _SECURITY = {
         "client-cert-auth": "peer-client-cert-auth",
         "trusted-ca-file": "peer-trusted-ca-file",
         "auto-tls": "peer-auto-tls",
+        "ca-file": "peer-ca-file",
         "allowed-cn": "peer-cert-allowed-cn",
         "allowed-hostname": "peer-cert-allowed-hostname",
         "skip-client-san-verification": "peer-skip-client-san-verification",
@@ -155,8 +158,8 @@ def _construct_int(loader: _Loader, node: yaml.ScalarNode) -> Any:
 _Loader.add_constructor("tag:yaml.org,2002:int", _construct_int)
 
 
-def read_config_file(path: str) -> FileSettings:
-    """Read a file.
+def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> FileSettings:
+    """Read a file as `version` does, unless the file has an `emulated-version` of its own.
 
     Raises:
         ConfigError: it cannot be read, is too large, is no YAML, or a value has the wrong type.
@@ -172,7 +175,7 @@ def read_config_file(path: str) -> FileSettings:
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ConfigError(f"open {path}: {reason}") from None
-    return _settings(_load(text))
+    return _settings(_load(text), version)
 
 
 def _load(text: str) -> Mapping[Any, Any]:
@@ -200,7 +203,10 @@ def _where(error: yaml.MarkedYAMLError) -> str:
     return str(error.problem)
 
 
-def _settings(document: Mapping[Any, Any]) -> FileSettings:
+def _settings(document: Mapping[Any, Any], version: Version) -> FileSettings:
+    if (emulated := document.get("emulated-version")) is not None:
+        version = server_version(_decode(FLAGS["emulated-version"], emulated))
+    flags = flags_of(version)
     given: dict[str, Given] = {}
     unknown: list[str] = []
     for key, value in document.items():
@@ -209,15 +215,16 @@ def _settings(document: Mapping[Any, Any]) -> FileSettings:
         if name == _SOCKET_OPTIONS:
             given.update(_socket_options(value, unknown))
         elif name in _SECURITY:
-            given.update(_security(name, value, unknown))
+            given.update(_security(name, value, flags, unknown))
         elif name == _DISCOVERY:
             for flag, item in _discovery(value, _DISCOVERY_FLAGS, _DISCOVERY, unknown):
                 given[flag] = Given(_decode(FLAGS[flag], item), str(item))
                 FLAGS[flag].check_supported(given[flag].value, str(item))
-        elif name not in FLAGS or name in NO_KEYS:
+        elif name not in flags or name in NO_KEYS:
             unknown.append(str(key))
         elif value is not None:
-            given[name] = Given(_decode(FLAGS[name], value), str(value))
+            item = value.split(",") if name == "log-output" and isinstance(value, str) else value
+            given[name] = Given(_decode(flags[name], item), str(value))
     return FileSettings(given, unknown)
 
 
@@ -260,7 +267,9 @@ def _socket_options(value: Any, unknown: list[str]) -> dict[str, Given]:
     return given
 
 
-def _security(section: str, value: Any, unknown: list[str]) -> dict[str, Given]:
+def _security(
+    section: str, value: Any, flags: Mapping[str, Flag], unknown: list[str]
+) -> dict[str, Given]:
     """The flags that a mapping about TLS sets; keys that are none go to `unknown`."""
     if value is None:
         return {}
@@ -270,7 +279,7 @@ def _security(section: str, value: Any, unknown: list[str]) -> dict[str, Given]:
     given = {}
     for key, item in value.items():
         name = str(key).lower()
-        flag = FLAGS.get(_SECURITY[section].get(name, ""))
+        flag = flags.get(_SECURITY[section].get(name, ""))
         if flag is None and name in _NOT_FOR_CLIENTS and item:
             raise not_supported(f"{section}: {key}")
         if flag is None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvorum.cluster.urls import parse_urls
 from kvorum.config.check import not_supported
@@ -24,6 +24,13 @@ from kvorum.config.values import (
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
 from kvorum.option import Kind, Option, Section
+
+
+class Given(NamedTuple):
+    """The value of one flag: parsed, and as it was written."""
+
+    value: Any
+    text: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

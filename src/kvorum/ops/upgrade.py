@@ -3,7 +3,7 @@
 Members move one at a time, and by one minor version: 3.4, 3.5, 3.6, 3.7. As long as one has not,
 the others can go back.
 
-Source: the upgrade guides of etcd.io; flags: tried with 3.4.23, 3.5.1, 3.6 and 3.7.4.
+Source: the upgrade guides of etcd.io.
 """
 
 from __future__ import annotations
@@ -18,72 +18,8 @@ from kvorum.ops.membership import add_command, remove_command
 from kvorum.ops.outcome import OperationError
 from kvorum.ops.processes import process_of
 from kvorum.ops.view import ClusterView, MemberView
+from kvorum.proto.flag_versions import FLAG_VALUES, GONE_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
-
-_V2_CURE = "move what is left of version 2 data (`etcdutl check v2store`), then leave the flag away"
-
-_RENAMED = (
-    "bootstrap-defrag-threshold-megabytes",
-    "compact-hash-check-time",
-    "compaction-batch-limit",
-    "compaction-sleep-interval",
-    "corrupt-check-time",
-    "distributed-tracing-address",
-    "distributed-tracing-instance-id",
-    "distributed-tracing-sampling-rate",
-    "distributed-tracing-service-name",
-    "downgrade-check-time",
-    "enable-distributed-tracing",
-    "memory-mlock",
-    "peer-skip-client-san-verification",
-    "snapshot-catchup-entries",
-    "warning-apply-duration",
-    "warning-unary-request-duration",
-    "watch-progress-notify-interval",
-)
-_GATES = {
-    "compact-hash-check-enabled": "CompactHashCheck",
-    "enable-lease-checkpoint": "LeaseCheckpoint",
-    "enable-lease-checkpoint-persist": "LeaseCheckpointPersist",
-    "initial-corrupt-check": "InitialCorruptCheck",
-    "stop-grpc-service-on-defrag": "StopGRPCServiceOnDefrag",
-    "txn-mode-write-with-shared-buffer": "TxnModeWriteWithSharedBuffer",
-}
-
-GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
-    Version(3, 5): {
-        "debug": "use --log-level=debug",
-        "experimental-backend-bbolt-freelist-type": "use --backend-bbolt-freelist-type",
-        "log-output": "use --log-outputs",
-        "log-package-levels": "use --log-level",
-    },
-    Version(3, 6): {
-        "enable-v2": _V2_CURE,
-        "experimental-enable-v2v3": _V2_CURE,
-        "proxy": "use `etcd grpc-proxy`",
-        "proxy-dial-timeout": "leave it away",
-        "proxy-failure-wait": "leave it away",
-        "proxy-read-timeout": "leave it away",
-        "proxy-refresh-interval": "leave it away",
-        "proxy-write-timeout": "leave it away",
-    },
-    Version(3, 7): {
-        "discovery": "leave it away",
-        "discovery-proxy": "leave it away",
-        **{f"experimental-{name}": f"use --{name}" for name in _RENAMED},
-        **{
-            f"experimental-{name}": f"set {gate} in --feature-gates"
-            for name, gate in _GATES.items()
-        },
-    },
-}
-"""By the version that does not start with them: flags, and what to do instead."""
-
-FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
-    Version(3, 5): {"logger": ("zap",)},
-    Version(3, 6): {"v2-deprecation": ("write-only", "write-only-drop-data", "gone")},
-}
-"""By version: the flags that take fewer values than before, and the values that are left."""
 
 PATCH_BEFORE: Mapping[Version, Version] = {
     Version(3, 6): Version(3, 5, 26),

@@ -2,8 +2,8 @@
 
     config = load(argv, os.environ, log)
 
-A configuration file, when one is named, stands alone: other flags and variables are then ignored.
-Otherwise a flag comes before its variable, and it is an error to give both.
+A configuration file, when one is named, stands alone: other flags and variables are then ignored,
+but for `_BESIDE_FILE`. Otherwise a flag comes before its variable, and it is an error to give both.
 
 Source: Go package flag; etcd server/etcdmain/config.go, pkg/flags. Order of checks, texts, exit
 codes and what goes to stdout or stderr were checked against 3.5.1 by running it.
@@ -11,22 +11,23 @@ codes and what goes to stdout or stderr were checked against 3.5.1 by running it
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, MutableMapping, Sequence
+from collections.abc import Container, Iterable, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 
 from kvorum.cli.etcd.help import USAGE, help_text, version_text
-from kvorum.config.assemble import Given, assemble
+from kvorum.config.assemble import assemble
 from kvorum.config.config import Config
 from kvorum.config.deprecated import DEPRECATED, DEPRECATED_SINCE
-from kvorum.config.flag import Flag
+from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS, IGNORED
+from kvorum.config.retired import RETIRED, flags_of, retired_warnings, why_undefined
 from kvorum.config.values import parse_bool
 from kvorum.errors import ConfigError, KvorumError
 from kvorum.golang.quote import quote
 from kvorum.logs.logger import Logger
 from kvorum.option import Kind
 from kvorum.peer.options import RAFT_TIMEOUT_S_MIN
-from kvorum.proto.versions import Version, server_version
+from kvorum.proto.versions import EMULATED_MINORS, Version, server_version
 
 EXIT_OK, EXIT_ERROR, EXIT_USAGE = 0, 1, 2
 
@@ -38,6 +39,8 @@ _VERSION_VARIABLE = "ETCD_VERSION"
 _HELP = ("h", "help")
 _VERSION = "version"
 _EMULATED = "emulated-version"
+_BESIDE_FILE = (_EMULATED, "leave-format")
+"""These apply beside a configuration file too, so that stock etcd and Kvorum can share a file."""
 _SECRET_WORDS = ("password", "token", "secret", "discovery-user")  # the last: `name:password`
 _NO_SECRET = "initial-cluster-token"
 _BLANK = "<redacted>"
@@ -86,26 +89,24 @@ def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) ->
         Exit: help, version, or an error in the syntax of a flag.
         ConfigError: everything else that is wrong; `failed to verify flags`.
     """
-    line = parse_command_line(argv)
+    line = parse_command_line(argv, environ)
     if line.rest:
         raise ConfigError(f'"{line.rest[0]}" is not a valid flag')
     if line.show_version:
-        raise Exit(EXIT_OK, stdout=version_text(_shown_version(line, environ)))
+        raise Exit(EXIT_OK, stdout=version_text(_version(line, environ)))
     for name in line.ignored:
         hint = f"; did you mean --{CONFIG_FILE}?" if name == _CONFIG else ""
         log.warn(f"--{name} is a flag of long ago and has no effect{hint}")
     path = line.config_file or environ.get(CONFIG_FILE_VARIABLE, "")
     if path:
-        config = _from_file(path, log)
-        _tell_unused(line.given, environ, log)
-        return config
+        return _from_file(path, line, environ, log)
     if _VERSION_VARIABLE in environ:
         log.warn(
             "cannot set special environment variable",
             key=_VERSION_VARIABLE,
             value=environ.pop(_VERSION_VARIABLE),
         )
-    given = line.given | read_environment(environ, line.given, log)
+    given = line.given | read_environment(environ, line.given, log, _version(line, environ))
     config = assemble(given)
     for name in ("raft-read-timeout", "raft-write-timeout"):
         if name in given and given[name].value < RAFT_TIMEOUT_S_MIN:
@@ -114,21 +115,35 @@ def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) ->
     return config
 
 
-def _shown_version(line: CommandLine, environ: Mapping[str, str]) -> Version:
-    """What `--version` tells: the version that a member with these flags would tell."""
+def _version(line: CommandLine, environ: Mapping[str, str]) -> Version:
+    """The version that flags and variables ask to emulate."""
     flag = FLAGS[_EMULATED]
     given = line.given.get(flag.name)
-    return server_version(given.text if given else environ.get(flag.variable) or flag.default)
+    return server_version(given.text if given else _variable(flag, environ).text or flag.default)
 
 
-def _from_file(path: str, log: Logger) -> Config:
+def _variable(flag: Flag, environ: Mapping[str, str]) -> Given:
+    text = environ.get(flag.variable, "")
+    try:
+        return Given(flag.parse(text) if text else None, text)
+    except ConfigError as error:
+        raise ConfigError(f"invalid value {quote(text)} for {flag.variable}: {error}") from None
+
+
+def _from_file(path: str, line: CommandLine, environ: Mapping[str, str], log: Logger) -> Config:
     from kvorum.config.file import UrlsError, read_config_file  # noqa: PLC0415 - it needs YAML
 
     try:
-        settings = read_config_file(path)
+        settings = read_config_file(path, _version(line, environ))
     except UrlsError as error:
         raise Exit(EXIT_ERROR, stderr=f"{error}\n") from None
-    config = assemble(settings.given, from_file=True)
+    beside = {
+        name: one
+        for name in _BESIDE_FILE
+        if name not in settings.given
+        and (one := line.given.get(name) or _variable(FLAGS[name], environ)).text
+    }
+    config = assemble(settings.given | beside, from_file=True)
     log.info(
         "loaded server configuration, other configuration command line flags and environment "
         "variables will be ignored if provided",
@@ -137,13 +152,17 @@ def _from_file(path: str, log: Logger) -> Config:
     if settings.unknown:
         log.warn("ignored unknown keys of the configuration file", path=path, keys=settings.unknown)
     _tell_deprecated(settings.given, config, log)
+    _tell_unused(line.given, environ, beside, log)
     return config
 
 
-def _tell_unused(given: Iterable[str], environ: Mapping[str, str], log: Logger) -> None:
+def _tell_unused(
+    given: Iterable[str], environ: Mapping[str, str], used: Container[str], log: Logger
+) -> None:
     """Warn of what was set beside a configuration file."""
-    unused = [f"--{name}" for name in given]
-    unused += [flag.variable for flag in FLAGS.values() if environ.get(flag.variable)]
+    unused = [f"--{name}" for name in given if name not in used]
+    flags = (flag for flag in (*FLAGS.values(), *RETIRED.values()) if flag.name not in used)
+    unused += [flag.variable for flag in flags if environ.get(flag.variable)]
     if unused:
         log.warn(
             "these flags and variables have no effect beside a configuration file; "
@@ -152,19 +171,33 @@ def _tell_unused(given: Iterable[str], environ: Mapping[str, str], log: Logger) 
         )
 
 
-def _tell_deprecated(given: Iterable[str], config: Config, log: Logger) -> None:
-    """Warn of flags that 3.6 is the last or last but one to take, where we present ourselves so."""
+def _tell_deprecated(given: Mapping[str, Given], config: Config, log: Logger) -> None:
+    """Warn of old flags that have no effect, and of those that the emulated version deprecates."""
+    for warning in retired_warnings(given):
+        log.warn(warning)
     for name in given:
         if name in DEPRECATED and config.version >= DEPRECATED_SINCE:
             log.warn(DEPRECATED[name])
 
 
-def parse_command_line(argv: Sequence[str]) -> CommandLine:
+def parse_command_line(
+    argv: Sequence[str], environ: Mapping[str, str] | None = None
+) -> CommandLine:
     """Read the arguments up to the first that is no flag; the last of a repeated flag counts.
 
     Raises:
         Exit: `--help`, or the first error in the syntax of a flag.
+        ConfigError: `ETCD_EMULATED_VERSION` is no version.
     """
+    # The flags depend on the version, which is a flag itself. The oldest version has them all.
+    line = _parse(argv, flags_of(server_version(EMULATED_MINORS[0])))
+    environ = environ or {}
+    if line.config_file or environ.get(CONFIG_FILE_VARIABLE):  # it may name the version
+        return line
+    return _parse(argv, flags_of(_version(line, environ)))
+
+
+def _parse(argv: Sequence[str], flags: Mapping[str, Flag]) -> CommandLine:
     line = CommandLine()
     rest = list(argv)
     while rest:
@@ -177,14 +210,15 @@ def parse_command_line(argv: Sequence[str]) -> CommandLine:
         name, equals, text = argument.removeprefix("-").removeprefix("-").partition("=")
         if not name or name.startswith("-"):
             raise _usage_error(f"bad flag syntax: {argument}")
-        _set(line, name, text if equals else None, rest)
+        _set(line, name, flags.get(name), text if equals else None, rest)
     line.rest = rest
     return line
 
 
-def _set(line: CommandLine, name: str, text: str | None, rest: list[str]) -> None:
+def _set(
+    line: CommandLine, name: str, flag: Flag | None, text: str | None, rest: list[str]
+) -> None:
     """Take one flag; `text` is None where no `=` stood, and the value may be the next argument."""
-    flag = FLAGS.get(name)
     if flag is None and name in _HELP:
         raise Exit(EXIT_OK, stdout=help_text(), stderr=USAGE)
     if name in IGNORED:
@@ -194,7 +228,8 @@ def _set(line: CommandLine, name: str, text: str | None, rest: list[str]) -> Non
         line.show_version = _parse_bool(name, "true" if text is None else text)
         return
     if flag is None and name != CONFIG_FILE:
-        raise _usage_error(f"flag provided but not defined: -{name}")
+        reason = f"\n{why_undefined(name)}" if name in RETIRED else ""
+        raise _usage_error(f"flag provided but not defined: -{name}{reason}")
     if flag is not None and flag.kind is Kind.BOOL:
         text = "true" if text is None else text
         line.given[name] = Given(_parse_bool(name, text), text)
@@ -226,7 +261,7 @@ def _usage_error(text: str) -> Exit:
 
 
 def read_environment(
-    environ: Mapping[str, str], given: Mapping[str, Given], log: Logger
+    environ: Mapping[str, str], given: Mapping[str, Given], log: Logger, version: Version
 ) -> dict[str, Given]:
     """The flags that variables set. Empty variables count as not set.
 
@@ -236,30 +271,35 @@ def read_environment(
     """
     found: dict[str, Given] = {}
     failure: ConfigError | None = None
-    for flag in sorted(FLAGS.values(), key=lambda flag: flag.name):
+    flags = flags_of(version).values()
+    for flag in sorted(flags, key=lambda flag: flag.name):
         text = environ.get(flag.variable, "")
         if not text or flag.name in given:
             continue
         try:
-            found[flag.name] = Given(flag.parse(text), text)
+            found[flag.name] = _variable(flag, environ)
         except ConfigError as error:
-            failure = ConfigError(f"invalid value {quote(text)} for {flag.variable}: {error}")
+            failure = error
             continue
         log.info(
             "recognized and used environment variable",
             variable_name=flag.variable,
             variable_value=_BLANK if _is_secret(flag.name) else text,
         )
-    _check_variables(environ, found, given, log)
+    _check_variables(environ, flags, found, given, log)
     if failure is not None:
         raise failure
     return found
 
 
 def _check_variables(
-    environ: Mapping[str, str], found: Mapping[str, Given], given: Mapping[str, Given], log: Logger
+    environ: Mapping[str, str],
+    flags: Iterable[Flag],
+    found: Mapping[str, Given],
+    given: Mapping[str, Given],
+    log: Logger,
 ) -> None:
-    known: dict[str, Flag] = {flag.variable: flag for flag in FLAGS.values()}
+    known: dict[str, Flag] = {flag.variable: flag for flag in flags}
     for variable, text in environ.items():
         flag = known.get(variable)
         if flag is not None and flag.name in found:

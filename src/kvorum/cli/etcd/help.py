@@ -28,7 +28,8 @@ Usage:
     Show this help.
 
   etcd --config-file FILE
-    Start a server by a YAML file. All other flags, and the environment, are then ignored.
+    Start a server by a YAML file. All other flags and variables are then ignored,
+    but for --emulated-version and --leave-format.
 
   etcd gateway
     Pass connections on to the members of a cluster.
