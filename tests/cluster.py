@@ -6,8 +6,8 @@
         cluster.wait_leader()           # index of the member that leads
         cluster.wait_equal_hashes()     # HashKV of all at one revision
 
-Kinds: `kvorum` (presents itself as its newest version), `kvorum3.5` and `kvorum3.4` (with
-`--emulated-version`), `stock3.6`, `stock3.5` (3.5.1) and `stock3.4` (3.4.23, Debian's). A test that
+Kinds: `kvorum` (presents itself as its default version), `kvorum3.2` to `kvorum3.7` (with
+`--emulated-version`), and `stock3.2` to `stock3.7` (see `tests.stock`). A test that
 names a stock kind is skipped where there is no such binary.
 
 Nothing here sleeps for a fixed time: every wait is for a condition, with a deadline.
@@ -43,7 +43,7 @@ from tests.network.network import Network
 from tests.proxy import Proxy
 from tests.robustness.calls import Calls
 from tests.servers import Server, ServerError, free_port, is_healthy, server_command, start_server
-from tests.stock import require_stock_34, require_stock_35, require_stock_36
+from tests.stock import require_stock
 
 READY_S = 60.0
 ELECTION_S = 30.0
@@ -61,13 +61,7 @@ def command_of(kind: str) -> tuple[list[str], list[str]]:
         return server_command(), []
     if kind.startswith("kvorum"):
         return server_command(), [f"--emulated-version={kind.removeprefix('kvorum')}"]
-    if kind == "stock3.6":
-        return [str(require_stock_36().etcd)], []
-    if kind == "stock3.5":
-        return [str(require_stock_35().etcd)], []
-    if kind == "stock3.4":
-        return [str(require_stock_34().etcd)], []
-    raise ValueError(kind)
+    return [str(require_stock(kind.removeprefix("stock")).etcd)], []
 
 
 def is_kvorum(kind: str) -> bool:

@@ -84,7 +84,7 @@ def ask(port: int, method: str, target: str) -> Answer:
         if target in OWN_BODY and response.status == 200:
             body = b"(its own)"
         headers = tuple((name, response.headers[name]) for name in HEADERS)
-        return Answer(response.status, headers, body.replace(b"3.5.1", b"3.5.0"))
+        return Answer(response.status, headers, body.replace(b"3.5.1", b"3.5.26"))
     finally:
         connection.close()
 

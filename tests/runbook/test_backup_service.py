@@ -319,7 +319,7 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
         (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "give --data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
-        (["restore", "--store=.", "--data-dir=x", "--for-stock=3.7"], "ends at 3.6"),
+        (["restore", "--store=.", "--data-dir=x", "--for-stock=3.8"], "ends at 3.7"),
         (["restore", "--store=."], "--data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be 1 or more"),
         (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "give --data-dir"),

@@ -58,9 +58,9 @@ def of_stock() -> Iterator[Path]:
         yield cluster.members[0].data_dir
 
 
-def test_a_directory_of_stock_37_is_refused_and_stays_as_it_is(of_stock: Path) -> None:
+def test_a_directory_of_stock_38_is_refused_and_stays_as_it_is(of_stock: Path) -> None:
     database = of_stock / "member" / "snap" / "db"
-    content = database.read_bytes().replace(VERSION_ROW, b"clusterVersion3.7.0")
+    content = database.read_bytes().replace(VERSION_ROW, b"clusterVersion3.8.0")
     database.write_bytes(content)
     before = set(of_stock.parent.rglob("*"))
     done = kvorum("recover-quorum", f"--data-dir={of_stock}")

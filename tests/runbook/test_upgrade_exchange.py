@@ -76,7 +76,7 @@ def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
         assert all(f"process {one.pid} " in here[one.name] for one in cluster.members)
         assert cluster.running() == [0, 1, 2]
         assert answer_of(*words, "--here", program)["problems"] == []
-        assert [cluster.status(index).version for index in range(3)] == ["3.5.0", "3.5.1", "3.5.1"]
+        assert [cluster.status(index).version for index in range(3)] == ["3.5.26", "3.5.1", "3.5.1"]
 
 
 @pytest.mark.soak

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
-from kvorum.config.options import LEAVE_ETCD, LEAVE_FORMATS
+from kvorum.config.options import LEAVE_FORMATS
 from kvorum.config.tls import check_tls
 from kvorum.config.values import NS_PER_S
 from kvorum.errors import ConfigError
@@ -20,7 +20,7 @@ from kvorum.golang.text import format_duration
 from kvorum.logs.outputs import check_log_settings
 from kvorum.mvcc.retention import parse_retention
 from kvorum.option import OPTION, Option, Options, flag_name
-from kvorum.proto.versions import NEWEST_STOCK, server_version
+from kvorum.proto.versions import server_version
 from kvorum.server.options import CLUSTER_STATES, V2_PHASES
 
 if TYPE_CHECKING:
@@ -144,15 +144,9 @@ def _check_defragmenting(config: Config) -> None:
 
 
 def _check_leaving(config: Config) -> None:
-    version = server_version(config.emulated_version)
     if config.leave_format not in LEAVE_FORMATS:
         known = ", ".join(LEAVE_FORMATS)
         raise ConfigError(f'unknown --leave-format "{config.leave_format}" (known: {known})')
-    if config.leave_format == LEAVE_ETCD and version.cluster > NEWEST_STOCK:
-        raise ConfigError(
-            f"--leave-format={LEAVE_ETCD} needs --emulated-version={NEWEST_STOCK.short} or a lower"
-            " one: data of later versions cannot be given to stock etcd yet"
-        )
 
 
 def _check_sampling(rate: int) -> None:

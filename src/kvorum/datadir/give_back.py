@@ -29,7 +29,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
@@ -37,7 +36,7 @@ from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
 from kvorum.datadir.adoption import remove_work_files
 from kvorum.datadir.bolt_file import take_place, write_beside
-from kvorum.datadir.log_version import V3_4, V3_5, V3_6, oldest_reader
+from kvorum.datadir.log_version import V3_5, V3_6, oldest_reader
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import (
@@ -52,7 +51,7 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
-from kvorum.proto.versions import NEWEST_STOCK, Version
+from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -69,8 +68,6 @@ from kvorum.storage.buckets import (
 from kvorum.storage.files import DatabaseFile, Progress, Row
 from kvorum.wal import SnapshotFiles, Wal, WalContents, WalSnapshot
 from kvorum.wal.segments import list_segments
-
-LOWEST: Final = V3_4
 
 
 @dataclass(slots=True)
@@ -183,10 +180,10 @@ def _open(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> _Opened:
 def _target(cluster: Cluster, target: Version | None) -> Version:
     """The version that is going to run."""
     if target is None:
-        return min(max((cluster.version or V3_5).cluster, LOWEST), NEWEST_STOCK)
-    if target < LOWEST:
+        return min(max((cluster.version or V3_5).cluster, OLDEST_STOCK), NEWEST_STOCK)
+    if target < OLDEST_STOCK:
         raise ConfigError(
-            f'target version "{target.short}" not supported. Minimal "{LOWEST.short}"'
+            f'target version "{target.short}" not supported. Minimal "{OLDEST_STOCK.short}"'
         )
     if target > NEWEST_STOCK:
         raise ConfigError(

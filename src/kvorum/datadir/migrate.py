@@ -40,7 +40,7 @@ def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
 
     Args:
         text: `X.Y`.
-        lowest: the oldest that is taken: 3.5 for stock's migration, 3.4 for giving back.
+        lowest: the oldest that is taken: 3.5 for stock's migration, 3.2 for an export.
 
     Raises:
         ConfigError: in stock's words.

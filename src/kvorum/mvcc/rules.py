@@ -39,6 +39,12 @@ class Rules:
 V3_6 = Rules()
 """etcd 3.6. Late 3.4 (from 3.4.34) and late 3.5 (from 3.5.16) compact and hash keys alike."""
 
+V3_5_LATE = Rules(
+    hash_ignored_meta=frozenset((CONSISTENT_INDEX, TERM)),
+    check_sort_options=False,
+)
+"""etcd 3.5 from 3.5.16. Its HashKV agrees with that of early 3.5."""
+
 V3_5 = Rules(
     keep_tombstone_at_compact=False,
     hash_skips_tombstone_at_compact=False,

@@ -1,7 +1,7 @@
 """Versions: which etcd this member presents itself as, and the arithmetic of X.Y.Z.
 
-A member shows two versions. The *server version* is a property of the program (`3.6.0`, or the
-minor chosen by `--emulated-version`); the *cluster version* is agreed through the log, is always
+A member shows two versions. The *server version* is a property of the program (one of
+`SERVER_VERSIONS`); the *cluster version* is agreed through the log, is always
 X.Y.0, and is never above the lowest server version among the members.
 
 Source: docs/facts/peer.md, "Cluster version"; docs/facts/client.md, "Plain HTTP".
@@ -61,11 +61,24 @@ MIN_CLUSTER_VERSION = Version(3, 0, 0)
 Source: etcd api/version, MinClusterVersion.
 """
 
-EMULATED_MINORS = ("3.2", "3.3", "3.4", "3.5", "3.6", "3.7")
+SERVER_VERSIONS = {
+    version.short: version
+    for version in (
+        Version(3, 2, 31),  # signs the revoke of an expired lease, so that 3.3 applies it
+        Version(3, 3, 15),
+        Version(3, 4, 33),  # progress notifications in order (.31), the old compaction (until .33)
+        Version(3, 5, 26),  # the same (.13), keeps a tombstone at the compaction revision (.16)
+        DEFAULT_SERVER_VERSION,
+        Version(3, 7, 5),
+    )
+}
+"""What each `--emulated-version` reports. kubeadm and kube-apiserver decide by the patch number."""
+
+EMULATED_MINORS = tuple(SERVER_VERSIONS)
 """The values of `--emulated-version`."""
 
-NEWEST_STOCK = Version(3, 6)
-"""The newest etcd that a data directory can be made for."""
+OLDEST_STOCK, NEWEST_STOCK = parse_version(EMULATED_MINORS[0]), parse_version(EMULATED_MINORS[-1])
+"""The range of stock versions that a data directory can be imported from and exported to."""
 
 VERSION_NOT_DECIDED = "not_decided"
 """Stands for the cluster version in `GET /version` until there is one."""
@@ -80,4 +93,4 @@ def server_version(emulated: str) -> Version:
     if emulated not in EMULATED_MINORS:
         known = ", ".join(EMULATED_MINORS)
         raise ConfigError(f'unknown emulated version "{emulated}" (known: {known})')
-    return parse_version(emulated)
+    return SERVER_VERSIONS[emulated]

@@ -30,12 +30,12 @@ def test_what_is_no_version_is_refused(text: str) -> None:
 
 def test_every_emulated_minor_is_presented_and_the_default_is_one_of_them() -> None:
     assert [str(server_version(minor)) for minor in EMULATED_MINORS] == [
-        "3.2.0",
-        "3.3.0",
-        "3.4.0",
-        "3.5.0",
-        "3.6.0",
-        "3.7.0",
+        "3.2.31",
+        "3.3.15",
+        "3.4.33",
+        "3.5.26",
+        "3.6.16",
+        "3.7.5",
     ]
     assert server_version("3.6") == DEFAULT_SERVER_VERSION
     with pytest.raises(ConfigError, match="unknown emulated version"):

@@ -18,7 +18,7 @@ def test_a_config_of_nothing_is_a_member_on_the_usual_ports() -> None:
     assert config.wal_path == Path("default.etcd/member/wal")
     assert config.snap_path == Path("default.etcd/member/snap")
     assert (config.election_ticks, config.request_timeout_s) == (10, 7.0)
-    assert config.version == Version(3, 6, 0)
+    assert config.version == Version(3, 6, 16)
 
 
 def test_what_is_advertised_follows_what_is_listened_on() -> None:
@@ -137,11 +137,6 @@ def test_the_quota_is_two_gib_unless_given_and_none_when_negative() -> None:
         ),
         ({"emulated_version": "3.8"}, None),
         ({"leave_format": "x"}, 'unknown --leave-format "x" (known: kvorum, etcd)'),
-        (
-            {"leave_format": "etcd", "emulated_version": "3.7"},
-            "--leave-format=etcd needs --emulated-version=3.6 or a lower one: data of later "
-            "versions cannot be given to stock etcd yet",
-        ),
         ({"max_txn_ops": -1}, "--max-txn-ops must not be negative"),
         ({"backend_batch_interval_s": -0.5}, "--backend-batch-interval must not be negative"),
         ({"log_level": "loud"}, 'unrecognized level: "loud"'),

@@ -317,7 +317,7 @@ def test_a_version_that_it_has_already_is_left_alone(of_35: Path) -> None:
 @pytest.mark.parametrize(
     ("target", "text"),
     [
-        (V3_7, 'cannot create migration plan: version "3.7.0" is not supported'),
+        (Version(3, 8), 'cannot create migration plan: version "3.8.0" is not supported'),
         (
             Version(4, 0),
             "cannot create migration plan: changing major storage version is not supported",

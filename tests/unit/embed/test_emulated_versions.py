@@ -14,7 +14,7 @@ from kvorum.cli.etcd.flags import load
 from kvorum.client import Client
 from kvorum.embed import Config, Member
 from kvorum.logs.logger import NO_LOG
-from kvorum.proto.versions import EMULATED_MINORS, parse_version
+from kvorum.proto.versions import EMULATED_MINORS, SERVER_VERSIONS, parse_version
 from tests.servers import start_server
 from tests.stock import require_stock_34
 
@@ -64,7 +64,7 @@ async def test_a_member_shows_its_version_everywhere(tmp_path: Path, version: st
         emulated_version=version,
         unsafe_no_fsync=True,
     )
-    full = f"{version}.0"
+    full, own = f"{version}.0", str(SERVER_VERSIONS[version])
     async with Member(config) as member:
         port = int(member.client_urls[0].rpartition(":")[2])
         shown = await asyncio.to_thread(answers, port)
@@ -72,8 +72,8 @@ async def test_a_member_shows_its_version_everywhere(tmp_path: Path, version: st
             status = await client.maintenance.status()
     stored = full if parse_version(version) >= parse_version("3.6") else ""
     assert shown["version"].pop("storage", "") == stored
-    assert shown["version"] == {"etcdserver": full, "etcdcluster": full}
-    assert (status.version, status.storageVersion) == (full, stored)
+    assert shown["version"] == {"etcdserver": own, "etcdcluster": full}
+    assert (status.version, status.storageVersion) == (own, stored)
     assert (status.dbSizeQuota > 0) == bool(stored)
     reason = "" if parse_version(version) < parse_version("3.5") else ',"reason":""'
     assert shown["health"] == (200, f'{{"health":"true"{reason}}}'.encode())
@@ -87,7 +87,7 @@ def test_what_plain_http_shows_of_34_is_what_stock_34_shows() -> None:
     with start_server(extra_flags=["--emulated-version=3.4"]) as server:
         ours = answers(server.client_port)
     assert theirs.pop("version") == {"etcdserver": "3.4.23", "etcdcluster": "3.4.0"}
-    assert ours.pop("version") == {"etcdserver": "3.4.0", "etcdcluster": "3.4.0"}
+    assert ours.pop("version") == {"etcdserver": "3.4.33", "etcdcluster": "3.4.0"}
     assert ours == theirs
 
 

@@ -15,7 +15,13 @@ from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog import STOCK, Backup
 from kvorum.ops.outcome import Say
-from kvorum.proto.versions import DEFAULT_SERVER_VERSION, NEWEST_STOCK, Version, parse_version
+from kvorum.proto.versions import (
+    DEFAULT_SERVER_VERSION,
+    NEWEST_STOCK,
+    OLDEST_STOCK,
+    Version,
+    parse_version,
+)
 from kvorum.storage.buckets import KEY
 
 BUMP_REVISION = 1_000_000_000
@@ -25,11 +31,9 @@ BUMP_REVISION = 1_000_000_000
 def stock_version(call: Call, backup: Backup | None, say: Say) -> Version | None:
     """Return the version of stock etcd to make the directories for; None: for Kvorum."""
     if text := call.text("for-stock"):
-        version = parse_target_version(text, lowest=Version(3, 4, 0))
+        version = parse_target_version(text, lowest=OLDEST_STOCK)
         if version > NEWEST_STOCK:
-            raise ConfigError(
-                f"--for-stock ends at {NEWEST_STOCK.short}; the next etcd starts on that too"
-            )
+            raise ConfigError(f"--for-stock ends at {NEWEST_STOCK.short}")
         return version
     if backup is None or not backup.implementation:
         if call.on("kubernetes"):
@@ -40,7 +44,7 @@ def stock_version(call: Call, backup: Backup | None, say: Say) -> Version | None
         say(f"a member of Kvorum needs --emulated-version={source.short} for this backup")
     if backup.implementation != STOCK:
         return None
-    version = min(max(source, Version(3, 4, 0)), NEWEST_STOCK.cluster)
+    version = min(max(source, OLDEST_STOCK), NEWEST_STOCK)
     if call.on("kubernetes"):  # Kvorum starts on such a directory too
         say(f"the backup is of stock etcd, so --for-stock={version.short} applies")
         return version

@@ -28,7 +28,7 @@ from kvorum.mvcc import saved_index
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, open_index
-from kvorum.mvcc.rules import V3_4, V3_5, V3_6, Rules
+from kvorum.mvcc.rules import V3_4, V3_5_LATE, V3_6, Rules
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.ports import WatchLimits
@@ -310,4 +310,4 @@ def rules_of(version: Version) -> Rules:
     """How a store of the presented version compacts and hashes."""
     if version >= Version(3, 6):
         return V3_6
-    return V3_5 if version >= Version(3, 5) else V3_4
+    return V3_5_LATE if version >= Version(3, 5) else V3_4

@@ -332,7 +332,7 @@ def test_the_version_has_stocks_four_labels() -> None:
     labels = [line.split(": ")[0] for line in caught.value.stdout.splitlines()]
     assert labels == ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch"]
     assert caught.value.stdout == version_text()
-    assert caught.value.stdout.startswith("etcd Version: 3.6.0\nGit SHA: kvorum-")
+    assert caught.value.stdout.startswith("etcd Version: 3.6.16\nGit SHA: kvorum-")
 
 
 def test_the_version_is_the_one_that_a_member_would_tell() -> None:
@@ -343,7 +343,7 @@ def test_the_version_is_the_one_that_a_member_would_tell() -> None:
     ):
         with pytest.raises(Exit) as caught:
             config("--version", *argv, **environ)
-        assert caught.value.stdout.startswith("etcd Version: 3.5.0\n")
+        assert caught.value.stdout.startswith("etcd Version: 3.5.26\n")
 
 
 def test_secrets_are_blanked_in_the_arguments_that_are_logged() -> None:

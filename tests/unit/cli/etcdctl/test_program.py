@@ -25,7 +25,7 @@ def etcdctl(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
 
 def test_version_tells_what_kvorum_presents_itself_as() -> None:
     result = etcdctl("version")
-    assert result.stdout == "etcdctl version: 3.6.0\nAPI version: 3.6\n"
+    assert result.stdout == "etcdctl version: 3.6.16\nAPI version: 3.6\n"
 
 
 @pytest.mark.parametrize(

@@ -67,10 +67,10 @@ async def test_a_member_of_a_higher_version_is_told_of_in_the_log(tmp_path: Path
             announcer, events = told(server, others, cluster)
             await announcer.member_versions()
     assert events.fields_of("the local etcd version is not up-to-date") == {
-        "local-member-version": "3.5.0"
+        "local-member-version": "3.5.26"
     }
     assert events.fields_of("leader found higher-versioned member") == {
-        "local-member-version": "3.5.0",
+        "local-member-version": "3.5.26",
         "remote-member-id": "2",
         "remote-member-version": "3.6.0",
     }

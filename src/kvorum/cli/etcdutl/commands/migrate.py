@@ -10,6 +10,7 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError
+from kvorum.proto.versions import OLDEST_STOCK
 
 FORMATS = ("kvorum", "stock")
 
@@ -30,7 +31,7 @@ FORMATS = ("kvorum", "stock")
 @flag("wal-dir", PATH, "", "directory of the log, if the member has --wal-dir")
 def migrate(call: Call) -> None:
     from kvorum.datadir import migrate as ops  # noqa: PLC0415 - help needs none of it
-    from kvorum.datadir.log_version import V3_4, V3_5  # noqa: PLC0415
+    from kvorum.datadir.log_version import V3_5  # noqa: PLC0415
 
     data_dir = Path(call.text("data-dir"))
     wanted, wal_dir, version = (call.text(name) for name in ("format", "wal-dir", "target-version"))
@@ -38,7 +39,7 @@ def migrate(call: Call) -> None:
         raise CommandError(
             Exit.ERROR, f'unknown format "{wanted}", expected one of: {", ".join(FORMATS)}'
         )
-    lowest = V3_4 if wanted == "stock" else V3_5
+    lowest = OLDEST_STOCK if wanted == "stock" else V3_5
     try:
         target = ops.parse_target_version(version, lowest=lowest) if version else None
     except ConfigError as error:
