@@ -22,6 +22,8 @@ from kvorum.proto.etcdserver_pb2 import Metadata
 
 HEAD_BYTES: Final = 128
 """The ids stand within so many bytes of a segment."""
+ORIGINAL_COMMAND_LINE: Final = "kvorum-command-line"
+"""Name of the memfd in which a member keeps its command line when it changes its title."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,9 @@ class Process:
         return int(self.folder.name)
 
     def words(self) -> list[str]:
+        """The command line that started it; of Kvorum, with the Python interpreter first."""
+        for link, _ in self._links(f"/memfd:{ORIGINAL_COMMAND_LINE} (deleted)"):
+            return self._strings(f"fd/{link.name}")
         return self._strings("cmdline")
 
     def variables(self) -> dict[str, str]:

@@ -9,6 +9,9 @@ BETWEENS = ("gateway", "grpc-proxy")
 def main() -> None:
     """The console script `etcd`."""
     gc.disable()  # nothing of what is imported is garbage: looking for it takes a tenth of a start
+    from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above
+
+    set_title("etcd", sys.argv[1:])
     if sys.argv[1:2] and sys.argv[1] in BETWEENS:
         from kvorum.cli.etcd.betweens import main as run  # noqa: PLC0415 - see above
     else:

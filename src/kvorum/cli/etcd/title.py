@@ -1,0 +1,38 @@
+"""The process title: `etcd FLAGS`, without Python's path in front, for `pgrep -f ^etcd`.
+
+The package setproctitle does not fit: it joins the arguments with spaces and overwrites the
+environment, and `kvorum upgrade run --here` reads both from /proc to restart a member.
+
+Source: proc_pid_stat(5), proc_pid_cmdline(5).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvorum.ops.processes import ORIGINAL_COMMAND_LINE
+
+_SELF: Final = Path("/proc/self")
+_ARG_START: Final = 45
+"""Field 48 of `stat`, counted from 0 behind the name of the process."""
+
+
+def set_title(name: str, arguments: Sequence[str]) -> None:
+    """Replace what precedes `arguments` in the command line by `name`, where Linux allows it."""
+    with suppress(OSError, AttributeError, IndexError):  # no /proc, or an incomplete one
+        original = (_SELF / "cmdline").read_bytes()
+        tail = b"".join(os.fsencode(word) + b"\0" for word in arguments)
+        title = os.fsencode(name) + b"\0" + tail
+        if not original.endswith(tail) or len(title) > len(original):
+            return
+        start = int((_SELF / "stat").read_bytes().rpartition(b")")[2].split()[_ARG_START])
+        with (_SELF / "mem").open("r+b", buffering=0) as memory:
+            if os.pread(memory.fileno(), len(original), start) != original:
+                return
+            os.write(os.memfd_create(ORIGINAL_COMMAND_LINE), original)  # stays open
+            os.pwrite(memory.fileno(), title.ljust(len(original), b"\0"), start)
+        (_SELF / "comm").write_text(name)
