@@ -23,6 +23,7 @@ from kvorum.embed.securing import Security
 from kvorum.embed.tracing import open_tracing
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
+from kvorum.resolving import is_wildcard
 from kvorum.rpc.accepting import Acceptor
 from kvorum.rpc.app import ServerPort, client_services
 from kvorum.rpc.endpoints.app import Endpoints
@@ -103,6 +104,8 @@ class Sockets:
         for text in urls:
             url = parse_url(text)
             place = text if url.is_any_port else url.socket_path if url.is_unix else url.address
+            if not (url.is_any_port or url.is_unix) and is_wildcard(url.host):
+                place = f":{url.port}"  # one socket serves both families
             listener = places.get(place) or self._listen_when_free(url)
             places[place] = listener
             bound.append(text if url.is_unix else with_port(text, listener.getsockname()[1]))

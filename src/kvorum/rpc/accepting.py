@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.logs.logger import Logger
-from kvorum.tls.connection import TlsConnection, address_text
+from kvorum.tls.connection import TlsConnection, address_text, unmapped
 from kvorum.tls.handshakes import (
     HANDSHAKE_THREADS,
     Handshake,
@@ -137,7 +137,7 @@ class Acceptor:
                 self._open_with(self._connect(accepted, make_protocol))
             else:
                 self._begin_handshake(
-                    Handshake(accepted, address, secured, self._end_handshake), port
+                    Handshake(accepted, unmapped(address), secured, self._end_handshake), port
                 )
 
     def _open_with(self, work: Coroutine[Any, Any, None]) -> None:

@@ -19,6 +19,7 @@ from typing import Final, Protocol, cast
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError, StoppedError
 from kvorum.logs.logger import Logger
+from kvorum.resolving import listening_socket
 from kvorum.rpc.accepting import BACKLOG, Acceptor
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.routing import CallsFirst, GrpcApp, refused_plain
@@ -67,7 +68,7 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> socket.socket:
     """A bound TCP socket.
 
     Args:
-        host: an address.
+        host: an address; `0.0.0.0` and `::` both serve IPv4 and IPv6.
         port: 0: any that is free.
         reuse_port: other processes may listen on the port as well.
 
@@ -76,21 +77,21 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> socket.socket:
     """
     if port > PORT_MAX:
         raise ConfigError(f"listen tcp: address {port}: invalid port")
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM)
+    listener = None
     try:
+        listener, address = listening_socket(host)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if reuse_port:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        if family == socket.AF_INET6:
-            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         for option, value in OF_CONNECTIONS:
             listener.setsockopt(*option, value)
-        listener.bind((host, port))
+        # Only getaddrinfo turns the zone of `fe80::1%eth0` into a scope id.
+        listener.bind(socket.getaddrinfo(address, port, listener.family)[0][4])
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError as error:
-        listener.close()
+        if listener is not None:
+            listener.close()
         shown = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         reason = (error.strerror or str(error)).lower()
         raise ConfigError(f"listen tcp {shown}: bind: {reason}") from error

@@ -171,9 +171,16 @@ def remote_address(transport: asyncio.BaseTransport) -> str:
     return address_text(transport.get_extra_info("peername"))
 
 
+def unmapped(peer: Any) -> Any:
+    """An address of a socket; a dual-stack one shows an IPv4 client as `::ffff:10.0.0.1`."""
+    if isinstance(peer, tuple) and peer[0].startswith("::ffff:") and "." in peer[0]:
+        return peer[0].removeprefix("::ffff:"), peer[1]
+    return peer
+
+
 def address_text(peer: Any) -> str:
     """An address of a socket, as Go shows it."""
     if not isinstance(peer, tuple):
         return ""
-    host, port = peer[:2]
+    host, port = unmapped(peer)[:2]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

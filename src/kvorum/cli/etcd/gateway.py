@@ -122,8 +122,9 @@ def _own_address(remote: Remote, listener: socket.socket) -> str | None:
     own_host, own_port = listener.getsockname()[:2]
     if remote.port != own_port:
         return None
+    families = socket.AF_UNSPEC if own_host == "::" else listener.family  # "::" is dual-stack
     try:
-        found = socket.getaddrinfo(remote.host, remote.port, listener.family, socket.SOCK_DGRAM)
+        found = socket.getaddrinfo(remote.host, remote.port, families, socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return None  # the name may come later
     for family, kind, _, _, place in found:

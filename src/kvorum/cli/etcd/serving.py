@@ -9,6 +9,7 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import split_host_port
 from kvorum.embed import init_daemon
 from kvorum.errors import ConfigError
+from kvorum.golang.text import read_digits
 from kvorum.logs.logger import Logger
 from kvorum.resolving import resolve
 from kvorum.rpc.listener import bind
@@ -41,12 +42,12 @@ def bind_to(address: str) -> socket.socket:
     """
     try:
         host, port = split_host_port(address)
-        if not port.isdecimal():
+        if not (port.isascii() and port.isdecimal()):
             raise ConfigError(address)
     except ConfigError:
         raise ConfigError(f"failed to validate listen address: {address}") from None
     try:
-        host, _ = split_host_port(resolve(host or "0.0.0.0", int(port)))
-    except OSError:
+        host, _ = split_host_port(resolve(host or "0.0.0.0", 0))
+    except (OSError, UnicodeError):
         raise ConfigError(f"listen tcp: lookup {host}: no such host") from None
-    return bind(host, int(port))
+    return bind(host, read_digits(port))

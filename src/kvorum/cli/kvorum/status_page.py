@@ -10,7 +10,6 @@ A thread of its own serves it, so it answers also while the service is busy.
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -18,8 +17,10 @@ from threading import Thread
 from typing import Final
 from urllib.parse import urlsplit
 
+from kvorum.cluster.urls import split_host_port
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.figures import Figures
+from kvorum.resolving import listening_socket, resolve
 
 CLIENT_S_MAX: Final = 10.0
 """A client that says nothing for so long is sent away."""
@@ -54,11 +55,19 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
 
 
 class _Server(ThreadingHTTPServer):
-    """Listens in the address family of its host; a name that has both gets IPv4."""
+    """Listens as a member does: a name gets its IPv4 address, a wildcard both families."""
 
     def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
-        self.address_family = min(family for family, *_ in socket.getaddrinfo(host, port))
-        super().__init__((host, port), handler)
+        super().__init__((host, port), handler, bind_and_activate=False)
+        self.socket.close()
+        self.socket, address = listening_socket(split_host_port(resolve(host, port))[0])
+        self.server_address = address, port
+        try:
+            self.server_bind()
+            self.server_activate()
+        except OSError:
+            self.server_close()
+            raise
 
 
 def _handler(figures: Figures) -> type[BaseHTTPRequestHandler]:
