@@ -136,7 +136,17 @@ class StreamReader:
         if answer.status == 410:
             self._removed()
         if text in _IGNORED:
-            raise PeerHttpError(f"request sent was ignored by remote peer due to {_IGNORED[text]}")
+            problem = f"request sent was ignored by remote peer due to {_IGNORED[text]}"
+            if problem != self._told:  # start scripts wait for `"error":"cluster ID mismatch"`
+                self._log.warn(
+                    problem,
+                    remote_peer_id=f"{self._peer_id:x}",
+                    remote_peer_cluster_id=answer.headers.get("x-etcd-cluster-id", ""),
+                    local_member_id=f"{self._options.member_id:x}",
+                    local_member_cluster_id=f"{self._options.cluster_id:x}",
+                    error=text,
+                )
+            raise PeerHttpError(problem)
         if answer.status == 404:
             raise PeerHttpError(
                 f"peer {self._peer_id:x} failed to find local node {self._options.member_id:x}"

@@ -73,6 +73,7 @@ class PeerService:
         self._log = log
         self.figures = PeerFigures()
         self._information = InformationService(info, self._options, log)
+        self._told_misaddressed: set[int] = set()
         self._told_refused: set[str] = set()
         """Senders whose refusal the log has told, since they were last let in."""
 
@@ -181,7 +182,16 @@ class PeerService:
         peer = self._transport.peer(sender)
         if peer is None:
             return FixedReceiver(refusal(404, "error sender not found"), exchange)
-        if request.header(b"x-raft-to") != f"{self._options.member_id:x}":
+        if (to := request.header(b"x-raft-to")) != f"{self._options.member_id:x}":
+            if sender not in self._told_misaddressed:
+                self._told_misaddressed.add(sender)
+                self._log.warn(
+                    "ignored streaming request; ID mismatch",  # start scripts wait for it
+                    local_member_id=f"{self._options.member_id:x}",
+                    remote_peer_id_header=to,
+                    remote_peer_id_from=f"{sender:x}",
+                    cluster_id=f"{self._options.cluster_id:x}",
+                )
             return FixedReceiver(refusal(412, "to field mismatch"), exchange)
         writer = peer.attach(kind, exchange, version_in(request, b"x-server-version"))
         self.figures.stream_opened(sender, kind, writer)
