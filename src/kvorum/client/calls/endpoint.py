@@ -3,21 +3,27 @@
     127.0.0.1:2379            TLS if the client has TLS settings, else none
     http://127.0.0.1:2379     never TLS
     https://127.0.0.1:2379    always TLS
+    :2379                     this machine
     unix:///run/etcd.sock     a Unix socket; `unixs://` with TLS
 
 An address that can never be dialled is no error when it is read: other endpoints may be well, so it
 is one endpoint that always fails, with the reason in `problem`.
 
-Source: etcd client/v3/internal/endpoint, Interpret; texts: Go net.SplitHostPort.
+Source: etcd client/v3/internal/endpoint, Interpret; Go net.SplitHostPort and net.Dial.
 """
 
 from __future__ import annotations
 
+import re
+import socket
+import string
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
+from ipaddress import IPv6Address
 from time import monotonic
-from urllib.parse import urlsplit
+from urllib.parse import quote
 
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
@@ -45,42 +51,90 @@ class Endpoint:
 
 _WEB_SCHEMES = {"http": TlsUse.NEVER, "https": TlsUse.ALWAYS}
 _SOCKET_SCHEMES = {"unix": TlsUse.IF_CONFIGURED, "unixs": TlsUse.ALWAYS}
+_GRPC_SCHEMES = frozenset(
+    {"dns", "fake", "google-c2p", "ipv4", "ipv6", "unix", "unix-abstract", "vsock", "xds"}
+)
+"""Host names that gRPC would take for the scheme of a target."""
+_HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
+_ZONE = re.compile(r"[\w.-]*", re.ASCII)
+_NUMBER = re.compile(r"([-+]?)([0-9]*)")
+_PORT_MAX = 65_535
 
 
 def parse_endpoint(text: str) -> Endpoint:
     """Read one endpoint as a user writes it."""
-    scheme, separator, rest = text.partition("://")
-    if separator and scheme in _WEB_SCHEMES:
-        host = urlsplit(text).netloc
-        return _network(text, host, _WEB_SCHEMES[scheme])
-    for name, tls in _SOCKET_SCHEMES.items():
-        if text.startswith(f"{name}:"):
-            path = rest if separator else text.removeprefix(f"{name}:")
-            return Endpoint(text, path, f"unix:{path}", tls, "" if path else "missing address")
+    scheme, _, rest = text.partition(":")
+    if rest.startswith("//") and scheme.lower() in _WEB_SCHEMES:
+        authority = re.split(r"[/?#]", rest[2:], maxsplit=1)[0]
+        address = authority.rpartition("@")[2].replace("%25", "%")  # the escape of an IPv6 zone
+        return _network(text, address, _WEB_SCHEMES[scheme.lower()])
+    if scheme in _SOCKET_SCHEMES and scheme != text:
+        path = rest.removeprefix("//")
+        problem = "invalid argument" if "\0" in path else "" if path else "missing address"
+        escaped = quote(path, safe=string.punctuation, errors="surrogateescape")
+        return Endpoint(text, path, f"unix:{escaped}", _SOCKET_SCHEMES[scheme], problem)
     return _network(text, text, TlsUse.IF_CONFIGURED)
 
 
 def _network(text: str, address: str, tls: TlsUse) -> Endpoint:
-    return Endpoint(text, address, address, tls, _address_problem(address))
+    try:
+        host, service = _split(address)
+        port = _port(service)
+        host = _host(host)
+    except ConfigError as error:
+        return Endpoint(text, address, address, tls, str(error))
+    address = f"{host}:{port}"
+    prefix = "dns:///" if host.lower() in _GRPC_SCHEMES else ""
+    return Endpoint(text, address, prefix + address, tls)
 
 
-def _address_problem(address: str) -> str:
-    """Why `address` is no host:port, in Go's words; empty when it is one."""
+def _split(address: str) -> tuple[str, str]:
+    """Host and port; brackets may enclose any host."""
     if not address:
-        return "missing address"
-    host, separator, port = address.rpartition(":")
-    if address.startswith("["):
-        if "]" not in address:
-            return f"address {address}: missing ']' in address"
-        if not host.endswith("]"):
-            return f"address {address}: missing port in address"
-    elif not separator:
-        return f"address {address}: missing port in address"
+        raise ConfigError("missing address")
+    host, colon, port = address.rpartition(":")
+    problem = ""
+    if not colon:
+        problem = "missing port"
+    elif address.startswith("["):
+        host, bracket, rest = address[1:].partition("]")
+        if not bracket:
+            problem = "missing ']'"
+        elif rest != f":{port}":
+            problem = "too many colons" if rest.startswith(":") else "missing port"
     elif ":" in host:
-        return f"address {address}: too many colons in address"
-    if not (port.isascii() and port.isdigit() and read_digits(port) < 65536):
-        return f"address tcp/{port}: unknown port"
-    return ""
+        problem = "too many colons"
+    for bracket in "[]":
+        if not problem and bracket in host + port:
+            problem = f"unexpected '{bracket}'"
+    if problem:
+        raise ConfigError(f"address {address}: {problem} in address")
+    return host, port
+
+
+def _host(host: str) -> str:
+    """The host as it stands before the colon; none means this machine."""
+    address, _, zone = host.partition("%")
+    if ":" in address and _ZONE.fullmatch(zone):
+        with suppress(ValueError):
+            return str(IPv6Address(address).ipv4_mapped or f"[{host}]")
+    if host and not _HOST_NAME.fullmatch(host):
+        raise ConfigError(f"lookup {host}: no such host")
+    return host or "127.0.0.1"
+
+
+def _port(service: str) -> int:
+    """A number, or the name of a service in /etc/services."""
+    if number := _NUMBER.fullmatch(service):
+        port = read_digits(number[2].lstrip("0"))
+        if port and port <= _PORT_MAX and number[1] != "-":
+            return port
+        if service.isdigit() and not port:
+            return 0
+    else:
+        with suppress(OSError, ValueError):
+            return socket.getservbyname(service.lower(), "tcp")
+    raise ConfigError(f"address tcp/{service}: unknown port")
 
 
 def _endpoints(texts: Sequence[str]) -> tuple[Endpoint, ...]:
