@@ -15,7 +15,7 @@ import asyncio
 from time import monotonic
 
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
-from kvorum.client.calls.token import TokenSource
+from kvorum.client.calls.token import TokenSource, is_old_revision
 from kvorum.client.errors import (
     ConnectDeadlineError,
     ConnectionFailedError,
@@ -24,6 +24,9 @@ from kvorum.client.errors import (
 )
 from kvorum.client.options import ClientOptions
 from kvorum.errors import UnavailableError, UnhealthyClusterError, WireError
+
+OLD_REVISION_ATTEMPTS_MAX = 100
+"""The deadline usually comes first. Source: etcd client/v3 (defaultUnaryMaxRetries)."""
 
 
 class Deadline:
@@ -77,6 +80,7 @@ class Retry:
         "_deadline",
         "_is_read",
         "_lost_count",
+        "_old_revision_count",
         "_options",
         "_refused_count",
         "_ring",
@@ -95,7 +99,7 @@ class Retry:
     ) -> None:
         self._options, self._ring, self._deadline = options, ring, deadline
         self._is_read = is_read
-        self._lost_count = self._refused_count = 0
+        self._lost_count = self._refused_count = self._old_revision_count = 0
         self._backoff = Backoff(options, ring)
         self._token, self._token_renewed = token, False
         self._connection_error: ConnectionFailedError | None = None
@@ -130,6 +134,9 @@ class Retry:
     def _may_repeat(self, error: WireError) -> bool:
         if isinstance(error, ConnectionFailedError):
             return True
+        if is_old_revision(error):  # also without a token: the user may be a certificate's
+            self._old_revision_count += 1
+            return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
         if not isinstance(error, UnavailableError) or isinstance(error, DeadlineExceededError):
             return False
         if isinstance(error, UnhealthyClusterError):

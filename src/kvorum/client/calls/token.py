@@ -22,12 +22,17 @@ REQUIRE_LEADER: Metadata = (("hasleader", "true"),)
 Source: docs/facts/client.md, "Metadata of a call".
 """
 
-_REFUSED = (InvalidAuthTokenError, AuthOldRevisionError)
-_TEXTS = frozenset(("auth: invalid auth token", "auth: revision in header is old"))
-"""The same from members before 3.6. Source: docs/facts/client.md, "Errors"."""
+_INVALID_TOKEN = "auth: invalid auth token"
+_OLD_REVISION = "auth: revision in header is old"
+"""Texts of members before 3.6. Source: docs/facts/client.md, "Errors"."""
 _NO_TOKEN = "auth: user name is empty"
 
 Authenticate = Callable[[AuthenticateRequest], Awaitable[AuthenticateResponse]]
+
+
+def is_old_revision(error: WireError) -> bool:
+    """Whether a user or role changed while the call was under way. It was not applied."""
+    return isinstance(error, AuthOldRevisionError) or error.message == _OLD_REVISION
 
 
 class TokenSource:
@@ -85,7 +90,8 @@ class TokenSource:
             return False
         if isinstance(error, UserEmptyError) or error.message == _NO_TOKEN:
             return not self._metadata  # authentication was off when we asked for a token
-        return isinstance(error, _REFUSED) or error.message in _TEXTS
+        is_invalid = isinstance(error, InvalidAuthTokenError) or error.message == _INVALID_TOKEN
+        return is_invalid or is_old_revision(error)
 
     def refused(self, metadata: Metadata, error: WireError) -> None:
         """A call that `metadata` was sent with failed: forget the token, if that is why.

@@ -17,7 +17,7 @@ from kvorum.client.calls.retry import Backoff, Deadline, Retry
 from kvorum.client.calls.status import wire_error
 from kvorum.client.calls.stream import Stream, cancelled_by_close
 from kvorum.client.calls.tls import TlsOptions
-from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource
+from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource, is_old_revision
 from kvorum.client.errors import (
     ClientClosedError,
     ConnectionLostError,
@@ -286,8 +286,8 @@ class Transport:
             self.ring.failed(endpoint)
 
     def renews_token(self, error: WireError) -> bool:
-        """Whether `error` is about the token, and the next call or stream will have a new one."""
-        return self._token.renews(error)
+        """Whether `error` is about credentials that the next call or stream will have anew."""
+        return self._token.renews(error) or is_old_revision(error)
 
     async def has_new_token(
         self, stream: Stream[Any, Any], error: WireError, key: bytes, range_end: bytes
