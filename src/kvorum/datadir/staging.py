@@ -8,7 +8,8 @@ Where it is built:
 The second because an empty data directory may be a mount point, which cannot be renamed over. A log
 directory elsewhere (`--wal-dir`) is built in `<wal-dir>.restoring-<pid>` and renamed first: a log
 without a data directory is of no use to a member, but a data directory without its log looks to
-stock etcd like one that begins anew.
+stock etcd like one that begins anew. A log directory that is there already may be a link or a mount
+point too: the log is built inside it, and its segments are renamed into it.
 
 What is under construction has a lock that ends with its process. So the next restore to the same
 place can remove what a killed one has left.
@@ -26,7 +27,7 @@ from typing import Final, Self
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.wal.segments import DIRECTORY_MODE
+from kvorum.wal.segments import DIRECTORY_MODE, exists, list_segments
 
 MARK: Final = ".restoring-"
 """In the names of what is under construction."""
@@ -48,9 +49,11 @@ class Staging:
             self._member = built / "member"
             self._moves = [(built, data_dir)]
         self._wal_apart = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
-        if self._wal_apart:
-            # One folder deeper, because a log is built beside its place too.
-            self._wal = self.wal_dir.with_name(self.wal_dir.name + suffix) / "wal"
+        self._wal_in_place = self._wal_apart and self.wal_dir.is_dir()
+        if self._wal_in_place:
+            self._wal = self.wal_dir / f"wal{suffix}"
+        elif self._wal_apart:
+            self._wal = self.wal_dir.with_name(self.wal_dir.name + suffix)
             self._moves.insert(0, (self._wal, self.wal_dir))
         else:
             inner = os.path.relpath(self.wal_dir, self._moves[0][1])
@@ -67,14 +70,21 @@ class Staging:
         Raises:
             ConfigError: with stock's texts, and what to do.
         """
-        for place in (self._data_dir, self._data_dir / "member", self.wal_dir):
+        for place in (
+            self._data_dir,
+            self._data_dir / "member",
+            self.wal_dir,
+            self.wal_dir / "wal",
+        ):
             _remove_left(place)
-        if os.path.lexists(self._data_dir) and not _is_empty(self._data_dir):
+        if os.path.lexists(self._data_dir) and not _is_empty(
+            self._data_dir, self.wal_dir if self._wal_in_place else None
+        ):
             raise ConfigError(
                 f'data-dir "{self._data_dir}" not empty or could not be read'
                 f"{_advice(self._data_dir)}"
             )
-        if self.wal_dir != self._data_dir / "member" / "wal" and os.path.lexists(self.wal_dir):
+        if os.path.lexists(self.wal_dir) and (not self._wal_in_place or exists(self.wal_dir)):
             raise ConfigError(
                 f'wal-dir "{self.wal_dir}" exists; choose another --wal-dir, or move it away'
             )
@@ -93,13 +103,10 @@ class Staging:
         return _nearest(self._wal)
 
     def make(self) -> tuple[Path, Path]:
-        """Make the directories; where the database goes, and where the log.
-
-        The log's one is not made itself.
-        """
+        """Make the directories; where the database goes, and where the log."""
         self._tops = [self._moves[-1][0]]
         if self._wal_apart:
-            self._tops.append(self._wal.parent)
+            self._tops.append(self._wal)
         for top in self._tops:
             self._make_parents(top)
             self._locks.append(_make_locked(top))
@@ -124,12 +131,16 @@ class Staging:
         """Give everything its name. Durable on return."""
         for top in self._tops:
             _fsync_tree(top)
-        for built, final in self._moves:
+        segments = list_segments(self._wal) if self._wal_in_place else []
+        moves = [(one.path, self.wal_dir / one.path.name) for one in segments]
+        for built, final in (*moves, *self._moves):
+            if final.is_file():  # a rename would replace it
+                raise ConfigError(f"{final} was made by another process meanwhile")
             os.rename(built, final)
             self._moved.append(final)
             fsync_directory(final.parent)
-        if self._wal_apart:
-            self._wal.parent.rmdir()
+        if self._wal_in_place:
+            self._wal.rmdir()
         for parent in self._made:
             fsync_directory(parent.parent)
         self._committed = True
@@ -146,6 +157,8 @@ class Staging:
     def _remove(self) -> None:
         for path in (*self._moved, *self._tops):
             shutil.rmtree(path, ignore_errors=True)
+            with suppress(OSError):
+                path.unlink()  # a segment
         for parent in reversed(self._made):
             try:
                 parent.rmdir()
@@ -191,9 +204,13 @@ def _is_below(path: Path, folder: Path) -> bool:
     return Path(os.path.abspath(path)).is_relative_to(os.path.abspath(folder))
 
 
-def _is_empty(path: Path) -> bool:
+def _is_empty(path: Path, wal_dir: Path | None) -> bool:
+    """Whether `path` holds no more than a new file system does, and the prepared `wal_dir`."""
     try:
-        return not any(path.iterdir())
+        return all(
+            one.name == "lost+found" or (wal_dir and one.samefile(wal_dir))
+            for one in path.iterdir()
+        )
     except OSError:
         return False
 

@@ -54,6 +54,9 @@ from kvorum.cli.etcd import main
 main()
 """
 
+_WAL_SUFFIXES = (".wal", ".broken", ".tmp")
+"""Other files in a WAL directory are somebody else's."""
+
 
 @dataclass(frozen=True)
 class Known:
@@ -126,6 +129,8 @@ class Survivor:
         for source, name in ((snap_dir, "snap"), (self.wal_dir, "wal")):
             (target / "member" / name).mkdir(mode=0o700)
             for file in filter(Path.is_file, source.iterdir()):
+                if name == "wal" and file.suffix not in _WAL_SUFFIXES:
+                    continue
                 # The member's user gets the copy: root must not follow a link to another's file.
                 is_own = file.stat().st_uid == owner
                 shutil.copy2(file, target / "member" / name, follow_symlinks=is_own)
@@ -258,9 +263,13 @@ def _give_to_owner(snap_dir: Path, wal_dir: Path, copy: Path) -> None:
     owner = snap_dir.stat()
     if os.geteuid() != 0 or owner.st_uid == 0:
         return
-    # The WAL may be anywhere; a directory of somebody else stays theirs.
-    is_own = wal_dir.stat().st_uid == owner.st_uid
-    for top in (snap_dir, copy, *([wal_dir] if is_own else [])):
+    # The WAL may be anywhere; a directory of somebody else stays theirs, and so does `lost+found`.
+    if wal_dir.stat().st_uid == owner.st_uid:
+        for _, folders, files, fd in os.fwalk(wal_dir):
+            folders.clear()
+            for name in (one for one in files if one.endswith(_WAL_SUFFIXES)):
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
+    for top in (snap_dir, copy):
         for _, _, files, fd in os.fwalk(top):  # it follows no link
             for name in (*files, "."):
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)

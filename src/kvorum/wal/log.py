@@ -102,29 +102,35 @@ class Wal:
     ) -> Wal:
         """Make a log whose first segment holds `metadata` and the snapshot (0, 0).
 
-        It is built beside its place and renamed, so that a log is there whole or not at all.
+        The segment is written under another name and renamed, so that a log is there whole or not
+        at all. The directory is never replaced: it may be a link or a mount point, and hold files
+        of others, such as `lost+found`.
 
         Raises:
-            ConfigError: something is in `directory` already.
+            ConfigError: `directory` has a log already, or is no directory.
             OSError: it cannot be written.
         """
-        if directory.is_dir() and any(directory.iterdir()):
-            raise ConfigError(f"{directory} is not empty; a new log needs a directory of its own")
-        building = directory.with_name(directory.name + ".tmp")
-        shutil.rmtree(building, ignore_errors=True)
-        building.mkdir(mode=files.DIRECTORY_MODE, parents=True)
+        if os.path.lexists(directory) and not directory.is_dir():
+            raise ConfigError(f"{directory} is neither a directory nor a link to one")
+        directory.mkdir(mode=files.DIRECTORY_MODE, parents=True, exist_ok=True)
         encoder = Encoder(0)
         head = crc_frame(0) + encoder.record(METADATA, metadata)
         head += encoder.record(SNAPSHOT, WalSnapshot().encode())
-        fd = files.open_locked(Segment.named(building, 0, 0).path, create=True)
+        building = directory / "first.tmp"
+        building.touch(files.SEGMENT_MODE)
+        fd = files.open_locked(building)  # truncated only with the lock: a rival may be writing it
         try:
+            if files.exists(directory):
+                building.unlink(missing_ok=True)
+                raise ConfigError(f"{directory} is not empty: it holds the log of a member")
+            os.ftruncate(fd, 0)
             files.reserve(fd, 0, segment_bytes)
             files.write_all(fd, head, 0)
             if fsync:
                 os.fsync(fd)
-                fsync_directory(building)
-            building.rename(directory)
+            building.rename(Segment.named(directory, 0, 0).path)
             if fsync:
+                fsync_directory(directory)
                 fsync_directory(directory.parent)
         except BaseException:
             os.close(fd)

@@ -21,6 +21,7 @@ from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.storage.files import DatabaseFile, Row, open_database
+from kvorum.wal import Wal
 from tests.unit.datadir.files import (
     begun_restore,
     make_database,
@@ -188,7 +189,7 @@ def data_is_a_file(snapshot: Path, folder: Path) -> dict[str, Any]:
 
 
 def has_log(snapshot: Path, folder: Path) -> dict[str, Any]:
-    (folder / "wal").mkdir()
+    Wal.create(folder / "wal", b"", segment_bytes=4096).close()
     return {"wal_dir": folder / "wal"}
 
 

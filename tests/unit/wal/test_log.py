@@ -96,9 +96,9 @@ def test_a_log_is_not_made_where_something_is(directory: Path) -> None:
 
 
 def test_what_a_crash_left_of_a_log_under_creation_is_replaced(directory: Path) -> None:
-    leftover = directory.parent / "wal.tmp"
-    leftover.mkdir()
-    (leftover / "0000000000000000-0000000000000000.wal").write_bytes(b"half")
+    directory.mkdir()
+    leftover = directory / "first.tmp"
+    leftover.write_bytes(b"half" * 1000)
     create(directory).close()
     assert contents(directory).metadata == METADATA
     assert not leftover.exists()
