@@ -49,8 +49,9 @@ def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
         raise ConfigError(f'wrong target version format, expected "X.Y", got "{text}"')
     try:
         version = parse_version(text)
-    except ConfigError as error:
-        raise ConfigError(f"failed to parse target version: {error}") from None
+    except ConfigError:
+        problem = f'"{text}" is not a version (expected X.Y)'
+        raise ConfigError(f"failed to parse target version: {problem}") from None
     if version < lowest:
         raise ConfigError(
             f'target version "{version.short}" not supported. Minimal "{lowest.short}"'

@@ -88,4 +88,5 @@ def test_an_empty_pipe_is_no_password() -> None:
             check=False,
             env=server_environment(),
         )
-        assert (done.returncode, done.stderr) == (128, b"Error: empty password\n")
+        hint = b"; for a user without one, use --no-password" if command == "add" else b""
+        assert (done.returncode, done.stderr) == (128, b"Error: empty password%s\n" % hint)

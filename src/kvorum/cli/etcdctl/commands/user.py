@@ -43,19 +43,19 @@ def _new_user(call: Call) -> tuple[str, str | None]:
         return word, given
     name, colon, password = word.partition(":")
     if not colon:
-        return word, _new_password(call)
+        return word, _new_password(call, "; for a user without one, use --no-password")
     if not name:
         raise bad_args("empty user name is not allowed")
     return name, password
 
 
-def _new_password(call: Call) -> str:
+def _new_password(call: Call, hint: str = "") -> str:
     if call.on("interactive"):
         return ask_twice(call.words[0])
     if password := read_piped():
         return password
     # Stock takes it for an empty password, which anybody can guess.
-    raise bad_args("empty password")
+    raise bad_args(f"empty password{hint}")
 
 
 @command("delete", "NAME", "Delete a user")
