@@ -97,7 +97,7 @@ class Option:
     """Of members that present themselves as older than a version; the oldest version first."""
     choices: tuple[str, ...] = ()
     zero: Any = None
-    """What 0 stands for, if not for itself."""
+    """What 0 or the empty string stands for, if not for itself."""
     least: float | None = None
     """Lower values are refused."""
     raised_to: float | None = None
@@ -246,7 +246,7 @@ class Options:
             known: Option | None = one.metadata.get(OPTION)
             if known is None:
                 continue
-            if known.zero is not None and getattr(self, one.name) == 0:
+            if known.zero is not None and getattr(self, one.name) in (0, ""):
                 self._set(one.name, known.zero)
             if known.raised_to is not None and getattr(self, one.name) < known.raised_to:
                 self._set(one.name, known.raised_to)

@@ -21,12 +21,14 @@ class AuthOptions(Options):
         SIMPLE,
         "Tokens of users: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'.",
         Section.AUTH,
+        zero=SIMPLE,
     )
     bcrypt_cost: int = option(
         10,
         "Each step more doubles the time that a password takes: 4 to 31.",
         Section.AUTH,
         kind=Kind.UINT,
+        zero=10,
         least=4,
     )
     auth_token_ttl: int = option(
@@ -34,6 +36,7 @@ class AuthOptions(Options):
         "Seconds that an unused simple token is good.",
         Section.AUTH,
         kind=Kind.UINT,
+        zero=300,
         least=1,
     )
 

@@ -9,16 +9,15 @@ Source: docs/facts/flags.md, "Variables and the file"; texts checked against 3.5
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple
-
-import yaml
 
 from kvorum.config.check import not_supported
 from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS
+from kvorum.config.go_yaml import load_yaml
 from kvorum.config.retired import flags_of
 from kvorum.config.values import NS_PER_S, parse_duration_ns
 from kvorum.errors import ConfigError
@@ -81,6 +80,7 @@ _DISCOVERY_FLAGS: Mapping[str, Any] = {
 Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and the file".
 """
 
+_EMULATED = "emulated-version"
 _SOCKET_OPTIONS = "socket-options"
 _OTHER_KEYS = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 """Keys that are not named as their flags."""
@@ -134,30 +134,6 @@ class FileSettings(NamedTuple):
     """Keys that nothing is known of."""
 
 
-class _Loader(yaml.SafeLoader):
-    """YAML as Go's decoder reads it: `1e3` is a number, a date is a string."""
-
-
-_Loader.yaml_implicit_resolvers = {
-    first: [(tag, pattern) for tag, pattern in resolvers if not tag.endswith(":timestamp")]
-    for first, resolvers in yaml.SafeLoader.yaml_implicit_resolvers.items()
-}
-_Loader.add_implicit_resolver(
-    "tag:yaml.org,2002:float", re.compile(r"[-+]?\d+(\.\d*)?[eE][-+]?\d+"), list("-+0123456789")
-)
-
-
-def _construct_int(loader: _Loader, node: yaml.ScalarNode) -> Any:
-    """A whole number; one of more digits than Python reads is a string, as it is for Go."""
-    try:
-        return loader.construct_yaml_int(node)
-    except ValueError:
-        return loader.construct_scalar(node)
-
-
-_Loader.add_constructor("tag:yaml.org,2002:int", _construct_int)
-
-
 def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> FileSettings:
     """Read a file as `version` does, unless the file has an `emulated-version` of its own.
 
@@ -169,48 +145,26 @@ def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> Fi
             content = file.read(MAX_FILE_BYTES + 1)
         if len(content) > MAX_FILE_BYTES:
             raise ConfigError(f"{path} is no configuration file: it is larger than 1 MiB")
-        text = content.decode()
-    except UnicodeDecodeError:
-        raise ConfigError("error converting YAML to JSON: yaml: invalid UTF-8") from None
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ConfigError(f"open {path}: {reason}") from None
-    return _settings(_load(text), version)
-
-
-def _load(text: str) -> Mapping[Any, Any]:
-    try:
-        document = yaml.load(text, _Loader)  # a SafeLoader
-    except yaml.MarkedYAMLError as error:
-        raise ConfigError(f"error converting YAML to JSON: yaml: {_where(error)}") from None
-    except yaml.YAMLError as error:
-        raise ConfigError(f"error converting YAML to JSON: yaml: {error}") from None
-    except RecursionError:
-        raise ConfigError("error converting YAML to JSON: yaml: nested too deeply") from None
-    if document is None:
-        return {}
-    if not isinstance(document, dict):
+    document = load_yaml(content)
+    if document is not None and not isinstance(document, dict):
         raise _decode_error(document, f"value of type embed.{_STRUCT}")
-    return document
+    return _settings(document or {}, version)
 
 
-def _where(error: yaml.MarkedYAMLError) -> str:
-    """The problem and its line, counted as Go's decoder counts: none at all for the first."""
-    for mark in (error.context_mark, error.problem_mark):
-        if mark is not None and mark.line:
-            line = mark.line + isinstance(error, yaml.scanner.ScannerError)
-            return f"line {line}: {error.problem}"
-    return str(error.problem)
-
-
-def _settings(document: Mapping[Any, Any], version: Version) -> FileSettings:
-    if (emulated := document.get("emulated-version")) is not None:
-        version = server_version(_decode(FLAGS["emulated-version"], emulated))
+def _settings(document: Mapping[str, Any], version: Version) -> FileSettings:
+    for key, value in _items(document):
+        if key.lower() == _EMULATED and value is not None:
+            version = server_version(
+                _decode(FLAGS[_EMULATED], _as_wanted(_EMULATED, value, version))
+            )
     flags = flags_of(version)
     given: dict[str, Given] = {}
     unknown: list[str] = []
-    for key, value in document.items():
-        name = str(key).lower()
+    for key, value in _items(document):
+        name = key.lower()
         name = _OTHER_KEYS.get(name, name)
         if name == _SOCKET_OPTIONS:
             given.update(_socket_options(value, unknown))
@@ -223,9 +177,29 @@ def _settings(document: Mapping[Any, Any], version: Version) -> FileSettings:
         elif name not in flags or name in NO_KEYS:
             unknown.append(str(key))
         elif value is not None:
-            item = value.split(",") if name == "log-output" and isinstance(value, str) else value
-            given[name] = Given(_decode(flags[name], item), str(value))
+            item = _as_wanted(name, value, version)
+            given[name] = Given(_decode(flags[name], item), str(item))
     return FileSettings(given, unknown)
+
+
+def _items(mapping: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    """Keys match in any case. Of `name` and `Name` the first counts, so it comes last."""
+    return [(key, mapping[key]) for key in sorted(mapping, key=str.islower)]
+
+
+def _as_wanted(name: str, value: Any, version: Version) -> Any:
+    """The value of a key whose type or meaning in a file is not that of its flag."""
+    if name == _EMULATED and isinstance(value, float):
+        return str(value)
+    if name == "auto-compaction-retention" and type(value) is int and version < Version(3, 3):
+        return str(value)  # hours
+    if name == "log-output" and isinstance(value, str):  # a list in 3.4 alone
+        return value.split(",") if value else []
+    if name in {"initial-cluster-state", "proxy"} and value == "":
+        return flags_of(version)[name].default
+    if name == "v2-deprecation" and isinstance(value, str):  # etcd does not check it in a file
+        return value if value in flags_of(version)[name].choices else FLAGS[name].default
+    return value
 
 
 def _discovery(
@@ -237,7 +211,7 @@ def _discovery(
     if not isinstance(value, dict):
         struct = "v3discovery.DiscoveryConfig"
         raise _decode_error(value, f"struct field {_STRUCT}.{where} of type {struct}")
-    for key, item in value.items():
+    for key, item in _items(value):
         known = flags.get(str(key).lower())
         if isinstance(known, Mapping):
             yield from _discovery(item, known, f"{where}.{key}", unknown)
@@ -255,7 +229,7 @@ def _socket_options(value: Any, unknown: list[str]) -> dict[str, Given]:
         where = f"struct field {_STRUCT}.{_SOCKET_OPTIONS} of type transport.SocketOpts"
         raise _decode_error(value, where)
     given = {}
-    for key, item in value.items():
+    for key, item in _items(value):
         option = str(key).lower()
         name = f"socket-{option}"
         if name not in FLAGS:
@@ -277,7 +251,7 @@ def _security(
         where = f"struct field {_STRUCT}.{section} of type embed.securityConfig"
         raise _decode_error(value, where)
     given = {}
-    for key, item in value.items():
+    for key, item in _items(value):
         name = str(key).lower()
         flag = flags.get(_SECURITY[section].get(name, ""))
         if flag is None and name in _NOT_FOR_CLIENTS and item:
@@ -300,13 +274,24 @@ def _decode(flag: Flag, value: Any) -> Any:
 def _decode_string(flag: Flag, value: Any, field: str) -> Any:
     if not isinstance(value, str):
         raise _decode_error(value, field)
+    _check_text(flag, value)
     if flag.kind in {Kind.URLS, Kind.OPTIONAL_URLS}:
         return _decode_urls(flag, value)
     if flag.kind in {Kind.ORIGINS, Kind.HOSTS}:
         return flag.parse(value or flag.default)
     if flag.name == "initial-cluster-state" and value not in flag.choices:
         raise ConfigError(f'unexpected clusterState "{value}"')
-    return flag.parse(value)
+    try:
+        return flag.parse(value)
+    except ConfigError as error:
+        if flag.kind is Kind.CHOICE:
+            raise ConfigError(f"{flag.name}: {error}") from None
+        raise
+
+
+def _check_text(flag: Flag, text: str) -> None:
+    if "\0" in text:  # no flag can have one, and no system call takes it
+        raise ConfigError(f"{flag.name} in the configuration file has a NUL character")
 
 
 def _decode_urls(flag: Flag, value: str) -> Any:
@@ -319,9 +304,11 @@ def _decode_urls(flag: Flag, value: str) -> Any:
 def _decode_strings(flag: Flag, value: Any, field: str) -> tuple[str, ...]:
     if not isinstance(value, list):
         raise _decode_error(value, field)
+    value = ["" if item is None else item for item in value]
     for item in value:
         if not isinstance(item, str):
             raise _decode_error(item, field.replace("[]string", "string"))
+        _check_text(flag, item)
     return tuple(value) if value else tuple(flag.parse(flag.default))
 
 
@@ -333,7 +320,7 @@ def _decode_bool(_: Flag, value: Any, field: str) -> bool:
 
 def _decode_number(flag: Flag, value: Any, field: str) -> int | float:
     if isinstance(value, float) and value.is_integer():
-        value = int(value)
+        value = int(Decimal(repr(value)))  # the digits that Go writes into the JSON
     low, high = _BOUNDS[flag.kind]
     if type(value) in {int, float} and not (isinstance(value, int) and low <= value <= high):
         raise _decode_error(value, field, f"number {value}")

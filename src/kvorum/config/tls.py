@@ -103,7 +103,7 @@ class TlsOptions(Options):
         "", f"Highest version; empty: the highest there is. {_IDLE}", Section.SECURITY
     )
     self_signed_cert_validity: int = option(
-        1, f"Years that made certificates are valid. {_IDLE}", Section.SECURITY
+        1, f"Years that made certificates are valid. {_IDLE}", Section.SECURITY, zero=1
     )
 
 

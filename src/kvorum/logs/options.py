@@ -24,7 +24,7 @@ class LogOptions(Options):
         "Least important lines to write: debug, info, warn, error, panic or fatal.",
         Section.LOGGING,
     )
-    log_format: str = option("json", "'json' or 'console'.", Section.LOGGING)
+    log_format: str = option("json", "'json' or 'console'.", Section.LOGGING, zero="json")
     enable_log_rotation: bool = option(
         False,
         "Begin a new log file now and then; one of 'log-outputs' must be a file.",

@@ -22,11 +22,13 @@ class CallOptions(Options):
         "basic",
         "'basic', or 'extensive' to show how long each gRPC call took.",
         Section.PROFILING,
+        zero="basic",
     )
     warning_unary_request_duration_s: float = option(
         0.3,
         "Unary calls that take longer are told in the log.",
         Section.LOGGING,
+        zero=0.3,
         least=0,
         experimental=True,
     )

@@ -255,6 +255,7 @@ class StorageOptions(Options):
         "map",
         Section.MEMBER,
         "Only 'map': the database is LMDB, whose list of free pages has one form.",
+        inert=("",),
         refusal="--backend-bbolt-freelist-type={} has no effect here: the database is LMDB, not "
         "bbolt; leave the flag out",
     )
