@@ -178,8 +178,12 @@ def _settings(document: Mapping[str, Any], version: Version) -> FileSettings:
             unknown.append(str(key))
         elif value is not None:
             item = _as_wanted(name, value, version)
-            given[name] = Given(_decode(flags[name], item), str(item))
+            given[name] = Given(_decode(flags[name], item), _shown(item))
     return FileSettings(given, unknown)
+
+
+def _shown(value: Any) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 def _items(mapping: Mapping[str, Any]) -> list[tuple[str, Any]]:

@@ -21,6 +21,8 @@ from kvorum.proto.flag_versions import removed_in, takes_value
 from kvorum.proto.versions import Version
 
 _NO_V2: Final = "Kvorum does not serve the v2 API"
+_CORS_URLS_SINCE: Final = Version(3, 4)
+"""Before, an origin needed no port."""
 _PROXY_DEFAULTS_MS: Final = {
     "proxy-dial-timeout": "1000",
     "proxy-failure-wait": "5000",
@@ -79,6 +81,8 @@ def flags_of(version: Version) -> Mapping[str, Flag]:
     for name, (value, _) in RETIRED_VALUES.items():
         if takes_value(version, name, value):
             flags[name] = replace(flags[name], inert=(*flags[name].inert, value))
+    if version < _CORS_URLS_SINCE:
+        flags["cors"] = replace(flags["cors"], kind=Kind.HOSTS)
     for name, flag in flags.items():
         if flag.supported and flag.choices:
             choices = tuple(one for one in flag.choices if takes_value(version, name, one))

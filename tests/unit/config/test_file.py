@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
+from random import Random
 
 import pytest
 import yaml
@@ -12,7 +14,9 @@ from hypothesis import strategies as st
 from kvorum.config.assemble import assemble
 from kvorum.config.config import Config
 from kvorum.config.file import UrlsError, read_config_file
+from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
+from tests.seeds import seeds
 
 _DECODING = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal"
 
@@ -215,3 +219,43 @@ def test_config_file_above_the_size_limit_is_refused(tmp_path: Path) -> None:
     assert load(tmp_path, largest).name == "a"
     with pytest.raises(ConfigError, match="larger than 1 MiB"):
         load(tmp_path, largest + "x")
+
+
+_PIECES = (
+    *(b"name", b"log-outputs", b"max-wals", b"cors", b"discovery-config", b"client", b"<<", b"? "),
+    *(
+        b"listen-peer-urls",
+        b"http://",
+        b"127.0.0.1",
+        b"emulated-version",
+        b"peer-transport-security",
+    ),
+    *(b": ", b": ", b": ", b"\n", b"\n", b"\n  ", b"\t", b"- ", b"[", b"]", b"{", b"}", b",", b":"),
+    *(b"&a ", b"*a", b"!!int ", b"!!float ", b"!!binary ", b"!%ff ", b"!!set ", b"|", b"'", b'"'),
+    *(b"1e", b"1e999", b".nan", b"0x", b"9" * 5000, b"-", b"_", b"~", b'"\\0"', b'"\\ud800"'),
+    *(b"---\n", b"%", b"\xff\xfe", b"\xc3", b"\0", b"\xc2\xb2"),
+)
+
+
+def test_no_file_gives_a_traceback(tmp_path: Path) -> None:
+    path, counts = tmp_path / "etcd.yml", Counter[str]()
+    for seed in seeds(2000):
+        random = Random(seed)
+        key = random.choice([*FLAGS, "", "", ""]).encode()
+        pieces = random.choices(_PIECES, k=random.randrange(1, 7))
+        path.write_bytes((key and key + b": ") + b"".join(pieces))
+        try:
+            assemble(read_config_file(str(path)).given, from_file=True)
+            counts["taken"] += 1
+        except ConfigError:
+            counts["refused"] += 1
+    print(counts)
+    assert len(counts) == 2
+
+
+def test_nesting_and_aliases_are_bounded(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"nested too deeply|maximum nesting depth"):
+        load(tmp_path, "a: " + "[" * 100_000)
+    laughs = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(99))
+    with pytest.raises(ConfigError, match="cannot unmarshal array"):
+        load(tmp_path, laughs + "log-outputs: *a99\n")

@@ -377,3 +377,18 @@ def check_outcome(here: Path) -> str:
     assert names - unfinished <= {"wal"}, names
     assert all(re.fullmatch(r"(data|wal)\.restoring-\d+", name) for name in unfinished)
     return "unfinished"
+
+
+@pytest.mark.parametrize("wal", ["disk", "data/wal"])
+def test_restore_into_new_file_systems_keeps_their_files(
+    wal: str, snapshot: Path, tmp_path: Path
+) -> None:
+    data_dir, wal_dir = tmp_path / "data", tmp_path / wal
+    for folder in (data_dir, wal_dir):
+        (folder / "lost+found").mkdir(parents=True)
+    inode = wal_dir.stat().st_ino
+    restore(options(snapshot, data_dir, wal_dir=wal_dir), NO_LOG)
+    assert verify_data_dir(data_dir, wal_dir) == []
+    assert wal_dir.stat().st_ino == inode
+    assert sorted(one.suffix or one.name for one in wal_dir.iterdir()) == [".wal", "lost+found"]
+    assert (data_dir / "lost+found").is_dir()

@@ -136,3 +136,15 @@ async def test_the_log_tells_in_stocks_words_who_comes_and_goes_and_why_one_is_n
         assert told_of(a, f"'updated_remote_peer_id': 'b', 'updated_remote_peer_urls': ['{other}']")
         assert told_of(a, "removed remote peer")
         assert told_of(a, "'removed_remote_peer_id': 'b'")
+
+
+async def test_stream_for_another_member_id_is_logged_once() -> None:
+    options = PeerOptions(config=Config(), member_id=B, cluster_id=OURS)
+    head = [*request_headers(options), ("X-Raft-To", f"{STRANGER:x}")]
+    async with Side(A) as a, Side(B) as b:
+        a.transport.add_peer(B, [b.url])
+        for _ in range(2):
+            connection = PeerConnection(a.url, dial_timeout_s=5.0, io_timeout_s=5.0)
+            assert (await connection.open(f"/raft/stream/message/{B:x}", head)).status == 412
+            connection.close()
+        assert len(told_of(a, "ignored streaming request; ID mismatch")) == 1

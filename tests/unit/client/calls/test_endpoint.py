@@ -1,9 +1,13 @@
 from __future__ import annotations
 
+from collections import Counter
+from random import Random
+
 import pytest
 
 from kvorum.client.calls.endpoint import EndpointRing, TlsUse, parse_endpoint
 from kvorum.errors import ConfigError
+from tests.seeds import seeds
 
 
 @pytest.mark.parametrize(
@@ -16,6 +20,10 @@ from kvorum.errors import ConfigError
         ("https://[::1]:2379", "[::1]:2379", TlsUse.ALWAYS),
         ("unix:///run/etcd.sock", "unix:/run/etcd.sock", TlsUse.IF_CONFIGURED),
         ("unix://localhost:2379", "unix:localhost:2379", TlsUse.IF_CONFIGURED),
+        (":2379", "127.0.0.1:2379", TlsUse.IF_CONFIGURED),
+        ("HTTP://user:word@[127.0.0.1]:02379", "127.0.0.1:2379", TlsUse.NEVER),
+        ("http://[fe80::1%25lo]:2379", "[fe80::1%lo]:2379", TlsUse.NEVER),
+        ("dns:2379", "dns:///dns:2379", TlsUse.IF_CONFIGURED),
         ("unix:etcd.sock", "unix:etcd.sock", TlsUse.IF_CONFIGURED),
         ("unixs:///run/etcd.sock", "unix:/run/etcd.sock", TlsUse.ALWAYS),
     ],
@@ -73,3 +81,33 @@ def test_a_hundred_failures_of_one_endpoint_move_the_ring_once() -> None:
     for _ in range(100):
         ring.failed(first)
     assert ring.current.text == "b:1"
+
+
+def test_no_spelling_gives_a_traceback() -> None:
+    pieces = (
+        *(
+            "http://",
+            "HTTPS://",
+            "unix:",
+            "unixs://",
+            "dns",
+            "localhost",
+            "127.0.0.1",
+            "::1",
+            "2379",
+        ),
+        *("[", "]", ":", ":", ":", "@", "/", "?", "#", "%", "%25", " ", "\0", "\n", "\udcff", "℀"),
+        *("²", "+", "-", ".", "a" * 64, "9" * 5000, "http"),
+    )
+    counts = Counter[str]()
+    for seed in seeds(5000):
+        random = Random(seed)
+        text = "".join(random.choices(pieces, k=random.randrange(6)))
+        endpoint = parse_endpoint(text + random.choice(("", ":2379")))
+        counts["problem" if endpoint.problem else "dialled"] += 1
+        if not endpoint.problem:
+            assert endpoint.target.isascii()
+        if not (endpoint.problem or endpoint.target.startswith("unix:")):
+            assert parse_endpoint(endpoint.address).target == endpoint.target
+    print(counts)
+    assert len(counts) == 2

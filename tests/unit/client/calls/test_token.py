@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvorum.client import Client, Failure
-from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, RANGE
+from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, PUT, RANGE
 from kvorum.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -24,6 +24,7 @@ from kvorum.proto.rpc_pb2 import (
     AuthenticateResponse,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
+    PutResponse,
     RangeResponse,
 )
 from tests.unit.client.fakes import FakeMember, fail, serving
@@ -194,3 +195,20 @@ async def test_a_token_from_elsewhere_is_sent_as_it_is() -> None:
 async def test_a_user_without_a_password_is_refused() -> None:
     with pytest.raises(ConfigError):
         Client(user="u")
+
+
+@pytest.mark.parametrize(
+    "login", [{}, {"user": "u", "password": "pw"}], ids=["certificate", "user"]
+)
+async def test_write_is_retried_while_the_auth_revision_is_old(login: dict[str, Any]) -> None:
+    member = GuardedMember()
+
+    async def put(request: object, context: object) -> PutResponse:
+        if member.calls.count(PUT.path) < 5:
+            raise AuthOldRevisionError()
+        return PutResponse()
+
+    member.unary[PUT.path] = put
+    async with serving(member), Client([member.endpoint], **login) as client:
+        await client.kv.put(b"k", b"v")
+    assert member.calls.count(PUT.path) == 5

@@ -1,0 +1,150 @@
+"""What templates and start scripts rely on: the process title, log texts, prepared directories."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from kvorum.ops.processes import Process
+from kvorum.ops.upgrade import is_kvorum
+from tests.cluster import wait_for
+from tests.network.namespace import why_not
+from tests.servers import Server, free_port, server_command, server_environment, start_server
+from tests.stock import require_stock
+
+pytestmark = pytest.mark.slow
+
+
+def etcdctl(server: Server, *words: str) -> str:
+    command = [str(require_stock("3.6") / "etcdctl"), f"--endpoints={server.target}", *words]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+def test_title_starts_with_etcd_and_the_command_line_stays_known() -> None:
+    flags = ["--initial-cluster-token=a b", "--front-processes=1", "--log-format", ""]
+    script = str(Path(sys.executable).with_name("etcd"))
+    with start_server(script, extra_flags=flags, env={"KEPT": "c d"}) as server:
+        process = Process(Path(f"/proc/{server.pid}"))
+        title = (process.folder / "cmdline").read_text().split("\0")
+        assert title[: len(server.flags()) + 1] == ["etcd", *server.flags()]
+        assert not any(title[len(server.flags()) + 1 :])
+        assert (process.folder / "comm").read_text() == "etcd\n"
+        assert process.words()[1:] == [script, *server.flags()]
+        assert is_kvorum(process.words())
+        assert process.variables()["KEPT"] == "c d"
+        with urllib.request.urlopen(f"{server.client_url}/debug/vars") as answer:
+            assert json.load(answer)["cmdline"] == process.words()
+        assert etcdctl(server, "put", "a", "1") == "OK\n"
+
+
+def test_embedded_member_keeps_the_title_of_its_host(tmp_path: Path) -> None:
+    program = """
+import asyncio, pathlib
+from kvorum.embed import Config, Member
+async def main():
+    any_port = ("http://127.0.0.1:0",)
+    async with Member(Config(listen_client_urls=any_port, listen_peer_urls=any_port)):
+        print(pathlib.Path("/proc/self/cmdline").read_text().split("\\0")[0])
+asyncio.run(main())
+"""
+    words = [sys.executable, "-c", program]
+    shown = subprocess.check_output(words, cwd=tmp_path, env=server_environment(), text=True)
+    assert shown == f"{sys.executable}\n"
+
+
+def test_member_serves_with_empty_and_zero_values() -> None:
+    empty = ["log-format", "log-level", "metrics", "auth-token", "backend-bbolt-freelist-type"]
+    zero = ["auth-token-ttl", "bcrypt-cost", "snapshot-count", "self-signed-cert-validity"]
+    flags = [*(f"--{name}=" for name in empty), *(f"--{name}=0" for name in zero)]
+    with start_server(extra_flags=flags) as server:
+        etcdctl(server, "user", "add", "root:word")
+        etcdctl(server, "auth", "enable")
+        assert etcdctl(server, "--user=root:word", "put", "a", "1") == "OK\n"
+
+
+def test_member_of_another_cluster_logs_the_mismatch() -> None:
+    ports = [free_port(), free_port()]
+    both = "--initial-cluster=" + ",".join(f"m{n}=http://127.0.0.1:{ports[n]}" for n in (0, 1))
+    other = [both, "--initial-cluster-token=other"]
+    stock = str(require_stock("3.6").etcd)
+    with (
+        start_server(stock, name="m0", peer_port=ports[0], extra_flags=[both], wait=False),
+        start_server(name="m1", peer_port=ports[1], extra_flags=other, wait=False) as server,
+    ):
+        wait_for(
+            lambda: '"error":"cluster ID mismatch"' in server.log_text() or None, 30, "no line"
+        )
+
+
+def test_wal_dir_that_is_a_link_stays_one_through_export_and_adoption(tmp_path: Path) -> None:
+    disk, link = tmp_path / "disk", tmp_path / "wal"
+    (disk / "lost+found").mkdir(parents=True)
+    (disk / "lost+found" / "#12").write_text("kept")
+    link.symlink_to(disk)
+    kinds = [
+        ("kvorum", ["--leave-format=etcd"]),
+        (str(require_stock("3.6").etcd), []),
+        ("kvorum", []),
+    ]
+    peer_port = free_port()
+    for count, (kind, more) in enumerate(kinds, 1):
+        flags = [f"--wal-dir={link}", *more]
+        data_dir = tmp_path / "data"
+        with start_server(
+            kind, data_dir=data_dir, peer_port=peer_port, extra_flags=flags
+        ) as server:
+            etcdctl(server, "put", f"key{count}", "value")
+            assert len(etcdctl(server, "get", "--prefix", "key", "--keys-only").split()) == count
+    assert link.is_symlink()
+    assert list(disk.glob("*.wal"))
+    assert (disk / "lost+found" / "#12").read_text() == "kept"
+
+
+def test_wal_dir_may_be_a_mount_point(tmp_path: Path) -> None:
+    if (reason := why_not()) is not None:
+        pytest.skip(reason)
+    disk, place = tmp_path / "disk", tmp_path / "wal"
+    (disk / "lost+found").mkdir(parents=True)
+    place.mkdir()
+    mount = f'{shlex.join(["mount", "--bind", str(disk), str(place)])} && exec "$@"'
+    mounted = ["unshare", "--mount", "sh", "-c", mount, "sh"]
+    backup, restored = str(tmp_path / "backup.db"), tmp_path / "restored"
+    server = Server(
+        command=[*mounted, *server_command()],
+        name="m",
+        data_dir=tmp_path / "data",
+        log_path=tmp_path / "log",
+        client_port=free_port(),
+        peer_port=free_port(),
+        extra_flags=[f"--wal-dir={place}"],
+    )
+    with ExitStack() as stack:
+        stack.callback(server.stop)
+        server.restart()
+        etcdctl(server, "put", "a", "1")
+        etcdctl(server, "snapshot", "save", backup)
+        server.stop()
+        for file in filter(Path.is_file, disk.iterdir()):
+            file.unlink()
+        restore = [sys.executable, "-m", "kvorum.cli.etcdutl", "snapshot", "restore", backup]
+        places = [f"--data-dir={restored}", f"--wal-dir={place}"]
+        founding = [flag for flag in server.flags() if flag.startswith(("--name", "--initial"))]
+        subprocess.run(
+            [*mounted, *restore, *places, *founding], check=True, env=server_environment()
+        )
+        assert sorted(Path(name).suffix or name for name in os.listdir(disk)) == [
+            ".wal",
+            "lost+found",
+        ]
+        server.data_dir = restored
+        server.restart()
+        assert etcdctl(server, "get", "a") == "a\n1\n"
+    assert not os.listdir(place)
