@@ -16,10 +16,12 @@ Nothing here sleeps for a fixed time: every wait is for a condition, with a dead
 from __future__ import annotations
 
 import contextlib
+import json
 import shutil
 import signal
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -292,6 +294,16 @@ class Cluster:
                     deadline_s,
                     f"{self._told(index)}: not connected to all for long enough",
                 )
+
+    def wait_version(self, index: int, minor: str, deadline_s: float = READY_S) -> None:
+        """Return once a member has applied that the cluster version is `minor`, such as "3.3"."""
+
+        def reached() -> bool | None:
+            url = f"{self.members[index].client_url}/version"
+            with urllib.request.urlopen(url, timeout=CALL_S) as response:
+                return json.load(response)["etcdcluster"] == f"{minor}.0" or None
+
+        wait_for(reached, deadline_s, f"the cluster version does not become {minor}")
 
     def wait_log(self, index: int, text: str, deadline_s: float = READY_S) -> None:
         """Return once the member's log has `text`."""

@@ -88,6 +88,7 @@ class Guard:
         store: the users and roles.
         leases: the keys of each lease.
         is_strict: whether the cluster version applies entries by the rules of 3.6.
+        checks_leases: whether it checks the keys of a lease, which 3.2 does not.
         has_newer_texts: word errors as 3.6 does. No decision depends on it.
     """
 
@@ -98,16 +99,18 @@ class Guard:
         *,
         is_strict: Callable[[], bool],
         has_newer_texts: bool,
+        checks_leases: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._leases = leases
         self._is_strict = is_strict
+        self._checks_leases = checks_leases
         self._has_newer_texts = has_newer_texts
         self._entry_checks: dict[type, Callable[[AuthInfo, Any], None]] = {
-            PutRequest: self.check_put,
+            PutRequest: self._check_put_entry,
             DeleteRangeRequest: self.check_delete_range,
             TxnRequest: self._check_txn_entry,
-            LeaseRevokeRequest: lambda who, request: self.check_lease_write(who, request.ID),
+            LeaseRevokeRequest: self._check_revoke_entry,
             **dict.fromkeys(_ADMIN, lambda who, _: self.check_admin(who)),
         }
 
@@ -118,6 +121,13 @@ class Guard:
         check = self._entry_checks.get(request.__class__)
         if check is not None and self._store.enabled:
             check(who, request)
+
+    def _check_put_entry(self, who: AuthInfo, request: PutRequest) -> None:
+        self.check_put(who, request, with_lease=not request.lease or self._checks_leases())
+
+    def _check_revoke_entry(self, who: AuthInfo, request: LeaseRevokeRequest) -> None:
+        if self._checks_leases():  # a 3.2 leader revokes an expired lease anonymously
+            self.check_lease_write(who, request.ID)
 
     def _check_txn_entry(self, who: AuthInfo, request: TxnRequest) -> None:
         # Patched 3.5 members propose an anonymous nested write and then deny it: fail closed.
@@ -133,9 +143,9 @@ class Guard:
 
     # Requests.
 
-    def check_put(self, who: AuthInfo, request: PutRequest) -> None:
+    def check_put(self, who: AuthInfo, request: PutRequest, *, with_lease: bool = True) -> None:
         self.check_write(who, request.key)
-        if request.lease:
+        if request.lease and with_lease:
             self.check_lease_write(who, request.lease)
         if request.prev_kv:
             self.check_read(who, request.key)

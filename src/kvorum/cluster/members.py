@@ -33,7 +33,7 @@ from kvorum.errors import (
 )
 from kvorum.golang import json as gojson
 from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 
 LEARNERS_MAX = 1
 """Learners at the same time, unless configured (`--max-learners`)."""
@@ -71,6 +71,19 @@ class Cluster:
 
     def member(self, member_id: int) -> Member | None:
         return self._members.get(member_id)
+
+    def usable_version(self, own: Version) -> Version:
+        """Return the version whose features a member of version `own` may propose.
+
+        That is the cluster version, or its own while the members have not agreed on one.
+        """
+        if self.version is None or self.version == MIN_CLUSTER_VERSION:
+            return own.cluster
+        return min(self.version, own.cluster)
+
+    def is_at_least(self, version: Version) -> bool:
+        """Whether entries are applied as by `version`. While the version is undecided, they are."""
+        return self.version is None or not MIN_CLUSTER_VERSION < self.version < version
 
     def members(self) -> list[Member]:
         """All members, by id: the order of `member list`."""

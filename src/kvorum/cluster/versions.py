@@ -11,13 +11,14 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvorum.errors import KvorumError
+from kvorum.proto.capabilities import DOWNGRADE
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 
 LOWERED_FIRST_SINCE: Final = Version(3, 6)
 """From here on a cluster's version falls as soon as a downgrade is allowed, and the members follow.
 Members of older versions end when it falls below their own: there it falls when all have moved."""
 
-DOWNGRADES_SINCE: Final = Version(3, 5)
+DOWNGRADES_SINCE: Final = DOWNGRADE.since
 """Members of older versions do not know what a downgrade is."""
 
 

@@ -29,6 +29,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
@@ -46,6 +47,7 @@ from kvorum.datadir.stored_state import (
     missing_log,
     newest_snapshot,
 )
+from kvorum.datadir.v2data import MARKER, check_no_marker
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
@@ -68,6 +70,10 @@ from kvorum.storage.buckets import (
 from kvorum.storage.files import DatabaseFile, Progress, Row
 from kvorum.wal import SnapshotFiles, Wal, WalContents, WalSnapshot
 from kvorum.wal.segments import list_segments
+
+_WITHOUT_V2_DATA: Final = (
+    "A stock member on this directory would lack it: replace the member, or pass --force"
+)
 
 
 @dataclass(slots=True)
@@ -110,6 +116,8 @@ def give_back(
     """
     begun_s = monotonic_s()
     with StoppedMember(data_dir) as member, member.open_database() as source:
+        if not force:
+            check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
         remove_work_files(member.snap_dir)
         opened = _open(source, member.snap_dir, wal_dir)
         try:
@@ -133,7 +141,7 @@ def give_back(
         finally:
             opened.wal.close()
         take_place(beside, member.database)
-        for name in ("db-lock", saved_index.NAME):
+        for name in ("db-lock", saved_index.NAME, MARKER):
             member.database.with_name(name).unlink(missing_ok=True)
         for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
             log.warn("version 2 data stays in its file; it is not put back", path=str(kept))

@@ -1,6 +1,6 @@
 """The oldest etcd that can read the entries of a log.
 
-Source: etcd server/storage/wal/version.go and the version annotations of its protocol files.
+Source: etcd server/storage/wal/version.go.
 """
 
 from __future__ import annotations
@@ -9,24 +9,16 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvorum.errors import ConfigError
-from kvorum.proto import entries
+from kvorum.proto import capabilities, entries
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
-from kvorum.proto.raftpb import Entry, EntryType
+from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.proto.versions import Version, parse_version
 
 V3_0: Final = Version(3, 0)
 V3_4: Final = Version(3, 4)
 V3_5: Final = Version(3, 5)
 V3_6: Final = Version(3, 6)
-
-_SINCE: Final = {
-    "auth_status": V3_5,
-    "cluster_version_set": V3_5,
-    "cluster_member_attr_set": V3_5,
-    "downgrade_info_set": V3_5,
-    "downgrade_version_test": V3_6,
-}
 
 
 def oldest_reader(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
@@ -45,16 +37,16 @@ def oldest_reader(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
 
 def _oldest_reader(entry: Entry, of_values: bool) -> Version:
     if entry.type == EntryType.CONF_CHANGE_V2:
-        return V3_4
-    if entry.type != EntryType.NORMAL or not entry.data:
+        return capabilities.JOINT_CONSENSUS.since
+    if not entry.data:
         return V3_0
+    if entry.type == EntryType.CONF_CHANGE:
+        kind = ConfChange.decode(entry.data).type
+        return capabilities.CONF_CHANGES.get(kind, capabilities.BASELINE).since
     request = entries.decode(entry.data)
     if isinstance(request, V2Request):
         return V3_0
-    needed = [_SINCE.get(field.name, V3_0) for field, _ in request.ListFields()]
-    if of_values:
-        needed.append(_version_set(request))
-    return max(needed, default=V3_0)
+    return max(capabilities.needed_by(request).since, _version_set(request) if of_values else V3_0)
 
 
 def _version_set(request: InternalRaftRequest) -> Version:

@@ -13,13 +13,21 @@ Source: etcd server/etcdserver/api/v2store; paths and requests checked with 3.4.
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
 
-from kvorum.errors import DecodeError
+from kvorum.errors import ConfigError, DecodeError
 from kvorum.golang import json as gojson
 from kvorum.proto.etcdserver_pb2 import Request
+
+MARKER: Final = "v2-data-seen"
+"""Beside the database of a member that has seen v2 data in its cluster; it names some keys."""
+SKIP_CHECK_ADVICE: Final = (
+    "Export and delete it through a stock member (`ETCDCTL_API=2 etcdctl`), then start this member"
+    " once with --v2-deprecation=write-only-skip-check, which permits Kvorum to drop v2 data"
+)
 
 _CLUSTER: Final = "/0"
 _KEYS: Final = "/1"
@@ -31,16 +39,28 @@ _SHOWN_MAX: Final = 5
 _DEPTH_MAX: Final = 200
 
 
+def check_no_marker(snap_dir: Path, advice: str = SKIP_CHECK_ADVICE) -> None:
+    """Raise ConfigError if the member has seen v2 data that its own files lack."""
+    try:
+        found = (snap_dir / MARKER).read_text(errors="replace")
+    except FileNotFoundError:
+        return
+    raise ConfigError(
+        f"the cluster has v2 data, which Kvorum does not replicate: {found!r}. {advice}"
+    )
+
+
 class V2Data:
     """Built from a raft snapshot, then fed with the requests behind it."""
 
-    def __init__(self, snapshot_data: bytes | None) -> None:
+    def __init__(self, snapshot_data: bytes | None, *, keeps_requests: bool = True) -> None:
         """`snapshot_data` is the version-2 store as JSON; None: there is no snapshot.
 
         Raises:
             DecodeError: it is not such a store.
         """
         self._trees: dict[str, Any] = {}
+        self._keeps_requests = keeps_requests
         self._requests: list[dict[str, Any]] = []
         self._paths: set[str] = set()
         if snapshot_data is None:
@@ -70,7 +90,8 @@ class V2Data:
         path = request.Path
         if request.Method in _READING or path == _CLUSTER or path.startswith(f"{_CLUSTER}/"):
             return
-        self._requests.append({"index": index, **MessageToDict(request)})
+        if self._keeps_requests:
+            self._requests.append({"index": index, **MessageToDict(request)})
         if request.Method == "DELETE":
             self._delete(request)
         elif request.Method == "POST":
@@ -88,6 +109,9 @@ class V2Data:
             self._paths = {path for path in self._paths if not path.startswith(folder)}
         elif request.Dir:
             self._paths.discard(folder)
+
+    def __bool__(self) -> bool:
+        return bool(self._paths)
 
     def keys(self) -> list[str]:
         """Names of what may exist, as clients of version 2 know them; folders end in `/`."""

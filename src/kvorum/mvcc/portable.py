@@ -20,13 +20,14 @@ from typing import Final
 
 from kvorum.errors import KeyNotFoundError
 from kvorum.proto.ranges import EVERYTHING_AFTER
-from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
+from kvorum.proto.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.proto.wire import delimited
 
 OPEN_END: Final = delimited(b"\x12", EVERYTHING_AFTER)
 """Occurs in the canonical encoding of every transaction that deletes from a key onwards."""
 
+_UNKNOWN_TARGET: Final = 127
 _SUCCESS, _FAILURE, _REQUEST_TXN = b"\x12", b"\x1a", b"\x22"
 
 
@@ -47,6 +48,16 @@ def envelope(request: TxnRequest, encoded: bytes) -> bytes:
 def enveloped(request: TxnRequest) -> TxnRequest:
     """Return the transaction inside an envelope."""
     return request.success[0].request_txn
+
+
+def ignore_lease_targets(request: TxnRequest) -> None:
+    """Rewrite the lease compares that a 3.2 member proposed, to what they mean in 3.2.
+
+    It drops the operand and keeps the target, which it then treats as any unknown one.
+    """
+    for compare in request.compare:
+        if compare.target == Compare.LEASE and not compare.HasField("lease"):
+            compare.target = _UNKNOWN_TARGET  # type: ignore[assignment]  # an enum's number
 
 
 def check_no_reuse_after_delete(request: TxnRequest, deleted: bytes | None = None) -> bytes | None:

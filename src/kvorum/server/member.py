@@ -241,6 +241,7 @@ class EtcdServer:
         """
         options, state = self.options, self.state
         state.check_not_downgraded()
+        state.v2.check()
         if state.cluster.is_removed(self.member_id):
             raise RemovedError
         self.log.info(

@@ -32,6 +32,11 @@ CHECKS_SINCE: Final = Version(3, 4)
 """Late 3.4 and 3.5 have /livez and /readyz as well."""
 REASONS_SINCE: Final = Version(3, 5)
 LOG_LEVEL_BEFORE: Final = Version(3, 5)
+V2_DEFAULT_BEFORE: Final = Version(3, 4)
+NO_V2_API: Final = HttpResponse(
+    501, as_json({"message": "Kvorum does not serve the v2 API; set ETCDCTL_API=3"}), JSON
+)
+"""On a server error a v2 client tries the next member, which may be a stock one."""
 
 
 class Endpoints:
@@ -61,6 +66,7 @@ class Endpoints:
         version, pprof = config.version, config.enable_pprof
         self._health = Health(server, log, reasons=version >= REASONS_SINCE)
         self._checks = Checks(server, log) if version >= CHECKS_SINCE else None
+        self._had_v2 = version < V2_DEFAULT_BEFORE
         self._pprof = Pprof() if pprof else None
         changes_level = pprof or version < LOG_LEVEL_BEFORE
         self._log_level = LogLevel(log, on_log_level) if changes_level else None
@@ -90,6 +96,8 @@ class Endpoints:
             return HttpResponse(200, as_json(self._server.versions()), JSON)
         if path == "/debug/vars":
             return debug_vars(request, self._server, self.pauses)
+        if path.startswith("/v2/") and self._had_v2:
+            return NO_V2_API
         if self._pprof is not None and (path == PPROF or path.startswith(f"{PPROF}/")):
             return await self._pprof.answer(request, path)
         if self._log_level is not None and path == log_level.PATH:

@@ -28,12 +28,13 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
+from kvorum.proto.capabilities import HASHED_PASSWORD
 from kvorum.proto.raft_auth_pb2 import (
     AuthUserAddRequest,
     AuthUserChangePasswordRequest,
     InternalAuthenticateRequest,
 )
-from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
+from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
 from kvorum.server.api.turns import Turns
 from kvorum.server.apply.state import State
@@ -49,8 +50,6 @@ SHOWN_BYTES_MAX: Final = 1024
 NOBODY: Final = b""
 """Stands for all names that are no user's."""
 
-HASHED_BEFORE_SINCE: Final = Version(3, 5)
-"""Members of older versions hash the password that they find in the log."""
 
 REFUSES_LONG_SINCE: Final = Version(3, 6)
 """Before, what bcrypt does not see of a password is passed over."""
@@ -134,10 +133,8 @@ class Credentials:
         self, request: AuthUserAddRequest | AuthUserChangePasswordRequest
     ) -> None:
         """Let the log have the hash in place of the password."""
-        own, lowest = self._options.version, self._state.cluster.version
-        if lowest is None or lowest == MIN_CLUSTER_VERSION:
-            lowest = own  # the members have not agreed on one yet
-        if lowest < HASHED_BEFORE_SINCE:
+        own = self._options.version
+        if self._state.usable_version < HASHED_PASSWORD.since:
             return
         if own >= REFUSES_LONG_SINCE and len(request.password) > PASSWORD_BYTES_MAX:
             text = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"

@@ -12,7 +12,7 @@ from kvorum.mvcc import checks, portable
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.rules import V3_6
-from kvorum.proto import entries, strict
+from kvorum.proto import capabilities, entries, strict
 from kvorum.proto.plain import plain_put
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
@@ -159,12 +159,14 @@ class KeysApi:
         return not cost or self._has_room(cost)
 
     def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
-        """Return what goes into the log, and how it is applied. Reads no state: thread-safe."""
+        """Return what goes into the log, and how it is applied. Thread-safe."""
         raw = canonical(request, raw)
         if portable.OPEN_END in raw:
             portable.check_no_reuse_after_delete(request)
         if does == checks.WRITES:
             return raw, self._applier.txn, request, b""
+        if does & checks.READS_AT_REVISION:
+            capabilities.ENVELOPE.require(self._state.usable_version)
         # Stock runs nested ranges on every member, and panics on an unknown sort option.
         checks.check_txn(request, V3_6, self._options.max_txn_ops)
         envelope = portable.envelope(request, raw)

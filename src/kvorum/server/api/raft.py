@@ -13,6 +13,7 @@ from typing import Final
 
 from kvorum.cluster.ids import hex_id
 from kvorum.datadir.stored_state import decode_conf_state
+from kvorum.datadir.v2data import check_no_marker
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD, MalformedMessageError
@@ -22,6 +23,9 @@ from kvorum.server.replication.node import Node
 from kvorum.server.snapshots.receiving import SnapshotInstaller
 from kvorum.server.snapshots.sending import SnapshotSource, SnapshotSources
 
+_V2_ADVICE: Final = (
+    "This snapshot would erase it: move the leadership to a stock member (`etcdctl move-leader`)"
+)
 TERM_STEP_MAX: Final = 2**32
 """How far another member can be ahead: it takes 13 years of elections, one every 100 ms. A member
 that was told the last term of 64 bits could write no other into its log."""
@@ -63,6 +67,7 @@ class RaftApi:
         self._own_ids = {state.member_id, APPEND_THREAD, APPLY_THREAD}
         """What they say counts: it is stored, it is applied."""
         self._cluster = state.cluster
+        self._v2 = state.v2
         self._node = node
         self._sources = sources
         self._installer = installer
@@ -123,6 +128,7 @@ class RaftApi:
         async with self._receiving:
             if index > self._node.raw.committed:
                 await self._installer.take(Path(path), index)
+                self._v2.note_snapshot(message.snapshot.data)
             self._node.step(message)
             self._installer.forget_unused(self._node.snapshots_under_way())
 
@@ -133,7 +139,9 @@ class RaftApi:
         Raft asked for the snapshot that it knows of, whose database is gone: a newer one serves as
         well, as long as the message says which one it is.
         """
+        check_no_marker(self._installer.folder, _V2_ADVICE)
         async with self._sources.for_member() as source:
+            check_no_marker(self._installer.folder, _V2_ADVICE)  # it may have come meanwhile
             yield OutgoingSnapshot(source, _at(source, message))
 
 

@@ -32,10 +32,11 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc import requests
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.compare_put import compare_and_put
-from kvorum.mvcc.portable import enveloped
+from kvorum.mvcc.portable import enveloped, ignore_lease_targets
 from kvorum.mvcc.write import put_alone
 from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
+from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
@@ -144,6 +145,8 @@ class Applier:
             return self.v2_request, request.v2
         for field, value in request.ListFields():
             found = self._by_field.get(field.name)
+            if field.name == "txn" and not self._state.has(LEASE_COMPARE):
+                ignore_lease_targets(value)
             if found is not None:
                 if self._auth.enabled:
                     header = request.header
@@ -253,7 +256,7 @@ class Applier:
         Raises:
             NoSpaceError, CorruptClusterError
         """
-        if self._alarms.corrupt:
+        if self._alarms.corrupt and self._state.has(CORRUPT_ALARM):
             raise CorruptClusterError
         if grows and self._alarms.no_space:
             raise NoSpaceError
@@ -352,6 +355,7 @@ class Applier:
 
     def v2_request(self, request: V2Request) -> bytes:
         """What members up to 3.5 write of themselves; keys of the v2 API are not kept."""
+        self._state.v2.note_request(request)
         change = v2requests.read(request)
         if isinstance(change, Version):
             self._set_version(change)

@@ -33,12 +33,14 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.ports import WatchLimits
 from kvorum.proto import entries
+from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
 from kvorum.proto.raftpb import Snapshot
-from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
+from kvorum.proto.versions import Version
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.apply.applier import Applier, Judged
 from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
+from kvorum.server.apply.v2guard import V2Guard
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.cutting import Snapshotter
@@ -91,6 +93,8 @@ class State:
         self.member_id = opened.member_id
         self.backend = opened.backend
         self.cluster = opened.cluster
+        proposals.limit_to(self.usable_version)
+        self.v2 = V2Guard(options, log)
         self.headers = Headers(opened.cluster.id, opened.member_id)
         self.alarms = Alarms(self.backend)
         self.quota = Quota(
@@ -146,7 +150,11 @@ class State:
             logged_out=self.tokens.forget,
         )
         self.guard = Guard(
-            self.auth, self.lessor, is_strict=self.is_strict, has_newer_texts=emulates_36
+            self.auth,
+            self.lessor,
+            is_strict=self.is_strict,
+            checks_leases=lambda: self.has(LEASE_PERMISSIONS),
+            has_newer_texts=emulates_36,
         )
 
     def is_strict(self) -> bool:
@@ -154,8 +162,15 @@ class State:
 
         The cluster version decides, because it is replicated. Until there is one, they are.
         """
-        version = self.cluster.version
-        return version is None or not MIN_CLUSTER_VERSION < version < STRICT_SINCE
+        return self.cluster.is_at_least(STRICT_SINCE)
+
+    def has(self, capability: Capability) -> bool:
+        """Whether entries are applied with this capability; see `is_strict`."""
+        return self.cluster.is_at_least(capability.since)
+
+    @property
+    def usable_version(self) -> Version:
+        return self.cluster.usable_version(self._options.version)
 
     def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
         """Propose a change that is not, byte for byte, what a client asked for.
@@ -191,6 +206,7 @@ class State:
         """
         keys = self.store.index
         use_database(self.backend, self.cluster, database, snapshot)
+        self.proposals.limit_to(self.usable_version)
         self.alarms.reload(self.backend)
         was_enabled = self.auth.enabled
         self.auth.reload(self.backend)
@@ -273,12 +289,15 @@ class State:
 
         Raises:
             DowngradeError: this member is too old for its cluster.
+            ConfigError: the cluster has v2 data.
         """
         self._is_caught_up = True
         self.check_not_downgraded()
+        self.v2.check()
 
     def version_changed(self, old: Version | None, version: Version) -> None:
         """The log has set the cluster's version: the database's format follows it."""
+        self.proposals.limit_to(self.usable_version)
         if self._is_caught_up:  # else the log may go on to a lower version
             self.check_not_downgraded()
         if old is not None and version < min(old, DOWNGRADES_SINCE):

@@ -21,19 +21,22 @@ from kvorum.cluster.versions import next_cluster_version
 from kvorum.errors import ConfigError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
+from kvorum.proto.capabilities import MEMBERSHIP_REQUESTS
 from kvorum.proto.membership_pb2 import (
     Attributes,
     ClusterMemberAttrSetRequest,
     ClusterVersionSetRequest,
 )
-from kvorum.proto.versions import Version, parse_version
+from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version, parse_version
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
 from kvorum.server.ports.peers import PeerError, PeerQueriesPort
 from kvorum.server.replication.proposals import Proposals
 
-LOG_ATTRIBUTES_SINCE: Final = Version(3, 5)
+LOG_ATTRIBUTES_SINCE: Final = MEMBERSHIP_REQUESTS.since
 """From here on members publish themselves by requests of their own, not by the v2 store's."""
+V2_DROPPED_SINCE: Final = Version(3, 7)
+"""From here on members ignore the older form."""
 
 PUBLISH_RETRY_S: Final = 0.5
 VERSION_INTERVAL_S: Final = 4.0
@@ -131,6 +134,8 @@ class Announcer:
     def _knows_log_attributes(self) -> bool:
         """Whether every member understands the newer requests."""
         version = self._cluster.version
+        if version in {None, MIN_CLUSTER_VERSION} and self._options.version >= V2_DROPPED_SINCE:
+            return True
         if version is None:
             # Nobody has said anything yet. A member that is alone knows all there is to know.
             is_alone = len(self._cluster.members()) <= 1
@@ -198,9 +203,7 @@ class Announcer:
         return version
 
     def _propose_version(self, version: Version) -> asyncio.Future[bytes]:
-        is_alone = len(self._cluster.members()) <= 1
-        lowest = version if is_alone else min(version, self._cluster.version or version)
-        if min(lowest, self._options.version) < LOG_ATTRIBUTES_SINCE:
+        if min(version, self._state.usable_version) < LOG_ATTRIBUTES_SINCE:
             data = v2requests.publish_version(self._proposals.next_id(), version)
             return self._propose_v2(data)
         return self._state.propose(

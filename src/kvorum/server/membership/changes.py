@@ -35,6 +35,7 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.logs.logger import Logger
+from kvorum.proto.capabilities import BASELINE, CONF_CHANGES
 from kvorum.proto.raftpb import ConfChange, ConfChangeType
 from kvorum.proto.versions import Version
 from kvorum.raft import ProposalDroppedError
@@ -228,6 +229,7 @@ class Reconfiguration:
 
     async def _change(self, make: Callable[[int], ConfChange]) -> None:
         change = make(self._port.next_id())
+        CONF_CHANGES.get(change.type, BASELINE).require(self._cluster.usable_version(self._version))
         future = asyncio.get_running_loop().create_future()
         self._waiting[change.id] = future
         begun_s = monotonic_s()

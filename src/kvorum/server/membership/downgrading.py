@@ -29,6 +29,7 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
+from kvorum.proto.capabilities import DOWNGRADE
 from kvorum.proto.membership_pb2 import DowngradeInfoSetRequest
 from kvorum.proto.versions import Version, parse_version
 
@@ -119,6 +120,7 @@ class Downgrading:
             newer = self._version >= REFUSED_PRECONDITION_SINCE
             code = Code.FAILED_PRECONDITION if newer else Code.UNAVAILABLE
             raise StatusError(code, NO_CLUSTER_VERSION)
+        DOWNGRADE.require(self._cluster.usable_version(self._version))
         if target != lower_version(current):
             raise InvalidDowngradeTargetError
         if self._cluster.downgrade_target is not None:

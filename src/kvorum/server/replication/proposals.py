@@ -21,8 +21,10 @@ from kvorum.errors import (
     WireError,
     malformed,
 )
-from kvorum.proto import entries
+from kvorum.proto import capabilities, entries
+from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry
+from kvorum.proto.versions import Version
 from kvorum.server.options import ServerOptions
 from kvorum.server.ports.proposal import ApplyMethod, Proposal
 
@@ -136,6 +138,16 @@ class Proposals:
         """Makes the method of a proposal that nobody has signed, once authentication is enabled."""
         self.on_applied: Callable[[int], None] = _nothing
         """Told how far the log has been applied, after each batch."""
+        self.limit_to(options.version)
+
+    def limit_to(self, version: Version) -> None:
+        """From now on, refuse requests that members of `version` could not apply."""
+        self._version = version
+        self._checked_tags = frozenset(
+            entries.tag_of(field.name)
+            for field in InternalRaftRequest.DESCRIPTOR.fields
+            if capabilities.needed_at_most(field) > version
+        )
 
     def next_id(self) -> int:
         """An id that no other request of the cluster has."""
@@ -155,7 +167,7 @@ class Proposals:
 
         Raises:
             RequestTooLargeError, TooManyRequestsError: nothing was proposed.
-            StatusError: other members could not read the request.
+            StatusError: other members could not read the request, or are too old for it.
         """
         return self.ask_canonical(tag, canonical(request, raw), method, request, signed).future()
 
@@ -178,6 +190,8 @@ class Proposals:
             not original or len(entries.encode(tag, original, request_id, signed)) > self._size_max
         ):
             raise RequestTooLargeError
+        if tag in self._checked_tags:
+            capabilities.needed_by(entries.decode(data)).require(self._version)
         if self.judged is not None and not signed:
             method = self.judged(method)
         self.node.propose(data)

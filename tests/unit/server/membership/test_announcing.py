@@ -54,7 +54,7 @@ async def test_the_others_versions_are_asked_for_and_a_silent_one_is_unknown(
     async with running(tmp_path, emulated_version="3.6") as server:
         with open_cluster(voter(1), voter(2), voter(3)) as cluster:
             announcer, events = told(server, others, cluster)
-            assert await announcer.member_versions() == [V3_6, Version(3, 5, 1), None]
+            assert await announcer.member_versions() == [Version(3, 6, 16), Version(3, 5, 1), None]
             assert "failed to get version" in events.messages
 
 

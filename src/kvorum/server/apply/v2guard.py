@@ -1,0 +1,61 @@
+"""Keeps a member from erasing the v2 data of the stock members beside it.
+
+Kvorum does not replicate the v2 keyspace, so its Raft snapshots lack it, and a stock member that
+installs one loses its v2 keys. A member that sees v2 data in the log or in a snapshot therefore
+records that in a marker file, before the entry counts as applied. With the marker it refuses to
+start, to send snapshots and to be exported. If it is serving, it goes on: one v2 write to a stock
+member must not cost the cluster its quorum.
+"""
+
+from __future__ import annotations
+
+from kvorum.datadir.v2data import MARKER, SKIP_CHECK_ADVICE, V2Data, check_no_marker
+from kvorum.durable import replace_file
+from kvorum.logs.logger import Logger
+from kvorum.proto.etcdserver_pb2 import Request
+from kvorum.server.options import V2_KEEP_ASIDE, ServerOptions
+
+
+class V2Guard:
+    """Follows which v2 keys the cluster may hold."""
+
+    def __init__(self, options: ServerOptions, log: Logger) -> None:
+        self._snap_dir = options.snap_path
+        self._may_drop = options.v2_deprecation == V2_KEEP_ASIDE
+        self._log = log
+        self._data = V2Data(None, keeps_requests=False)
+        self._has_data = False
+        if self._may_drop:
+            (self._snap_dir / MARKER).unlink(missing_ok=True)
+
+    def check(self) -> None:
+        """Raise ConfigError if the cluster holds v2 data that this member would drop."""
+        check_no_marker(self._snap_dir)
+
+    def note_request(self, request: Request) -> None:
+        self._data.take(0, request)
+        self._update_marker()
+
+    def note_snapshot(self, data: bytes | None) -> None:
+        """Note a snapshot before Raft accepts it, so one without v2 data proves nothing."""
+        if found := V2Data(data or None, keeps_requests=False):
+            self._data = found
+            self._update_marker()
+
+    def _update_marker(self) -> None:
+        had_data, self._has_data = self._has_data, bool(self._data)
+        if had_data and not self._has_data:
+            (self._snap_dir / MARKER).unlink(missing_ok=True)
+            self._log.info("the cluster's v2 data has been deleted")
+        elif self._has_data and not had_data:
+            found = self._data.summary()
+            if self._may_drop:
+                self._log.warn("dropping v2 data, as --v2-deprecation permits", found=found)
+                return
+            replace_file(self._snap_dir / MARKER, found.encode(errors="replace"), mode=0o600)
+            self._log.error(
+                "the cluster has v2 data, which Kvorum neither replicates nor expires; this member"
+                " will not send Raft snapshots, and will not start again",
+                found=found,
+                advice=SKIP_CHECK_ADVICE,
+            )

@@ -1,0 +1,112 @@
+"""v2 data of stock members is never dropped silently, whichever way it reaches a Kvorum member."""
+
+import json
+import os
+import subprocess
+import urllib.error
+import urllib.request
+
+import pytest
+
+from kvorum.datadir.give_back import give_back
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.taking import QUIET
+from tests.cluster import start_cluster, wait_for
+from tests.random_requests import Connection
+from tests.stock import require_stock
+
+pytestmark = pytest.mark.slow
+KINDS = ["kvorum3.3", "stock3.3", "stock3.3"]
+SKIP_CHECK = "--v2-deprecation=write-only-skip-check"
+
+
+def v2(member, method, data=None):
+    request = urllib.request.Request(f"{member.client_url}/v2/keys/net", data, method=method)
+    with urllib.request.urlopen(request, timeout=30) as response:
+        return json.load(response)["node"].get("value")
+
+
+def put_many(member, count):
+    with Connection(member) as connection:
+        for _ in range(count):
+            connection.call("Put", key=b"k", value=b"v")
+
+
+def wait_refusal(member):
+    wait_for(lambda: member.returncode, 60, "the member goes on")
+    assert "the cluster has v2 data" in member.log_text().splitlines()[-1]
+
+
+@pytest.mark.parametrize("way", ["log", "snapshot"])
+def test_a_member_refuses_to_join_until_it_may_drop_the_data(way):
+    def flags_of(_, kind):
+        return ["--snapshot-count=100"] if way == "snapshot" and kind == "stock3.3" else []
+
+    with start_cluster(KINDS, flags_of=flags_of) as cluster:
+        ours = cluster.members[0]
+        cluster.stop(0)
+        cluster.wait_leader()
+        v2(cluster.members[1], "PUT", b"value=precious")
+        if way == "snapshot":  # stock keeps 5,000 entries behind a snapshot
+            put_many(cluster.members[1], 5_300)
+        for _ in range(2):  # the second time, the entry is applied already
+            ours.start()
+            wait_refusal(ours)
+        assert ("applied snapshot" in ours.log_text()) == (way == "snapshot")
+        with pytest.raises(ConfigError, match="would lack it"):
+            give_back(
+                ours.data_dir,
+                ours.data_dir / "member/wal",
+                None,
+                force=False,
+                log=QUIET,
+                progress=None,
+            )
+        ours.extra_flags.append(SKIP_CHECK)
+        cluster.restart(0)
+        ours.extra_flags.remove(SKIP_CHECK)
+        cluster.restart(0)
+
+
+def test_data_that_was_deleted_again_does_not_keep_a_member_out():
+    with start_cluster(KINDS) as cluster:
+        cluster.stop(0)
+        cluster.wait_leader()
+        v2(cluster.members[1], "PUT", b"value=1")
+        v2(cluster.members[1], "DELETE")
+        cluster.restart(0)
+
+
+def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_data():
+    def flags_of(index, _):
+        return [] if index else ["--snapshot-count=10", "--snapshot-catchup-entries=2"]
+
+    with start_cluster(KINDS, flags_of=flags_of) as cluster:
+        cluster.move_leader(0)
+        v2(cluster.members[2], "PUT", b"value=precious")
+        cluster.wait_log(0, "neither replicates nor expires")
+        cluster.stop(2)
+        while cluster.members[0].log_text().count("compacted Raft logs") < 3:
+            put_many(cluster.members[0], 10)
+        cluster.start(2)
+        cluster.wait_log(0, "This snapshot would erase it")
+        cluster.move_leader(1)
+        cluster.wait_equal_hashes()
+        assert v2(cluster.members[2], "GET") == "precious"
+
+
+def test_a_v2_client_reads_from_the_stock_members_of_a_mixed_cluster():
+    with start_cluster(KINDS) as cluster:
+        v2(cluster.members[1], "PUT", b"value=1")
+        with pytest.raises(urllib.error.HTTPError) as refusal:
+            v2(cluster.members[0], "GET")
+        assert "ETCDCTL_API=3" in json.load(refusal.value)["message"]
+        command = [
+            require_stock("3.3").etcdctl,
+            f"--endpoints={cluster.endpoints[0]},{cluster.endpoints[1]}",
+        ]
+        for _ in range(12):
+            read = subprocess.check_output(
+                [*command, "get", "--quorum", "net"], env={"PATH": os.defpath}
+            )
+            assert read == b"1\n"
