@@ -246,4 +246,4 @@ def _is_healthy(client_url: str) -> bool:
         return False
     finally:
         connection.close()
-    return b'"health":"true"' in body
+    return b'"health":"true"' in body.replace(b" ", b"")

@@ -14,6 +14,7 @@ Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/fac
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
@@ -21,6 +22,7 @@ from kvorum.datadir.adoption import AdoptionOptions, adopt, remove_work_files, s
 from kvorum.datadir.bolt_file import take_place, write_beside
 from kvorum.datadir.give_back import give_back
 from kvorum.datadir.log_version import V3_5, V3_6, oldest_reader
+from kvorum.datadir.ownership import chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
 from kvorum.errors import ConfigError
@@ -88,6 +90,23 @@ def migrate(
         CorruptionError: something in the directory is damaged.
     """
     wal_dir = wal_dir or data_dir / "member" / "wal"
+    try:
+        _migrate(data_dir, wal_dir, format, target_version, force, skip_v2_check, log, progress)
+    finally:
+        with suppress(FileNotFoundError):
+            chown_to_member(data_dir / "member" / "snap", wal_dir)
+
+
+def _migrate(
+    data_dir: Path,
+    wal_dir: Path,
+    format: Format | None,
+    target_version: Version | None,
+    force: bool,
+    skip_v2_check: bool,
+    log: Logger,
+    progress: Progress | None,
+) -> None:
     if format == "kvorum":
         _adopt(data_dir, wal_dir, skip_v2_check, log, progress)
         if target_version is None:

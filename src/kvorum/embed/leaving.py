@@ -1,7 +1,8 @@
 """Whose directory a member leaves behind when it is stopped: Kvorum's, or stock etcd's.
 
-Stock's while a downgrade is under way, for the program that comes next is an older one, and at
-every stop with `--leave-format=etcd`. `datadir.give_back` does it: the database is written beside
+Stock's while a downgrade is under way, for the program that comes next is an older one, when
+`kvorum migrate` has asked for it, and at every stop with `--leave-format=etcd`.
+ `datadir.give_back` does it: the database is written beside
 ours and takes its name at the very end. So whoever loses patience and kills the member finds
 Kvorum's directory, whole, and may stop a member on it once more.
 """
@@ -12,7 +13,6 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from kvorum.config.options import LEAVE_ETCD
 from kvorum.datadir.adoption import logged
 from kvorum.datadir.give_back import give_back
 from kvorum.embed import init_daemon
@@ -29,15 +29,13 @@ OTHER_WORK_S: Final = 60
 
 
 async def leave_directory(config: Config, downgrade_target: Version | None, log: Logger) -> None:
-    """Give the directory to stock etcd, if it is to have it. The member has let go of its files.
+    """Give the directory to stock etcd. The member has let go of its files.
 
     Args:
         config: the member's.
         downgrade_target: the version that its cluster may go down to; None: there is none.
         log: told what is done, and why a directory stays Kvorum's where it cannot be done.
     """
-    if downgrade_target is None and config.leave_format != LEAVE_ETCD:
-        return
     _ask_for_time((config.snap_path / "db").stat().st_size)
     try:
         # In a thread: a program around this member may have other things to do.

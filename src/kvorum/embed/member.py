@@ -21,6 +21,7 @@ from typing import Final
 from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
 from kvorum.config.gates import feature_values
+from kvorum.config.options import LEAVE_ETCD
 from kvorum.embed.joining import find_founding
 from kvorum.embed.leaving import leave_directory
 from kvorum.embed.network import PeerNetwork
@@ -165,7 +166,12 @@ class Member:
             await self._peer.stop()
         await server.stop()
         if in_order and not server.failed.done():
-            await leave_directory(self.config, server.state.cluster.downgrade_target, self.log)
+            target, is_asked = (
+                server.state.cluster.downgrade_target,
+                server.upkeep.exports_on_shutdown,
+            )
+            if target or is_asked or self.config.leave_format == LEAVE_ETCD:
+                await leave_directory(self.config, target, self.log)
         self.log.info("closed etcd server", name=self.config.name)
 
     async def wait_failed(self) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import math
+import re
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
 from time import monotonic
@@ -23,6 +24,7 @@ from kvorum.ops.unreachable import reason_of
 from kvorum.ops.view import ANSWER_S_MAX, ClusterView, MemberView, client_of, look
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
+from kvorum.proto.versions import Version
 from kvorum.rules.defrag import USAGE_DISARMED, Rule, Sizes
 
 QUOTA_BYTES_DEFAULT = 2 * 1024**3
@@ -31,6 +33,7 @@ SETTLE_S_MAX = 120.0
 """So long a cluster may take to be well again after a member's turn."""
 COMPACTED_S_MAX = 30.0
 """So long is waited for members to free what was compacted."""
+SIZE_IN_USE_SINCE = Version(3, 4)
 POLL_S = 0.25
 
 
@@ -98,6 +101,8 @@ async def defragment(client: Client, wishes: Wishes, say: Say) -> Report:
         WireError: no endpoint answers.
     """
     view = await look(client)
+    if re.search("dbSizeInUse|dbSizeFree", wishes.rule.text):
+        view.require_version("this rule", SIZE_IN_USE_SINCE, "use dbSize or dbQuotaUsage")
     view.require_one_cluster()
     chosen = await _chosen(client, view, wishes)
     checked = None
@@ -314,7 +319,7 @@ async def _wait_serving(alone: Client, member: MemberView) -> None:
 async def _move_leader(client: Client, view: ClusterView, leader: MemberView, say: Say) -> None:
     """Have the member lead that is furthest; returns when a majority knows."""
     others = [one for one in view.healthy if one.id != leader.id]
-    target = max(others, key=lambda one: one.status.raftAppliedIndex if one.status else 0)
+    target = max(others, key=lambda one: one.applied_index)
     await client.maintenance.move_leader(target.id, leader.endpoint)
     give_up = monotonic() + SETTLE_S_MAX
     while (await look(client)).leader_id in {0, leader.id}:

@@ -1,8 +1,9 @@
 """Exchanges the program of a member on this machine: of a static Pod, a unit, or a plain process.
 
-A stock member gets another program or image. A member of Kvorum keeps its own, and gets another
-`--emulated-version`. Somebody else stops and starts the member: the kubelet, systemd, or
-`successor`. So a run that is killed between the two does not leave the member stopped.
+In an upgrade, a stock member gets another program or image, and a member of Kvorum another
+`--emulated-version`. In a migration both change. Somebody else stops and starts the member: the
+kubelet, systemd, or `successor`. So a run that is killed between the two does not leave the member
+stopped.
 """
 
 from __future__ import annotations
@@ -13,9 +14,11 @@ import re
 import stat
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from shutil import which
 from typing import Final
@@ -25,6 +28,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops import successor
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.deploy.systemd import command_line
+from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.ops.processes import Process
 from kvorum.ops.successor import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
@@ -37,7 +41,9 @@ DROP_IN: Final = "zz-kvorum-upgrade.conf"
 """systemd reads drop-ins in the order of their names, and the last one counts."""
 COMMAND_S_MAX: Final = 60.0
 
-_EMULATED: Final = "--emulated-version"
+OWN_FLAGS: Final = ("emulated-version", "leave-format")
+"""Kvorum's flags that mean nothing once stock etcd runs."""
+
 _BY_HAND: Final = "leave --here away, and exchange it by hand or by --with"
 
 
@@ -47,10 +53,16 @@ class Wanted:
 
     version: Version
     program: str
-    """For processes and units of stock etcd."""
+    """For processes and units; in an upgrade, only for those of stock etcd."""
     image: str
-    """For Pods of stock etcd."""
+    """The same for Pods."""
     manifest: Path
+    implementation: str = ""
+    """Empty: the one that the member has."""
+
+    def of(self, words: Sequence[str]) -> Wanted:
+        """Return the same with an implementation, for the member with this command line."""
+        return replace(self, implementation=self.implementation or _implementation(words))
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +72,10 @@ class Swap:
     text: str
     forth: Callable[[], None]
     back: Callable[[], None]
+    check: Callable[[], None] | None = None
+    """Polled after `forth`: raises OperationError once the new program is known to have failed."""
+    repair: Callable[[], None] | None = None
+    """Polled after `back`: does what the old program needs in order to start."""
 
 
 def prepare(process: Process, wanted: Wanted) -> Swap:
@@ -71,10 +87,17 @@ def prepare(process: Process, wanted: Wanted) -> Swap:
         OperationError, OSError: that cannot be found out.
     """
     words, variables = process.words(), process.variables()
-    settings = {"config-file", "ETCD_CONFIG_FILE", "ETCD_EMULATED_VERSION"}
-    if is_kvorum(words) and (found := settings & {*flags_of(words), *variables}):
-        raise RefusedError(f"process {process.pid} has its version from {min(found)}", _BY_HAND)
+    if is_kvorum(words) and not wanted.implementation:
+        settings = {"config-file", "ETCD_CONFIG_FILE", "ETCD_EMULATED_VERSION"}
+        if found := settings & {*flags_of(words), *variables}:
+            raise RefusedError(f"process {process.pid} has its version from {min(found)}", _BY_HAND)
+    wanted = wanted.of(words)
     return _of_pod(words, wanted) or _of_unit(process, wanted) or _of_process(process, wanted)
+
+
+def arguments_for(words: Sequence[str], implementation: str, version: Version) -> list[str]:
+    """Return the arguments that `implementation` needs in place of the command line `words`."""
+    return _adapted(words[_program_length(words) :], implementation, version)
 
 
 def _of_pod(words: list[str], wanted: Wanted) -> Swap | None:
@@ -92,13 +115,17 @@ def _of_pod(words: list[str], wanted: Wanted) -> Swap | None:
         raise ConfigError(f"{path} is not the manifest of a Pod") from None
     if words[-len(flags) :] != flags:
         return None
-    if is_kvorum(words):
-        last = "args" if container.get("args") else "command"
-        container[last] = _emulating(container[last], wanted.version)
-    elif wanted.image:
+    for key, skipped in (("command", 1), ("args", 0)):
+        if container.get(key):
+            is_last = key == "args" or not container.get("args")
+            kept = wanted.implementation if is_last else STOCK
+            own = container[key]
+            container[key] = own[:skipped] + _adapted(own[skipped:], kept, wanted.version)
+    if not _keeps_program(words, wanted):
+        if not wanted.image:
+            kind = NAMES[_implementation(words)]
+            raise ConfigError(f"{path} is a Pod of {kind}; name the new image with --image")
         container["image"] = wanted.image
-    else:
-        raise ConfigError(f"{path} is a Pod of stock etcd; name the new image with --image")
     write = partial(replace_file, path, mode=stat.S_IMODE(path.stat().st_mode))
     return Swap(f"rewrite {path}", partial(write, as_yaml(pod).encode()), partial(write, old))
 
@@ -115,10 +142,10 @@ def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
     program, flags = re.findall(r"(?m)^\s*ExecStart *= *(\S+)(.*)", text)[-1]
     if not Path(program).name.startswith(("etcd", "python")):
         raise RefusedError(f"{unit} starts its member through {program}", _BY_HAND)
-    if is_kvorum(process.words()):
-        flags = " ".join(_emulating(flags.split(" "), wanted.version))
-    else:
-        program = command_line([_program(wanted)])
+    old = [program, *flags.split(" ")[1:]]
+    if not _keeps_program(process.words(), wanted):
+        program, old = command_line([_program(wanted)]), ["", *old[_program_length(old) :]]
+    flags = " ".join(["", *_adapted(old[1:], wanted.implementation, wanted.version)])
     path = UNITS / f"{unit}.d" / DROP_IN
 
     def restart(content: bytes | None) -> None:
@@ -157,7 +184,8 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
         (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net", "root")
     ):
         raise RefusedError(f"process {process.pid} has a supervisor or a container", _BY_HAND)
-    new = _emulating(old, wanted.version) if is_kvorum(old) else [_program(wanted), *old[1:]]
+    program = old[: _program_length(old)] if _keeps_program(old, wanted) else [_program(wanted)]
+    new = [*program, *arguments_for(old, wanted.implementation, wanted.version)]
     owner = {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
     user = owner["Uid"][0]
     if not process.has_log_of(user):  # a setuid program has the words and files of its caller
@@ -175,6 +203,7 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
     stdout, stderr, cwd = output(1), output(2), os.open(folder / "cwd", os.O_PATH)
     call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # it still runs, so all of this is about one process
     pidfds, same = [pidfd], {"folder": cwd, "variables": variables}
+    successors: list[subprocess.Popen[bytes]] = []
 
     def restart(words: list[str]) -> None:
         order = json.dumps({"words": words, "pidfds": pidfds, **same, **owner})
@@ -188,25 +217,61 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
             start_new_session=True,
         )
         pidfds.insert(0, system_call(PIDFD_OPEN, started.pid, 0))
+        successors.append(started)
+
+    def check() -> None:
+        if (code := successors[-1].poll()) is not None:
+            raise OperationError(f"{new[0]} exited with {code}")
 
     text = f"stop process {process.pid} and start {new[0]} in its place"
-    return Swap(text, partial(restart, new), partial(restart, old))
+    return Swap(text, partial(restart, new), partial(restart, old), check)
 
 
-def _emulating(words: Sequence[str], version: Version) -> list[str]:
-    """Words of a member of Kvorum with another version; of two flags the last one counts."""
-    kept = [word for word in words if not word.startswith(f"{_EMULATED}=")]
-    return [*kept, f"{_EMULATED}={version.short}"]
+def _implementation(words: Sequence[str]) -> str:
+    return KVORUM if is_kvorum(words) else STOCK
+
+
+def _keeps_program(words: Sequence[str], wanted: Wanted) -> bool:
+    return is_kvorum(words) and wanted.implementation == KVORUM
+
+
+def _program_length(words: Sequence[str]) -> int:
+    """How many words name the program: Python has its options, and a script or a module."""
+    if not is_kvorum(words):
+        return 1
+    for at, (before, word) in enumerate(pairwise(words), 2):
+        if word and not word.startswith("-") and before not in {"-W", "-X"}:
+            return at
+    return len(words)
+
+
+def _adapted(arguments: Sequence[str], implementation: str, version: Version) -> list[str]:
+    """Add --emulated-version for Kvorum, or remove `OWN_FLAGS` for stock."""
+    dropped = OWN_FLAGS[:1] if implementation == KVORUM else OWN_FLAGS
+    kept, words = [], iter(arguments)
+    for word in words:
+        name, has_value, _ = word.lstrip("-").partition("=")
+        if not (word.startswith("-") and name in dropped):
+            kept.append(word)
+        elif not has_value:
+            next(filter(None, words), None)
+    return [*kept, f"--{OWN_FLAGS[0]}={version.short}"] if implementation == KVORUM else kept
 
 
 def _program(wanted: Wanted) -> str:
-    """The full path of the new stock program, which has the right version."""
-    version, path = wanted.version.short, which(wanted.program)
+    """The full path of the new program, which has the right version."""
+    version, to_kvorum = wanted.version.short, wanted.implementation == KVORUM
+    own = os.path.join(sysconfig.get_path("scripts"), "etcd") if to_kvorum else ""
+    path = which(wanted.program or own)
     if path is None:
-        raise ConfigError(f"a stock member runs here, so --program must name the etcd of {version}")
-    told = _output(path, "--version").partition("\n")[0]
-    if not told.startswith(f"etcd Version: {version}."):
-        raise ConfigError(f"--program {path} is not etcd {version}: it says {told!r}")
+        what = NAMES[KVORUM] if to_kvorum else version
+        raise ConfigError(f"a member runs here, so --program must name the etcd of {what}")
+    told = _output(path, "--version")
+    if ("Git SHA: kvorum" in told) != to_kvorum:
+        raise ConfigError(f"--program {path} is not {NAMES[wanted.implementation]}")
+    first = told.partition("\n")[0]
+    if not to_kvorum and not first.startswith(f"etcd Version: {version}."):
+        raise ConfigError(f"--program {path} is not etcd {version}: it says {first!r}")
     return os.path.abspath(path)
 
 

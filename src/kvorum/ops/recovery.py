@@ -31,6 +31,7 @@ from urllib.parse import urlsplit
 
 from kvorum.datadir.dump import dump_bucket, log_directory
 from kvorum.datadir.dump_requests import decoded_metadata
+from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
@@ -53,9 +54,6 @@ if os.getppid() != int(sys.argv.pop(1)):
 from kvorum.cli.etcd import main
 main()
 """
-
-_WAL_SUFFIXES = (".wal", ".broken", ".tmp")
-"""Other files in a WAL directory are somebody else's."""
 
 
 @dataclass(frozen=True)
@@ -129,7 +127,7 @@ class Survivor:
         for source, name in ((snap_dir, "snap"), (self.wal_dir, "wal")):
             (target / "member" / name).mkdir(mode=0o700)
             for file in filter(Path.is_file, source.iterdir()):
-                if name == "wal" and file.suffix not in _WAL_SUFFIXES:
+                if name == "wal" and file.suffix not in WAL_SUFFIXES:
                     continue
                 # The member's user gets the copy: root must not follow a link to another's file.
                 is_own = file.stat().st_uid == owner
@@ -246,7 +244,7 @@ async def make_alone(survivor: Survivor, say: Say) -> Path:
         with TemporaryDirectory() as sockets:
             await _run_alone(survivor, sockets, is_stock=is_stock)
     finally:
-        _give_to_owner(snap_dir, survivor.wal_dir, copy)
+        chown_to_member(snap_dir, survivor.wal_dir, copy)
     if is_stock != is_bolt(data_dir / "member" / "snap" / "db"):
         raise OperationError(
             f"{data_dir} could not be given back to stock etcd. Put {copy} in its place, and start "
@@ -256,23 +254,6 @@ async def make_alone(survivor: Survivor, say: Say) -> Path:
         names = ", ".join(one.name or f"{one.id:x}" for one in others)
         raise OperationError(f"{data_dir} still has the members {names}; {copy} has it as it was")
     return _keep(survivor)
-
-
-def _give_to_owner(snap_dir: Path, wal_dir: Path, copy: Path) -> None:
-    """Give what root has written to the user of the member, who could not open it otherwise."""
-    owner = snap_dir.stat()
-    if os.geteuid() != 0 or owner.st_uid == 0:
-        return
-    # The WAL may be anywhere; a directory of somebody else stays theirs, and so does `lost+found`.
-    if wal_dir.stat().st_uid == owner.st_uid:
-        for _, folders, files, fd in os.fwalk(wal_dir):
-            folders.clear()
-            for name in (one for one in files if one.endswith(_WAL_SUFFIXES)):
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
-    for top in (snap_dir, copy):
-        for _, _, files, fd in os.fwalk(top):  # it follows no link
-            for name in (*files, "."):
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
 
 
 def _keep(survivor: Survivor) -> Path:

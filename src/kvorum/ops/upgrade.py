@@ -28,6 +28,10 @@ PATCH_BEFORE: Mapping[Version, Version] = {
 """By version: what stock members must run before. With an older 3.5, members that were removed or
 promoted long ago can come back as they were."""
 
+LEASE_FIX = Version(3, 2, 31)
+"""Before it, a leader revokes an expired lease anonymously, which members of 3.3 deny."""
+
+V2_OFF_SINCE = Version(3, 4)
 V2_GONE_SINCE = Version(3, 6)
 V2_DATA_CURE = (
     "Export and delete it with `ETCDCTL_API=2 etcdctl` while the members run with --enable-v2;"
@@ -81,7 +85,11 @@ def members_to_move(view: ClusterView, target: Version) -> list[MemberView]:
 
 
 def check_upgrade(
-    view: ClusterView, target: Version, command_lines: Mapping[int, Sequence[str]]
+    view: ClusterView,
+    target: Version,
+    command_lines: Mapping[int, Sequence[str]],
+    *,
+    has_credentials: bool = False,
 ) -> list[Finding]:
     """What stands between a cluster and `target`.
 
@@ -89,16 +97,23 @@ def check_upgrade(
         view: the cluster.
         target: the version to go to, or back to.
         command_lines: what each member was started with, by its id.
+        has_credentials: the operator has logged in, so authentication is enabled.
     """
     versions = {target.cluster, *filter(None, map(minor_of, view.members))}
     if unknown := sorted(one.short for one in versions if one.short not in EMULATED_MINORS):
         cure = f"It knows etcd {EMULATED_MINORS[0]} to {EMULATED_MINORS[-1]}"
         return [Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", cure)]
-    found = [*_of_cluster(view, target), *_going_back(view, target)]
+    found = [*check_health(view), *_of_step(view, target), *_going_back(view, target)]
     for member in members_to_move(view, target):
         if member.status is not None:
             words = command_lines.get(member.id, ())
             found += _of_member(member.label, parse_version(member.status.version), target, words)
+            if parse_version(member.status.version) < LEASE_FIX < target:
+                problem = (
+                    "with authentication enabled, members of 3.3 keep the leases that it expires"
+                )
+                cure = f"Then bring all members to {LEASE_FIX} or later first"
+                found.append(Finding(member.label, problem, cure, blocks=has_credentials))
     return found
 
 
@@ -115,13 +130,16 @@ def check_v2_data(
         for one in view.members
         if (minor_of(one) or target) < target and not is_kvorum(command_lines.get(one.id, ()))
     ]
-    if target != V2_GONE_SINCE or not stock:
+    if target not in {V2_OFF_SINCE, V2_GONE_SINCE} or not stock:
         return []
     for process in filter(None, (process_of(view.id, one.id) for one in stock)):
         for database, log in zip(
             process.written("/snap/db"), process.written(".wal"), strict=False
         ):
             data = read_v2_data(database.parent, log.parent)
+            if data and target == V2_OFF_SINCE:
+                problem = f"{target.short} does not serve v2 data by default: {data.summary()}"
+                return [Finding("", problem, "Start it with --enable-v2", blocks=False)]
             problem = f"{target.short} does not start with version 2 data: {data.summary()}"
             return [Finding("", problem, V2_DATA_CURE)] if data.keys() else []
     problem = "only the files of a member show whether there is version 2 data"
@@ -129,7 +147,8 @@ def check_v2_data(
     return [Finding("", problem, cure, blocks=False)]
 
 
-def _of_cluster(view: ClusterView, target: Version) -> Iterator[Finding]:
+def check_health(view: ClusterView) -> Iterator[Finding]:
+    """Yield what speaks against restarting the members one at a time."""
     for problem in view.check_well():
         yield Finding("", problem, "Let the cluster be well first: `kvorum member list`")
     for one in view.learners:
@@ -141,6 +160,9 @@ def _of_cluster(view: ClusterView, target: Version) -> Iterator[Finding]:
     if len(view.voters) < 3:
         problem, cure = "clients wait while a member restarts", "Three members avoid that"
         yield Finding("", problem, cure, blocks=False)
+
+
+def _of_step(view: ClusterView, target: Version) -> Iterator[Finding]:
     if target.cluster == USERS_DIFFER_SINCE and members_to_move(view, target):
         problem = "members of 3.4 and 3.5 do not understand each other's changes of users"
         cure = "If authentication is on, change no users and roles until all have moved"

@@ -22,6 +22,7 @@ from kvorum.proto.rpc_pb2 import (
     MemberListResponse,
     StatusResponse,
 )
+from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
 
 NO_QUORUM = (UnavailableError, StatusError)
 """What a call that needs a majority ends with when there is none. The second: a member of 3.4 may
@@ -55,6 +56,11 @@ class MemberView:
     def label(self) -> str:
         """Its name, or its id if it has no name that can be typed."""
         return self.name if self.name and self.name.isprintable() else f"{self.id:x}"
+
+    @property
+    def applied_index(self) -> int:
+        """Before 3.4 a member tells only its commit index."""
+        return (self.status.raftAppliedIndex or self.status.raftIndex) if self.status else 0
 
     def has_id(self, word: str) -> bool:
         return word in {f"{self.id:x}", f"{self.id:016x}"}
@@ -122,6 +128,24 @@ class ClusterView:
                 "; ".join(self.foreign_endpoints), "pass the endpoints of one cluster only"
             )
 
+    def require_version(
+        self, what: str, since: Version = OLDEST_STOCK, instead: str = ""
+    ) -> Version:
+        """Return the lowest minor version of the members, if `what` works with all of them.
+
+        Raises:
+            RefusedError
+        """
+        known = [parse_version(one.status.version).cluster for one in self.members if one.status]
+        for version in known:
+            if not since <= version <= NEWEST_STOCK:
+                raise RefusedError(
+                    f"{what} works with etcd {since.short} to {NEWEST_STOCK.short}, and a member"
+                    f" runs {version.short}",
+                    instead if version < since else "use a later release of Kvorum",
+                )
+        return min(known, default=since)
+
     def check_well(self) -> list[str]:
         """What is wrong, in words; empty: the cluster is well."""
         wrong = list(self.foreign_endpoints)
@@ -132,9 +156,7 @@ class ClusterView:
                 f"{len(self.healthy)} of {len(self.voters)} voting members are well, "
                 f"and {self.quorum} are needed for a majority"
             )
-        applied = max(
-            (one.status.raftAppliedIndex for one in self.members if one.status), default=0
-        )
+        applied = max((one.applied_index for one in self.members), default=0)
         for one in self.members:
             if one.status is None:
                 wrong.append(
@@ -144,7 +166,7 @@ class ClusterView:
                 )
             elif one.status.leader != self.leader_id:
                 wrong.append(f"{one.label} knows no leader, or another one")
-            elif (behind := applied - one.status.raftAppliedIndex) > LAG_ENTRIES_MAX:
+            elif (behind := applied - one.applied_index) > LAG_ENTRIES_MAX:
                 wrong.append(f"{one.label} is {behind} entries behind")
         for alarm in self.alarms:
             member = self.member(alarm.memberID)

@@ -13,7 +13,8 @@ from kvorum.datadir.migrate import parse_target_version
 from kvorum.datadir.restore import RestoreOptions
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import main_of
-from kvorum.ops.backup.catalog import STOCK, Backup
+from kvorum.ops.backup.catalog import Backup
+from kvorum.ops.implementation import STOCK
 from kvorum.ops.outcome import Say
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,

@@ -22,6 +22,7 @@ ROOT = Group(
         "keys": f"{_HERE}:KEYS",
         "local-cluster": f"{_COMMANDS}.local_cluster:local_cluster",
         "member": f"{_HERE}:MEMBER",
+        "migrate": f"{_COMMANDS}.migrate:migrate",
         "pki": f"{_HERE}:PKI",
         "recover-quorum": f"{_COMMANDS}.recover_quorum:recover_quorum",
         "restore": f"{_COMMANDS}.restore:restore",

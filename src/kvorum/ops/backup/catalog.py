@@ -29,7 +29,6 @@ MANIFEST_BYTES_MAX: Final = 1 << 16
 SHA_DIGITS, PREDECESSOR_DIGITS = 32, 12
 """Of the SHA-256 sums in a segment's name."""
 REFUTED: Final = "refuted-after-"
-KVORUM, STOCK = "kvorum", "etcd"
 """Implementations."""
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -14,6 +14,10 @@ from kvorum.errors import CompactedError, WireError
 from kvorum.ops.outcome import OperationError
 from kvorum.ops.view import ClusterView, MemberView, client_of
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
+from kvorum.proto.versions import Version
+
+HASH_KV_SINCE = Version(3, 3)
+"""Without it a backup cannot be verified."""
 
 
 def names_as_corrupt(status: StatusResponse, member_id: int) -> bool:
@@ -36,6 +40,7 @@ def choose_members(view: ClusterView) -> list[MemberView]:
     Raises:
         OperationError: there is none.
     """
+    view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save`")
     statuses = [one.status for one in view.members if one.status is not None]
     if not statuses:
         raise OperationError("no member answers; check --endpoints")
@@ -44,12 +49,11 @@ def choose_members(view: ClusterView) -> list[MemberView]:
     alarmed = {one.memberID for one in view.alarms}
 
     def worth(member: MemberView) -> tuple[bool, bool, bool, int]:
-        assert member.status is not None
         return (
             member in view.healthy,
             member.id not in alarmed,
             member.id != view.leader_id,
-            member.status.raftAppliedIndex,
+            member.applied_index,
         )
 
     usable = [one for one in view.members if one.status is not None and one.id not in corrupt]

@@ -28,13 +28,10 @@ from kvorum.clock import unix_ms
 from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
-from kvorum.errors import Code, WireError, status_of
 from kvorum.logs.logger import Level, Logger
 from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.catalog import (
     FORMAT,
-    KVORUM,
-    STOCK,
     Backup,
     new_folder,
     number_of,
@@ -48,6 +45,7 @@ from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import choose_members, hash_of, matches, member_hash
 from kvorum.ops.backup.store import Store
+from kvorum.ops.implementation import implementation_of
 from kvorum.ops.outcome import OperationError, Say
 from kvorum.ops.view import NO_QUORUM, ClusterView, MemberView, client_of, look
 from kvorum.proto.rpc_pb2 import HashKVResponse
@@ -192,7 +190,7 @@ async def _receive_from(
             position = await read_position(source, serializable=not view.has_quorum)
         except NO_QUORUM:
             position = await read_position(source, serializable=True)
-        implementation = await _implementation(source)
+        implementation = await implementation_of(source)
         for _ in range(ATTEMPTS_MAX):
             await asyncio.to_thread(snapshot.unlink, missing_ok=True)
             time_ms = await receive(source, snapshot)
@@ -270,15 +268,6 @@ async def _cross_check(
             " not backed up. Compare the members with `etcdctl endpoint hashkv --cluster`"
         )
     return ""
-
-
-async def _implementation(source: Client) -> str:
-    """Only Kvorum has the service Insight. It rejects this request without doing anything."""
-    try:
-        await source.maintenance.busiest(0)
-    except WireError as error:
-        return {Code.UNIMPLEMENTED: STOCK, Code.INVALID_ARGUMENT: KVORUM}.get(status_of(error), "")
-    return KVORUM
 
 
 def _role(view: ClusterView, member: MemberView) -> str:

@@ -166,7 +166,9 @@ def _corruption(evidence: Evidence) -> Findings:
         return
     counts = Counter(hashes.by_member.values())
     if len(counts) <= 1:
-        yield Finding(Weight.WELL, "data", f"equal on {len(hashes.by_member)} members (HashKV)")
+        yield Finding(
+            Weight.WELL, "data", f"equal on {len(hashes.by_member)} members ({hashes.method})"
+        )
         return
     (common, count), *_ = counts.most_common()
     if count <= len(hashes.by_member) // 2:

@@ -3,33 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
-from kvorum.errors import CompactedError, WireError
+from kvorum.errors import WireError
+from kvorum.ops.consistency import Hashes, compare_members
 from kvorum.ops.doctor.plain import Plain, ask_plainly, peer_certificate_until
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.outcome import RefusedError
 from kvorum.ops.view import ClusterView, MemberView, client_of, look
-from kvorum.proto.rpc_pb2 import HashKVResponse
 
 PINGS_COUNT = 5
 BUSY_LATE_S_MAX = 15.0
-HASH_ATTEMPTS = 4
-HASH_PAUSE_S = 0.5
-"""Before the second attempt; each time more."""
-
-
-@dataclass(frozen=True, slots=True)
-class Hashes:
-    """Checksums of all keys and their history, by member; all of one revision."""
-
-    by_member: dict[int, int] = field(default_factory=dict)
-    problem: str = ""
-    """Why there are none that could be compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +69,7 @@ async def gather(
         plain={one.id: told for one, told in zip(reached, plain, strict=True)},
         ping_s={one.id: s for one, s in zip(reached, pings, strict=True) if s is not None},
         read_s=await _read_s(client),
-        hashes=await _hashes(client, reached, hash_s_max)
+        hashes=await compare_members(client, reached, hash_s_max)
         if hashes
         else Hashes(problem="not asked for"),
         busiest=await _busiest(client, view, busy_s) if busy_s else "not asked for",
@@ -128,38 +115,3 @@ async def _read_s(client: Client) -> float | None:
     except WireError:
         return None
     return sorted(times)[PINGS_COUNT // 2]
-
-
-async def _hashes(client: Client, members: Iterable[MemberView], s_max: float) -> Hashes:
-    """HashKV of every voting member, at the newest revision that all of them have.
-
-    Hashes that differ are asked for again: a member may not be done with a compaction, or there may
-    have been one between the answers.
-    """
-    asked = [one for one in members if not one.is_learner]
-    found = Hashes(problem="the members were compacted while they were asked")
-    for attempt in range(HASH_ATTEMPTS):
-        await asyncio.sleep(attempt * HASH_PAUSE_S)
-        try:
-            answers = await _ask_hashes(client, asked, s_max)
-        except CompactedError:
-            continue
-        except WireError as error:
-            return Hashes(problem=describe(error))
-        if len({one.compact_revision for one in answers}) <= 1:
-            hashes = {one.id: answer.hash for one, answer in zip(asked, answers, strict=True)}
-            found = Hashes(hashes)
-            if len(set(hashes.values())) <= 1:
-                break
-    return found
-
-
-async def _ask_hashes(
-    client: Client, members: Sequence[MemberView], s_max: float
-) -> list[HashKVResponse]:
-    call = client.maintenance
-    statuses = [await call.status(one.endpoint) for one in members]
-    revision = min((one.header.revision for one in statuses), default=0)
-    return await asyncio.gather(
-        *(call.hash_kv(one.endpoint, revision=revision, timeout_s=s_max) for one in members)
-    )

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum.errors import Code, NoLeaderError, StatusError, WireError
+from kvorum.errors import Code, ConfigError, NoLeaderError, StatusError, WireError
 from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
@@ -38,6 +38,14 @@ class MaintenanceApi:
         self._upkeep = parts.upkeep
         self._snapshots = parts.snapshots
         self._log = parts.log
+
+    def export_on_shutdown(self) -> None:
+        try:
+            self._state.v2.check()
+        except ConfigError as error:
+            raise StatusError(Code.FAILED_PRECONDITION, str(error)) from None
+        self._upkeep.exports_on_shutdown = True
+        self._log.info("the data directory will be exported to stock etcd's format at shutdown")
 
     # Alarms.
 

@@ -272,4 +272,5 @@ POLICY: Final[Mapping[str, Rule]] = {
     "/grpc.health.v1.Health/List": _ANYONE,
     "/grpc.health.v1.Health/Watch": _ANYONE,
     "/kvorum.Insight/Busiest": _MAINTENANCE,
+    "/kvorum.Migration/ExportOnShutdown": _MAINTENANCE,
 }

@@ -243,6 +243,10 @@ class MaintenancePort(Protocol):
         """Write the database anew, without free pages; requests are served meanwhile."""
         ...
 
+    def export_on_shutdown(self) -> None:
+        """Leave the data directory in stock etcd's format at the next graceful stop."""
+        ...
+
     async def hash_database(self) -> int:
         """Hash of every row of every bucket, but for those that differ between equal members."""
         ...

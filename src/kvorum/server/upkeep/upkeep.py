@@ -80,6 +80,8 @@ class Upkeep:
             leads_surely=lambda: node.read_index_nowait() is not None,
             wait_linearizable=reads.wait_linearizable,
         )
+        self.exports_on_shutdown = False
+        """A migration to stock etcd has asked for that."""
         self.defragmenter = Defragmenter(state.backend, workers, counters, log)
         self.index_saver = IndexSaver(
             state.store,

@@ -34,6 +34,7 @@ from kvorum.ops.removals import was_removed
 from kvorum.ops.start_text import FORMS, Start, client_url_beside, inherited_flags
 from kvorum.ops.upgrade import command_line_of, flags_of, is_kvorum
 from kvorum.ops.view import ClusterView, look
+from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
@@ -189,6 +190,9 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
     async def work(operation: Operation) -> None:
         view = await look(operation.client)
         steps = plan(view)
+        view.require_version("kvorum member")
+        if any(isinstance(step.target, NewMember) for step in steps):
+            view.require_version("adding a learner", LEARNER.since, "use `etcdctl member add`")
         texts = [step.text for step in steps]
         if operation.dry_run:
             told = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"

@@ -70,5 +70,7 @@ async def findings_of(operation: Operation, view: ClusterView) -> tuple[Version,
         if one.endpoint:
             told = await operation.http_get(one.endpoint, "/debug/vars")
             command_lines[one.id] = command_line_of(told)
-    found = check_upgrade(view, target, command_lines)
+    found = check_upgrade(
+        view, target, command_lines, has_credentials=bool(operation.call.text("user"))
+    )
     return target, found + check_v2_data(view, target, command_lines)

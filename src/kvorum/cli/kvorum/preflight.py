@@ -1,0 +1,159 @@
+"""Whether the target of `kvorum migrate` would start with a member's configuration."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import chdir
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, Final
+
+from kvorum.cli.etcd.flags import Exit, load
+from kvorum.config.config import Config
+from kvorum.config.flags import FLAGS
+from kvorum.datadir.stock_membership import read_v2_data
+from kvorum.datadir.v2data import check_no_marker
+from kvorum.embed.securing import Security
+from kvorum.errors import KvorumError
+from kvorum.logs.logger import Level, Logger
+from kvorum.ops.exchanging import COMMAND_S_MAX, OWN_FLAGS, arguments_for
+from kvorum.ops.implementation import KVORUM
+from kvorum.ops.migration import Directories, check_room
+from kvorum.ops.processes import Process
+from kvorum.ops.upgrade import V2_DATA_CURE, Finding, flags_of
+from kvorum.ops.upgrading import Target
+from kvorum.ops.view import MemberView
+from kvorum.option import Section
+from kvorum.server.options import V2_KEEP_ASIDE
+
+_QUIET: Final = Logger(lambda _: None, Level.ERROR)
+_CONFIG_FILE: Final = "config-file"
+_KVORUM_ONLY: Final = {
+    "front-processes",
+    *(name for name, flag in FLAGS.items() if flag.section is Section.KVORUM),
+} - set(OWN_FLAGS)
+
+
+def check_member(
+    member: MemberView, target: Target, words: Sequence[str], process: Process | None, program: str
+) -> Iterator[Finding]:
+    """Yield what keeps a member from running `target`.
+
+    Args:
+        member: one that answers.
+        target: with an implementation.
+        words: its command line as it reports it; empty: it does not.
+        process: if it runs on this machine.
+        program: the new stock program, if it is on this machine.
+    """
+    words = process.words() if process else words
+    arguments = arguments_for(words, target.implementation, target.version)
+    try:
+        if target.implementation == KVORUM:
+            _check_for_kvorum(arguments, process)
+        else:
+            _check_for_stock(arguments, process, program)
+    except (KvorumError, OSError) as error:
+        advice = "Change that, and restart the member as it is"
+        yield Finding(member.label, f"{target} would not start: {error}".rstrip("."), advice)
+        return
+    directories = directories_of(process)
+    if process and target.implementation == KVORUM:
+        yield from _check_v2_data(process, arguments)
+    if directories or not process:
+        yield from check_room(member, directories)
+    else:
+        problem = "its data directory is not visible outside its container"
+        advice = "Check that it has room for a second database; a rollback cannot export it"
+        yield Finding(member.label, problem, advice, blocks=False)
+
+
+def directories_of(process: Process | None) -> Directories | None:
+    """Return the member's directories; None if they have no path outside its container."""
+    if process is None:
+        return None
+    for database, segment in zip(
+        process.written("/snap/db"), process.written(".wal"), strict=False
+    ):
+        inside = (database.parents[2], segment.parent)
+        outside = [Path("/", path.relative_to(process.folder / "root")) for path in inside]
+        if all(
+            one.exists() and one.samefile(own) for one, own in zip(outside, inside, strict=True)
+        ):
+            return Directories(*outside)
+    return None
+
+
+def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
+    if process is None:
+        if _CONFIG_FILE not in flags_of(arguments):
+            _load([*arguments, *_stand_ins(arguments)], {})
+        return
+    variables = process.variables()
+    if path := flags_of(arguments).get(_CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
+        arguments = [*arguments, f"--{_CONFIG_FILE}={_inside(process, path)}"]
+    with chdir(process.folder / "cwd"):
+        config = _load(arguments, variables)
+        if not (config.auto_tls or config.peer_auto_tls):  # those would write certificates
+            Security(replace(config, **_files_inside(process, config)), _QUIET)
+
+
+def _stand_ins(arguments: Sequence[str]) -> list[str]:
+    """A member elsewhere may have this required flag in a variable."""
+    flags = flags_of(arguments)
+    if "listen-client-urls" in flags and "advertise-client-urls" not in flags:
+        return ["--advertise-client-urls=http://localhost:2379"]
+    return []
+
+
+def _load(arguments: Sequence[str], variables: Mapping[str, str]) -> Config:
+    try:
+        return load(arguments, dict(variables), _QUIET)
+    except Exit as refusal:
+        raise KvorumError(refusal.stderr.partition("\n")[0]) from None
+
+
+def _inside(process: Process, path: str) -> str:
+    """Return a path to the file that the process knows by `path`."""
+    root = process.folder / "root"
+    return path if not path.startswith("/") or root.samefile("/") else f"{root}{path}"
+
+
+def _files_inside(process: Process, config: Config) -> dict[str, Any]:
+    names = (field.name for field in fields(config) if field.name.endswith("_file"))
+    return {name: _inside(process, path) for name in names if (path := getattr(config, name))}
+
+
+def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Finding]:
+    permits = {
+        flags_of(arguments).get("v2-deprecation"),
+        process.variables().get("ETCD_V2_DEPRECATION"),
+    }
+    for database, segment in zip(
+        process.written("/snap/db"), process.written(".wal"), strict=False
+    ):
+        if data := read_v2_data(database.parent, segment.parent):
+            problem = f"the cluster has v2 data, which Kvorum does not serve: {data.summary()}"
+            yield Finding("", problem, V2_DATA_CURE, blocks=V2_KEEP_ASIDE not in permits)
+        return
+
+
+def _check_for_stock(arguments: list[str], process: Process | None, program: str) -> None:
+    if own := sorted(flags_of(arguments).keys() & _KVORUM_ONLY):
+        raise KvorumError(f"it does not have {', '.join(f'--{name}' for name in own)}")
+    if process is None:
+        return
+    for database in process.written("/snap/db"):
+        check_no_marker(database.parent, "This member lacks it, so replace it instead")
+    if program:  # it parses all flags before it prints its version
+        done = subprocess.run(
+            [program, *arguments, "--version"],
+            env={},
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_S_MAX,
+            check=False,
+        )
+        if done.returncode != 0:
+            raise KvorumError(done.stderr.partition("\n")[0])

@@ -1,0 +1,24 @@
+"""Whether a member is Kvorum or stock etcd."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvorum.client import Client
+from kvorum.errors import Code, WireError, status_of
+
+KVORUM: Final = "kvorum"
+STOCK: Final = "etcd"
+NAMES: Final = {KVORUM: "Kvorum", STOCK: "stock etcd"}
+
+
+async def implementation_of(client: Client, endpoint: str | None = None) -> str:
+    """Return `KVORUM` or `STOCK`; empty if the member does not answer, or not to this user.
+
+    Only Kvorum has the service Insight. It rejects this request without doing anything.
+    """
+    try:
+        await client.maintenance.busiest(0, endpoint=endpoint)
+    except WireError as error:
+        return {Code.UNIMPLEMENTED: STOCK, Code.INVALID_ARGUMENT: KVORUM}.get(status_of(error), "")
+    return KVORUM

@@ -1,0 +1,240 @@
+"""`kvorum migrate`, as docs/migrating.md describes it: to Kvorum and back, under load."""
+
+import os
+import signal
+from random import Random
+
+import pytest
+import yaml
+
+from kvorum.ops.processes import process_of
+from kvorum.ops.upgrade import flags_of, is_kvorum
+from kvorum.storage.bbolt import is_bolt
+from tests.cluster import command_of
+from tests.interop.test_v2_data import v2
+from tests.runbook.changing import runs_in
+from tests.runbook.commands import is_well, wait_until
+from tests.runbook.machine import start_machine
+from tests.runbook.operating import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_upgrade_command import at
+from tests.runbook.test_upgrade_exchange import QUICK, local_cluster
+from tests.runbook.writer import Writer
+from tests.seeds import seeds
+from tests.servers import server_command
+from tests.stock import require_stock
+
+pytestmark = pytest.mark.slow
+
+
+def migrate(cluster, *flags):
+    return ["migrate", at(cluster), f"--backup={cluster.folder / 'backup.db'}", *flags]
+
+
+def back_to(version):
+    return ["--to=etcd", "--here", f"--program={require_stock(version).etcd}"]
+
+
+def processes(cluster):
+    headers = [cluster.status(index).header for index in range(len(cluster.members))]
+    return [process_of(one.cluster_id, one.member_id) for one in headers]
+
+
+def database_of(member):
+    return member.data_dir / "member" / "snap" / "db"
+
+
+@pytest.mark.parametrize(
+    "version",
+    ["3.2", "3.7", *(pytest.param(f"3.{n}", marks=pytest.mark.soak) for n in (3, 4, 5, 6))],
+)
+def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
+    with local_cluster([f"stock{version}"] * 3) as cluster:
+        cluster.wait_version(0, version)
+        before = [one.words() for one in processes(cluster)]
+        plan = answer_of(*migrate(cluster, "--here", "--dry-run"))
+        assert sorted(plan["here"]) == ["m1", "m2", "m3"]
+        assert cluster.running() == [0, 1, 2]
+        with Writer(cluster.endpoints) as writer:
+            assert len(answer_of(*migrate(cluster, "--here"))["moved"]) == 3
+            for words in (one.words() for one in processes(cluster)):
+                assert (is_kvorum(words), flags_of(words)["emulated-version"]) == (True, version)
+            assert answer_of(*migrate(cluster, "--here"))["moved"] == []
+            assert len(answer_of(*migrate(cluster, *back_to(version)))["moved"]) == 3
+        assert [one.words() for one in processes(cluster)] == before
+        cluster.wait_version(0, version)
+        assert writer.acknowledged
+        assert not any(map(writer.missing, cluster.targets))
+        assert (cluster.folder / "backup.db").exists()
+
+
+def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
+    for seed in seeds(1):
+        random = Random(seed)
+        with local_cluster(["stock3.6"] * 3) as cluster, runs_in(tmp_path) as begin:
+            ways = {True: ["--here"], False: back_to("3.6")}
+            with Writer(cluster.endpoints) as writer:
+                for _ in range(3):
+                    before = processes(cluster)
+                    count = sum(is_kvorum(one.words()) for one in before)
+                    forward = random.choice([True] * (count < 3) + [False] * (count > 0))
+                    run = begin(*migrate(cluster, *ways[forward]))
+                    assert run.wait_told("it runs here"), run.text
+                    wait_until(
+                        lambda before=before: not all(map(is_running, before)), "a member stops"
+                    )
+                    run.kill()
+                    wait_until(
+                        lambda cluster=cluster: all(
+                            is_well(one.host, one.client_port) for one in cluster.members
+                        ),
+                        "all members serve",
+                    )
+                forward = random.random() < 0.5
+                begin(*migrate(cluster, *ways[forward])).wait_done()
+            assert [is_kvorum(one.words()) for one in processes(cluster)] == [forward] * 3
+            assert not any(map(writer.missing, cluster.targets))
+
+
+def is_running(process):
+    try:
+        return any(process.written(".wal"))
+    except OSError:
+        return False
+
+
+def test_a_member_that_fails_after_the_import_is_exported_and_runs_stock_again(tmp_path):
+    program = tmp_path / "etcd"
+    python = server_command()[0]
+    with local_cluster(["stock3.5"]) as cluster:
+        (member,) = cluster.members
+        program.write_text(
+            '#!/bin/sh\n[ "$1" = --version ] && echo "Git SHA: kvorum" && exit\n'
+            f"{python} -m kvorum.cli.etcdutl migrate --format=kvorum --data-dir={member.data_dir}\n"
+            f"cp {database_of(member)} {tmp_path}/imported; exit 7\n"
+        )
+        program.chmod(0o755)
+        with Writer(cluster.endpoints) as writer:
+            done = kvorum(*migrate(cluster, "--here", f"--program={program}"))
+        assert done.returncode == FAILED
+        assert "exited with 7). It runs as before" in done.stderr
+        assert (is_bolt(tmp_path / "imported"), is_bolt(database_of(member))) == (False, True)
+        assert not writer.missing(member.target)
+
+
+def test_the_preflight_names_what_blocks_and_changes_nothing(tmp_path):
+    with local_cluster(["stock3.5"]) as cluster:
+        (member,) = cluster.members
+        for flags, code, text in (
+            (["--to=mysql"], WRONG_USE, "must be one of"),
+            (["--here", f"--program={require_stock('3.5').etcd}"], WRONG_USE, "is not Kvorum"),
+        ):
+            done = kvorum(*migrate(cluster, *flags))
+            assert (done.returncode, text in done.stderr) == (code, True), done.stderr
+        member.extra_flags.append("--enable-v2")
+        cluster.restart(0)
+        v2(member, "PUT", b"value=1")
+        done = kvorum(*migrate(cluster, "--here"))
+        assert (done.returncode, "--enable-v2=true is not supported" in done.stderr) == (
+            REFUSED,
+            True,
+        )
+        member.extra_flags.remove("--enable-v2")
+        cluster.restart(0)
+        done = kvorum(*migrate(cluster, "--here"))
+        assert (
+            done.returncode,
+            "v2 data, which Kvorum does not serve: 1 key (/net)" in done.stderr,
+        ) == (REFUSED, True)
+        assert (cluster.running(), (cluster.folder / "backup.db").exists()) == ([0], False)
+
+
+def test_the_preflight_reads_the_configuration_file_and_its_certificates(tmp_path):
+
+    with local_cluster(["stock3.6"]) as cluster:
+        (member,) = cluster.members
+        settings = {
+            name: value
+            for name, value in flags_of(member.flags()).items()
+            if "url" in name or name in {"name", "data-dir"}
+        }
+        config = tmp_path / "etcd.yaml"
+        config.write_text(yaml.safe_dump(settings))
+        member.extra_flags.append(f"--config-file={config}")
+        cluster.restart(0)
+        assert answer_of(*migrate(cluster, "--dry-run"))["members"] == ["m1"]
+        settings["peer-transport-security"] = {
+            "cert-file": "/no/peer.crt",
+            "key-file": "/no/peer.key",
+        }
+        config.write_text(yaml.safe_dump(settings))
+        done = kvorum(*migrate(cluster, "--dry-run"))
+        assert (done.returncode, "/no/peer.crt" in done.stderr) == (REFUSED, True), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("flag", "text"),
+    [("--kvorum-nospace-cure", "does not have --kvorum-"), ("--max-learners=2", "-max-learners")],
+)
+def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
+    with local_cluster(["kvorum3.4"]) as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONFAULTHANDLER", "1")
+        cluster.members[0].extra_flags.append(flag)
+        cluster.restart(0)
+        done = kvorum(*migrate(cluster, *back_to("3.4")))
+        assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
+
+
+def test_an_operator_restarts_the_members_by_hand(tmp_path):
+    with local_cluster(["kvorum3.5"]) as cluster, runs_in(tmp_path) as begin:
+        (member,) = cluster.members
+        run = begin(*migrate(cluster, "--to=etcd", "--with=echo restart $MEMBER as $VERSION"))
+        assert run.wait_told("restart m1 as 3.5"), run.text
+        os.kill(member.pid, signal.SIGTERM)
+        member.process.wait()
+        member.command = command_of("stock3.5")[0]
+        member.extra_flags.remove("--emulated-version=3.5")
+        cluster.restart(0)
+        run.wait_done()
+
+
+def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_path):
+    """The test plays the kubelet, and an image is a kind of member."""
+    manifest = tmp_path / "etcd.yaml"
+    with (
+        local_cluster(["stock3.5"]) as cluster,
+        runs_in(tmp_path) as begin,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("PYTHONFAULTHANDLER", "1")
+        (member,) = cluster.members
+        first = {"image": "stock3.5", "command": ["etcd", *member.flags()]}
+        manifest.write_text(yaml.safe_dump({"spec": {"containers": [first]}}))
+        for to, image in (("kvorum", "kvorum"), ("etcd", "stock3.5")):
+            old = manifest.read_text()
+            flags = [f"--to={to}", "--here", f"--manifest={manifest}", f"--image={image}"]
+            run = begin(*migrate(cluster, *flags))
+            wait_until(lambda old=old: manifest.read_text() != old, "a new manifest")
+            cluster.stop(0)
+            (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
+            member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
+            cluster.restart(0)
+            run.wait_done()
+        assert now == first
+
+
+def test_a_unit_moves_there_and_back(tmp_path):
+    unit = tmp_path / "member.service"
+    unit.write_text(
+        "[Service]\nType=notify\nRestart=always\n"
+        f"ExecStart=/var/tmp/etcd --data-dir=/var/lib/etcd {' '.join(QUICK)} $MORE\n"
+    )
+    with start_machine(tmp_path / "log") as machine:
+        done = machine.run(
+            f"cd /var; cp {unit} /etc/systemd/system; cp {require_stock('3.6').etcd} /var/tmp\n"
+            "systemctl start member; etcdctl put key value\n"
+            "kvorum migrate --here --program=/opt/kvorum/bin/etcd --wait=60s\n"
+            "kvorum migrate --to=etcd --here --program=/var/tmp/etcd --wait=60s\n"
+            "etcdctl get key --print-value-only"
+        )
+    lines = {"All members run Kvorum 3.6.", "All members run stock etcd 3.6.", "value"}
+    assert lines <= set(done.stdout.splitlines()), done.stdout
