@@ -12,15 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import json
-from http.client import HTTPException
-from typing import Any, Final
+import socket
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import Any, Final, cast
 from urllib.error import HTTPError
-from urllib.parse import urlencode
-from urllib.request import ProxyHandler, Request, build_opener
+from urllib.parse import urlencode, urlsplit
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import SIZE_NOT_FOUND, Registered, Registry, size_of
 from kvorum.errors import ConfigError, UnavailableError
+from kvorum.logs.logger import NO_LOG
+from kvorum.tls.blocking import TlsSocket
+from kvorum.tls.info import TlsInfo
 
 REQUEST_S: Final = 5.0
 """Also what a stop may have to wait for: a request cannot be taken back."""
@@ -31,6 +35,24 @@ _NOT_FOUND, _EXISTS = 100, 105
 """Error codes."""
 
 
+class _HttpsHandler(HTTPSHandler):
+    """HTTPS with the system's CAs, by the same rules as between members."""
+
+    def https_open(self, req: Request) -> HTTPResponse:
+        from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
+
+        session = TlsClient(TlsInfo(), NO_LOG).session(urlsplit(req.full_url).hostname or "")
+
+        class Connection(HTTPConnection):
+            default_port = 443
+
+            def connect(self) -> None:
+                super().connect()  # through the proxy, if there is one
+                self.sock = cast("socket.socket", TlsSocket(self.sock, session))
+
+        return self.do_open(Connection, req)
+
+
 class KeysService:
     """See `discovery_registry.Service`."""
 
@@ -38,7 +60,8 @@ class KeysService:
         self._url = config.discovery.rstrip("/")
         proxy = config.discovery_proxy
         # Without the flag there is none: the variables of the environment do not count, as in etcd.
-        self._opener = build_opener(ProxyHandler({"http": proxy, "https": proxy} if proxy else {}))
+        proxies = ProxyHandler({"http": proxy, "https": proxy} if proxy else {})
+        self._opener = build_opener(proxies, _HttpsHandler())
 
     async def close(self) -> None:
         """Nothing stays open between two requests."""

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
-from kvorum.logs.logger import Logger
+from kvorum.errors import ConfigError
+from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.server.metrics.family import Values
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
@@ -51,11 +52,7 @@ class Security:
         self._told: dict[str, float] = {}
         """When the log told last that a certificate ends."""
         self._looking: asyncio.TimerHandle | None = None
-        clients = (
-            *config.listen_client_urls,
-            *config.listen_client_http_urls,
-            *config.listen_metrics_urls,
-        )
+        clients = _client_urls(config)
         peers = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
         self.client_info = self._with_own(client_info(config), config.auto_tls, "client", clients)
         self.peer_info = self._with_own(peer_info(config), config.peer_auto_tls, "peer", peers)
@@ -187,6 +184,27 @@ class Security:
         return replace(info, cert_file=str(cert), key_file=str(key), is_self_signed=True)
 
 
+def tls_refusal(config: Config) -> str:
+    """Return why a member with `config` would refuse its TLS files at startup, or else "".
+
+    Reads the files and writes nothing: certificates of `--auto-tls` are not made.
+    """
+    from kvorum.tls.contexts import TlsClient, TlsServer  # noqa: PLC0415 - as above
+
+    clients, peers = client_info(config), peer_info(config)
+    try:
+        if _are_secure(_client_urls(config)) and (clients.cert_file or not config.auto_tls):
+            TlsServer(clients, NO_LOG)
+        if peers.cert_file or not config.peer_auto_tls:
+            if _are_secure(config.listen_peer_urls):
+                TlsServer(peers, NO_LOG)
+            if peers.files:
+                TlsClient(peers, NO_LOG)
+    except ConfigError as error:
+        return str(error)
+    return ""
+
+
 def client_info(config: Config) -> TlsInfo:
     return TlsInfo(
         cert_file=config.cert_file,
@@ -222,6 +240,10 @@ def peer_info(config: Config) -> TlsInfo:
         min_version=config.tls_min_version,
         max_version=config.tls_max_version,
     )
+
+
+def _client_urls(config: Config) -> tuple[str, ...]:
+    return *config.listen_client_urls, *config.listen_client_http_urls, *config.listen_metrics_urls
 
 
 def _are_secure(urls: Iterable[str]) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -20,6 +19,7 @@ import h11
 
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.ports.peers import PeerError
+from kvorum.tls.dialing import open_streams
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 
 if TYPE_CHECKING:
@@ -247,7 +247,6 @@ class PeerConnection:
             tls = self._tls()
             async with asyncio.timeout(self._dial_timeout_s + HANDSHAKE_S_MAX):
                 self._reader, self._writer = await self._dial(tls)
-            tls.admit(self._writer.get_extra_info("ssl_object"))
         else:
             async with asyncio.timeout(self._dial_timeout_s):
                 self._reader, self._writer = await self._dial(None)
@@ -261,23 +260,19 @@ class PeerConnection:
     async def _dial(
         self, tls: TlsClient | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        context = None if tls is None else tls.context()
-        name = None if tls is None else tls.info.server_name or None
-        if self._socket_path:
-            return await asyncio.open_unix_connection(
-                self._socket_path,
-                ssl=context,
-                server_hostname=context and (name or "localhost"),
-                limit=READ_BYTES,
+        path, host, port = self._socket_path, self._parts.hostname, self._parts.port
+        if tls is None and path:
+            return await asyncio.open_unix_connection(path, limit=READ_BYTES)
+        if tls is None:
+            return await asyncio.open_connection(
+                host, port, limit=READ_BYTES, local_addr=self._local
             )
-        return await asyncio.open_connection(
-            self._parts.hostname,
-            self._parts.port,
-            ssl=context,
-            server_hostname=name,
-            limit=READ_BYTES,
-            local_addr=self._local,
-        )
+        loop = asyncio.get_running_loop()
+        if path:
+            connect = partial(loop.create_unix_connection, path=path)
+            return await open_streams(connect, tls.session("localhost"), READ_BYTES)
+        connect = partial(loop.create_connection, host=host, port=port, local_addr=self._local)
+        return await open_streams(connect, tls.session(host or ""), READ_BYTES)
 
     async def _head(self) -> Answer:
         event = await self._event(self._answer_timeout_s)
@@ -321,8 +316,7 @@ class PeerConnection:
 def _reason(error: Exception) -> str:
     """As Go words it: operators look for `connection refused`."""
     number = error.errno if isinstance(error, OSError) else None
-    # Those of TLS and of names have numbers of their own.
-    if number is None or number < 0 or isinstance(error, ssl.SSLError):
+    if number is None or number < 0:  # the resolver has numbers of its own
         return str(error)
     return os.strerror(number).lower()  # the event loop's own text may be another
 

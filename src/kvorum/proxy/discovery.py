@@ -8,14 +8,16 @@ Source: etcd server/etcdmain (lines of the log).
 
 from __future__ import annotations
 
-import socket
-import ssl
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvorum.client.calls.srv import client_priorities
-from kvorum.client.calls.tls import TlsOptions, load_context
 from kvorum.cluster.urls import split_url
 from kvorum.logs.logger import Logger
+from kvorum.tls.blocking import shake_hands
+from kvorum.tls.info import TlsInfo
+
+if TYPE_CHECKING:
+    from kvorum.tls.session import Session
 
 HANDSHAKE_S_MAX: Final = 5.0
 
@@ -42,11 +44,13 @@ def discover(
     if insecure:
         return found
     log.info("validating discovered SRV endpoints", srv_server=domain, endpoints=list(found))
-    context = load_context(TlsOptions(ca_file=ca_file or None))
+    from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
+
+    tls = TlsClient(TlsInfo(trusted_ca_file=ca_file), log)
     good = {}
     for url, priority in found.items():
         try:
-            _check(url, domain, context)
+            _check(url, tls.session(domain))
         except OSError as error:
             log.warn(
                 "failed to validate discovered endpoints",
@@ -60,13 +64,9 @@ def discover(
     return good
 
 
-def _check(url: str, domain: str, context: ssl.SSLContext) -> None:
-    """Raise OSError unless the member at `url` has a certificate for `domain`."""
+def _check(url: str, session: Session) -> None:
+    """Raise OSError unless the member at `url` has a certificate that `session` accepts."""
     if not url.startswith("https://"):
         raise ConnectionError("it does not speak TLS; --insecure-discovery would take it")
     place = split_url(url)
-    with (
-        socket.create_connection((place.host, place.port), timeout=HANDSHAKE_S_MAX) as plain,
-        context.wrap_socket(plain, server_hostname=domain),
-    ):
-        return
+    shake_hands((place.host, place.port), session, HANDSHAKE_S_MAX)

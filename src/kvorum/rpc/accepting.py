@@ -223,9 +223,10 @@ class Acceptor:
 def _speaking(
     handshake: Handshake, make_protocol: Callable[[], asyncio.Protocol]
 ) -> Callable[[], asyncio.Protocol]:
-    if handshake.tls is None:
+    session, unsent = handshake.tls, handshake.unsent
+    if session is None:
         return make_protocol
-    return lambda: TlsConnection(handshake, make_protocol)
+    return lambda: TlsConnection(session, make_protocol(), unsent)
 
 
 __all__ = ["BACKLOG", "Acceptor"]

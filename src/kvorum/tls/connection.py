@@ -7,15 +7,12 @@ is as quick, and cannot begin behind a handshake that was done elsewhere.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, cast
 
 if TYPE_CHECKING:
-    from kvorum.tls.handshakes import Handshake
+    from kvorum.tls.session import Session
 
-RECORD_BYTES_MAX: Final = 16 * 1024
 COMMON_NAME: Final = "common_name"
 """Asked of any transport with `get_extra_info`: who the client is, by its certificate."""
 SSL_OBJECT: Final = "ssl_object"
@@ -25,30 +22,20 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
     """One connection.
 
     Args:
-        handshake: a client that may stay, and speaks TLS.
-        make_protocol: makes what speaks to the client.
+        session: its handshake is over.
+        inner: what speaks inside.
+        unsent: the end of the handshake, which the socket has not taken yet.
     """
 
-    __slots__ = (
-        "_common_name",
-        "_incoming",
-        "_inner",
-        "_is_closing",
-        "_outgoing",
-        "_socket",
-        "_tls",
-        "_unsent",
-    )
+    __slots__ = ("_error", "_inner", "_is_closing", "_socket", "_tls", "_unsent")
 
-    def __init__(self, handshake: Handshake, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+    def __init__(self, session: Session, inner: asyncio.Protocol, unsent: bytes = b"") -> None:
         super().__init__()
-        assert handshake.tls is not None
-        self._tls = handshake.tls
-        self._incoming, self._outgoing = handshake.incoming, handshake.outgoing
-        self._unsent = handshake.unsent
-        self._common_name = handshake.holder.common_name
-        self._inner: asyncio.Protocol | None = make_protocol()
+        self._tls = session
+        self._unsent = unsent
+        self._inner: asyncio.Protocol | None = inner
         self._is_closing = False
+        self._error: OSError | None = None
 
     # What the event loop calls.
 
@@ -58,12 +45,20 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self._socket.write(self._unsent)
         assert self._inner is not None
         self._inner.connection_made(self)
-        if self._incoming.pending:  # it came right behind the handshake
-            self._read()
+        self.data_received(b"")  # what came right behind the handshake
 
     def data_received(self, data: bytes) -> None:
-        self._incoming.write(data)
-        self._read()
+        try:
+            plaintext, is_over = self._tls.decrypt(data)
+        except OSError as error:
+            self._fail(error)
+            return
+        inner = self._inner
+        assert inner is not None
+        if plaintext:
+            inner.data_received(plaintext)
+        if is_over and not inner.eof_received():
+            self.close()
 
     def eof_received(self) -> bool:
         return self._inner is not None and bool(self._inner.eof_received())
@@ -72,7 +67,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._is_closing = True
         inner, self._inner = self._inner, None  # they know each other, and would stay in memory
         if inner is not None:
-            inner.connection_lost(exc)
+            inner.connection_lost(self._error or exc)
 
     def pause_writing(self) -> None:
         if self._inner is not None:
@@ -82,35 +77,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         if self._inner is not None:
             self._inner.resume_writing()
 
-    # What comes, and what goes.
-
-    def _read(self) -> None:
-        """Pass on what has arrived, in one piece."""
-        incoming, read = self._incoming, self._tls.read
-        pieces = []
-        is_over = False
-        try:
-            while data := read(RECORD_BYTES_MAX):
-                pieces.append(data)
-                if not incoming.pending:
-                    break
-            else:
-                is_over = True
-        except ssl.SSLWantReadError:
-            self._flush()  # the rest of a record is on its way, or it was none for us
-        except ssl.SSLError:
-            self.abort()
-            return
-        inner = self._inner
-        assert inner is not None
-        if pieces:
-            inner.data_received(pieces[0] if len(pieces) == 1 else b"".join(pieces))
-        if is_over and not inner.eof_received():
-            self.close()
-
-    def _flush(self) -> None:
-        if self._outgoing.pending:
-            self._socket.write(self._outgoing.read())
+    def _fail(self, error: OSError) -> None:
+        # In TLS 1.3 a client learns only here that its certificate was rejected.
+        self._error = OSError(*error.args)  # without the traceback, which refers to us
+        self.abort()
 
     # What the protocol inside calls.
 
@@ -118,11 +88,11 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         if self._is_closing or not data:
             return
         try:
-            self._tls.write(data)
-        except ssl.SSLError:
-            self.abort()
+            records = self._tls.encrypt(data)
+        except OSError as error:
+            self._fail(error)
             return
-        self._socket.write(self._outgoing.read())
+        self._socket.write(records)
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
         self.write(b"".join(list_of_data))
@@ -131,9 +101,8 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         if self._is_closing:
             return
         self._is_closing = True
-        with contextlib.suppress(ssl.SSLError):  # the client's farewell is not waited for
-            self._tls.unwrap()
-        self._flush()
+        if not self._socket.is_closing():
+            self._socket.write(self._tls.close())
         self._socket.close()
 
     def abort(self) -> None:
@@ -160,7 +129,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == COMMON_NAME:
-            return self._common_name
+            return self._tls.holder.common_name
         if name == SSL_OBJECT:
             return self._tls
         return self._socket.get_extra_info(name, default)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import selectors
 import socket
-import ssl
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,10 +16,11 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvorum.clock import monotonic_s
-from kvorum.tls.names import Holder, is_address_of, names_to_look_up
+from kvorum.tls.names import is_address_of, names_to_look_up
 
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
+    from kvorum.tls.session import Session
 
 HANDSHAKE_S_MAX: Final = 10.0
 """A client that has not ended its handshake by then is disconnected. Source: etcd 3.7."""
@@ -50,9 +50,7 @@ class Handshake:
         client: the socket, which does not block.
         address: where the client is.
         tls: what speaks with the client; None: it came without TLS, and has said nothing yet.
-        incoming, outgoing: what `tls` reads and writes.
         unsent: what the socket has not taken.
-        holder: who the client is.
         error: why the client is not let in; a ConnectionError: it has gone.
     """
 
@@ -61,9 +59,6 @@ class Handshake:
         "address",
         "client",
         "error",
-        "holder",
-        "incoming",
-        "outgoing",
         "over",
         "secured",
         "tls",
@@ -83,9 +78,8 @@ class Handshake:
         self.secured = secured
         self.over = over
         self.until_s = monotonic_s() + HANDSHAKE_S_MAX
-        self.tls: ssl.SSLObject | None = None
+        self.tls: Session | None = None
         self.unsent = b""
-        self.holder = Holder()
         self.error: Exception | None = None
         self._early = b""
 
@@ -120,20 +114,12 @@ class Handshake:
             if len(data) < _first_record_bytes(data):
                 return False
             self._early = b""
-            self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-            self.tls = self.secured.server.context().wrap_bio(
-                self.incoming, self.outgoing, server_side=True
-            )
-        self.incoming.write(data)
+            self.tls = self.secured.server.session()
         try:
-            self.tls.do_handshake()
-        except ssl.SSLWantReadError:
-            return False
+            return self.tls.handshake(data)
         finally:
-            self.unsent = self.outgoing.read()
+            self.unsent = self.tls.take_output()
             self._send()  # also when it fails: the client is told why
-        self.holder = self.secured.server.admit(self.tls)
-        return True
 
     def _send(self) -> None:
         if self.unsent:
@@ -145,7 +131,7 @@ class Handshake:
         if self.tls is None or not isinstance(self.address, tuple):
             return  # to a Unix socket nobody comes from elsewhere
         address = self.address[0]
-        names = names_to_look_up(self.holder, address)
+        names = names_to_look_up(self.tls.holder, address)
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(HANDSHAKE_S_MAX):
             if names and not await loop.run_in_executor(None, is_address_of, address, names):
@@ -225,7 +211,9 @@ class Handshakes:
         with suppress(KeyError):  # it never was there
             self._selector.unregister(handshake.client)
         # With its traceback it would know the handshake, and keep 50 kB in memory for long.
-        handshake.error = error and error.with_traceback(None)
+        if error is not None:
+            error.__traceback__ = error.__context__ = None
+        handshake.error = error
         try:
             self._loop.call_soon_threadsafe(handshake.over, handshake)
         except RuntimeError:  # the loop has ended before us
@@ -241,14 +229,4 @@ def _first_record_bytes(data: bytes) -> int:
 
 def refusal_text(error: Exception) -> str:
     """Why a client was not let in; of the usual reasons as Go words them."""
-    if isinstance(error, TimeoutError):
-        return "i/o timeout"
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"tls: failed to verify certificate: x509: {error.verify_message}"
-    if not isinstance(error, ssl.SSLError) or not error.reason:
-        return str(error)
-    if error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return "tls: client didn't provide a certificate"
-    _, alert, words = error.reason.partition("_ALERT_")
-    shown = (words if alert else error.reason).lower().replace("_", " ")
-    return f"remote error: tls: {shown}" if alert else f"tls: {shown}"
+    return "i/o timeout" if isinstance(error, TimeoutError) else str(error)

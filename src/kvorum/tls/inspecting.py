@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Container, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
 from kvorum.errors import ConfigError
+from kvorum.tls.alerts import RejectedError
+from kvorum.tls.der import Cert, name_text
 from kvorum.tls.pem import read_key
-from kvorum.tls.signing import is_signed_by
+from kvorum.tls.signatures import algorithm_problem, public_key
+from kvorum.tls.trust import CLIENT_AUTH, SERVER_AUTH, Trust, allows, time_problem
 
-RSA_BITS_MIN = 1024
-"""Go refuses smaller keys."""
-_USAGES = {ExtendedKeyUsageOID.SERVER_AUTH: "server", ExtendedKeyUsageOID.CLIENT_AUTH: "client"}
+_USAGES = {SERVER_AUTH: "server", CLIENT_AUTH: "client"}
 _CA = ("ca",)
-_BROKEN_HASHES = ("md5", "sha1")
 _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
@@ -49,8 +46,8 @@ class Certificate:
 
 def inspect(
     source: str,
-    chain: Sequence[x509.Certificate],
-    trusted: Sequence[x509.Certificate] | None,
+    chain: Sequence[Cert],
+    trusted: Trust | None,
     *,
     revoked: Container[int] = (),
 ) -> Certificate:
@@ -64,22 +61,22 @@ def inspect(
     """
     cert = chain[0]
     found = _problems(chain, trusted)
-    if cert.serial_number in revoked:
+    if cert.serial in revoked:
         found.append("it was revoked")
     return Certificate(
         source=source,
-        common_name=_common_name(cert.subject),
-        names=_hosts(cert),
+        common_name=name_text(cert.subject),
+        names=(*cert.dns_names, *cert.addresses),
         usages=_usages(cert),
-        issuer=_common_name(cert.issuer),
-        serial=f"{cert.serial_number:x}",
-        valid_from=cert.not_valid_before_utc,
-        valid_until=cert.not_valid_after_utc,
+        issuer=name_text(cert.issuer),
+        serial=f"{cert.serial:x}",
+        valid_from=cert.valid_from,
+        valid_until=cert.valid_until,
         problems=tuple(found),
     )
 
 
-def key_problems(cert: x509.Certificate, key_path: Path) -> list[str]:
+def key_problems(cert: Cert, key_path: Path) -> list[str]:
     """What is wrong with the key of a certificate."""
     try:
         key = read_key(key_path)
@@ -87,99 +84,32 @@ def key_problems(cert: x509.Certificate, key_path: Path) -> list[str]:
     except (ConfigError, OSError) as error:
         return [f"its key cannot be used: {error}"]
     found = []
-    if key.public_key() != cert.public_key():
-        found.append(f"{key_path} is the key of another certificate")
+    with suppress(ValueError):  # `inspect` tells of a key that is refused
+        if key.public_key() != public_key(cert):
+            found.append(f"{key_path} is the key of another certificate")
     if mode & _OTHERS:
         found.append(f"others may read {key_path}: chmod 600 {key_path}")
     return found
 
 
-def _problems(
-    chain: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate] | None
-) -> list[str]:
+def _problems(chain: Sequence[Cert], trusted: Trust | None) -> list[str]:
     cert = chain[0]
-    found = _time_problems(cert, "it")
-    usages = _usages(cert)
-    if not usages:
+    found = [time_problem(cert, "it", datetime.now(UTC))]
+    if not _usages(cert):
         found.append("it is good for neither servers nor clients")
-    algorithm = cert.signature_hash_algorithm
-    if algorithm is not None and algorithm.name in _BROKEN_HASHES:
-        found.append(f"it is signed with {algorithm.name}, which is broken and refused")
-    key = cert.public_key()
-    if isinstance(key, rsa.RSAPublicKey) and key.key_size < RSA_BITS_MIN:
-        found.append(f"its key has {key.key_size} bits, which is refused as too short")
-    return [*found, *_trust_problems(chain, trusted)]
-
-
-def _trust_problems(
-    chain: Sequence[x509.Certificate], trusted: Sequence[x509.Certificate] | None
-) -> list[str]:
-    """Follow the signatures to a trusted CA. As in a handshake, any valid one will do."""
-    cert = chain[0]
-    if trusted is None or cert in trusted:
-        return []
-    reached = [cert]
-    for signed in reached:
-        reached.extend(ca for ca in signers(signed, chain[1:]) if ca not in reached)
-    anchors = [ca for signed in reached for ca in signers(signed, trusted)]
-    if any(map(is_current, anchors)):
-        return []
-    if anchors:
-        return _time_problems(anchors[0], f"the CA {_common_name(anchors[0].subject)!r}")
-    cert = reached[-1]
-    issuer = _common_name(cert.issuer)
-    if any(ca.subject == cert.issuer for ca in trusted):
-        return [f"it was signed by another CA that is called {issuer!r} too"]
-    known = ", ".join(_common_name(ca.subject) for ca in trusted) or "none"
-    return [f"it was signed by {issuer!r}, which is not trusted (trusted: {known})"]
-
-
-def signers(cert: x509.Certificate, among: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Return the CAs that signed `cert`. There are several if one was renewed with its key."""
-    # A certificate of version 1 has no extensions, so it cannot say that it is a CA.
-    cas = (ca for ca in among if _usages(ca) == _CA or ca.version is x509.Version.v1)
-    return [ca for ca in cas if is_signed_by(cert, ca)]
-
-
-def is_current(cert: x509.Certificate) -> bool:
-    """Whether the present is within its validity period."""
-    return not _time_problems(cert, "it")
-
-
-def _time_problems(cert: x509.Certificate, subject: str) -> list[str]:
-    now = datetime.now(UTC)
-    if now > cert.not_valid_after_utc:
-        return [f"{subject} has expired on {cert.not_valid_after_utc:%F %T} UTC"]
-    if now < cert.not_valid_before_utc:
-        return [f"{subject} is valid only from {cert.not_valid_before_utc:%F %T} UTC on"]
-    return []
-
-
-def _common_name(name: x509.Name) -> str:
-    found = name.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(found[0].value) if found else name.rfc4514_string()
-
-
-def _hosts(cert: x509.Certificate) -> tuple[str, ...]:
+    # Nobody checks the signature of a certificate that is trusted itself.
+    if trusted is None and cert.subject != cert.issuer:
+        found.append(algorithm_problem(cert))
     try:
-        names = cert.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return ()
-    addresses = map(str, names.get_values_for_type(x509.IPAddress))
-    return (*names.get_values_for_type(x509.DNSName), *addresses)
+        public_key(cert, signs_handshakes=not cert.is_ca)
+        if trusted is not None:
+            trusted.verify(chain)
+    except (ValueError, RejectedError) as error:
+        found.append(str(error))
+    return list(dict.fromkeys(filter(None, found)))
 
 
-def _usages(cert: x509.Certificate) -> tuple[str, ...]:
-    extensions = cert.extensions
-    try:
-        if extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
-            return _CA
-    except x509.ExtensionNotFound:
-        pass  # it is no CA
-    try:
-        usages = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except x509.ExtensionNotFound:
-        return tuple(_USAGES.values())  # it is good for everything
-    if ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in usages:
-        return tuple(_USAGES.values())
-    return tuple(_USAGES[usage] for usage in usages if usage in _USAGES)
+def _usages(cert: Cert) -> tuple[str, ...]:
+    if cert.is_ca or (cert.version == 1 and cert.subject == cert.issuer):
+        return _CA
+    return tuple(name for usage, name in _USAGES.items() if allows(cert, usage))

@@ -5,11 +5,13 @@ Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked agai
 
 from __future__ import annotations
 
+import re
 import socket
-import ssl
 from collections.abc import Iterable
 from ipaddress import ip_address
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
+
+_HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 
 
 class Holder(NamedTuple):
@@ -22,24 +24,16 @@ class Holder(NamedTuple):
 
     def is_called(self, host: str) -> bool:
         """Whether the certificate is good for a host: a name, or an IP address."""
-        address = _address(host.removeprefix("[").removesuffix("]"))
+        address = canonical_address(host.removeprefix("[").removesuffix("]"))
         if address:
             return address in self.addresses
         return any(_covers(name, host) for name in self.dns_names)
 
-
-def holder_of(tls: ssl.SSLObject) -> Holder:
-    """Who is at the other end; nobody when there is no certificate, or none that was checked."""
-    cert: dict[str, Any] = tls.getpeercert() or {}
-    names = [
-        value for part in cert.get("subject", ()) for key, value in part if key == "commonName"
-    ]
-    hosts = cert.get("subjectAltName", ())
-    return Holder(
-        names[-1] if names else "",  # as Go takes it
-        tuple(value for kind, value in hosts if kind == "DNS"),
-        tuple(_address(value) for kind, value in hosts if kind == "IP Address"),
-    )
+    def check_host(self, host: str) -> None:
+        """Raise PermissionError unless the certificate is good for `host`."""
+        if not self.is_called(host):
+            names = ", ".join((*self.dns_names, *self.addresses)) or "no host"
+            raise PermissionError(f"certificate is valid for {names}, not {host}")
 
 
 def names_to_look_up(holder: Holder, address: str) -> tuple[str, ...]:
@@ -69,7 +63,7 @@ def is_address_of(address: str, names: Iterable[str]) -> bool:
         name = told.removesuffix(".")
         if name and any(_ends_alike(pattern, name) for pattern in names):
             return True
-    wanted = _address(address)
+    wanted = canonical_address(address)
     for name in names:
         if name.startswith("*."):
             continue
@@ -77,7 +71,7 @@ def is_address_of(address: str, names: Iterable[str]) -> bool:
             places = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError):  # the second one: no host can be called so
             continue
-        if any(_address(str(place[4][0])) == wanted for place in places):
+        if any(canonical_address(str(place[4][0])) == wanted for place in places):
             return True
     return False
 
@@ -88,14 +82,16 @@ def _ends_alike(pattern: str, name: str) -> bool:
 
 def _covers(pattern: str, host: str) -> bool:
     """Whether a name of a certificate is that of a host; `*` stands for its first part."""
-    wanted = host.lower().removesuffix(".").split(".")
-    given = pattern.lower().removesuffix(".").split(".")
-    if len(wanted) != len(given) or not all(wanted):
+    if not host.isascii() or host in {"", "."}:
         return False
-    return given[0] in {"*", wanted[0]} and given[1:] == wanted[1:]
+    pattern, host = pattern.lower(), host.lower()
+    name = host.removesuffix(".")
+    if not (_HOST_NAME.fullmatch(name) and _HOST_NAME.fullmatch(pattern.removeprefix("*."))):
+        return pattern == host
+    return pattern in {name, "*." + name.partition(".")[2]}
 
 
-def _address(text: str) -> str:
+def canonical_address(text: str) -> str:
     """An IP address in its one form; empty: it is none."""
     try:
         address = ip_address(text)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import datetime
 from pathlib import Path
 from typing import TypeAlias
@@ -19,9 +18,10 @@ from cryptography.hazmat.primitives.serialization import (
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.tls.blocks import decode, read_certificates, read_file, read_private_key
+from kvorum.tls.der import Cert
 
 KEY_MODE = 0o600
-_PEM_CRL_START = re.compile(rb"(?=-----BEGIN X509 CRL-----)")
 
 SigningKey: TypeAlias = (
     ec.EllipticCurvePrivateKey
@@ -32,44 +32,45 @@ SigningKey: TypeAlias = (
 
 
 def read_certs(path: Path) -> list[x509.Certificate]:
-    """The certificates in a file: at least one.
+    """The certificates in a file, for signing with or renewing: at least one.
 
     Raises:
-        ConfigError, OSError
+        ConfigError
     """
+    contents = read_certificates(path)
     try:
-        certs = x509.load_pem_x509_certificates(path.read_bytes())
-    except ValueError:
-        raise ConfigError(f"{path}: this is no certificate in PEM form") from None
-    for cert in certs:
-        _check_readable(cert, str(path))
+        certs = list(map(x509.load_der_x509_certificate, contents))
+        for cert in certs:  # these are parsed when they are looked at
+            cert.public_key()
+            assert cert.extensions is not None
+    except (
+        ValueError,
+        UnsupportedAlgorithm,
+        x509.DuplicateExtension,
+        x509.InvalidVersion,
+    ) as error:
+        raise ConfigError(f"{path}: the certificate is malformed: {error}") from None
     return certs
 
 
-def parse_cert(content: bytes, source: str) -> x509.Certificate:
-    """A certificate as a server shows it (DER); `source` is for the error.
+def read_chain(path: str | Path, *, any_label: bool = False) -> list[Cert]:
+    """The certificates in a file, for verifying: at least one. See `read_certificates`.
+
+    Raises:
+        ConfigError
+    """
+    return [parse_cert(der, str(path)) for der in read_certificates(path, any_label=any_label)]
+
+
+def parse_cert(content: bytes, source: str) -> Cert:
+    """A certificate in DER form; `source` is for the error.
 
     Raises:
         ConfigError
     """
     try:
-        cert = x509.load_der_x509_certificate(content)
+        return Cert(content)
     except ValueError as error:
-        raise ConfigError(f"{source}: the certificate is malformed: {error}") from None
-    _check_readable(cert, source)
-    return cert
-
-
-def _check_readable(cert: x509.Certificate, source: str) -> None:
-    """Refuse a certificate parts of which cannot be read: they are parsed when they are looked at.
-
-    Raises:
-        ConfigError
-    """
-    try:
-        cert.public_key()
-        assert cert.extensions is not None
-    except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension) as error:
         raise ConfigError(f"{source}: the certificate is malformed: {error}") from None
 
 
@@ -85,13 +86,14 @@ def read_crl(path: Path) -> dict[int, datetime]:
     Raises:
         ConfigError, OSError
     """
-    try:
-        content = path.read_bytes()
-    except FileNotFoundError:
+    if not path.exists():
         return {}
-    blocks = _PEM_CRL_START.split(content)[1:]
+    content = read_file(path)
+    lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
+    if len(lists) != content.count(b"-----BEGIN X509 CRL-----"):
+        raise ConfigError(f"{path}: this is no list of revoked certificates: a block is damaged")
     try:
-        crls = list(map(x509.load_pem_x509_crl, blocks)) or [x509.load_der_x509_crl(content)]
+        crls = list(map(x509.load_der_x509_crl, lists or [content]))
     except ValueError:
         raise ConfigError(f"{path}: this is no list of revoked certificates") from None
     return {one.serial_number: one.revocation_date_utc for crl in crls for one in crl}
@@ -104,9 +106,7 @@ def read_key(path: Path) -> SigningKey:
         ConfigError, OSError
     """
     try:
-        key = load_pem_private_key(path.read_bytes(), password=None)
-    except TypeError:
-        raise ConfigError(f"{path}: the key is encrypted; decrypt it first") from None
+        key = load_pem_private_key(read_private_key(path).encode(), password=None)
     except (ValueError, UnsupportedAlgorithm):
         raise ConfigError(f"{path}: this is no private key in PEM form") from None
     if not isinstance(key, SigningKey):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import ConfigError
+from kvorum.tls.blocks import read_file
 
 if TYPE_CHECKING:
     from kvorum.logs.logger import Logger
@@ -110,18 +110,6 @@ class Reloaded(Generic[T]):
 
     def _read(self) -> dict[str, bytes]:
         return {path: read_file(path) for path in self._paths}
-
-
-def read_file(path: str) -> bytes:
-    """What a file holds.
-
-    Raises:
-        ConfigError: it cannot be read; worded as Go does.
-    """
-    try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        raise ConfigError(f"open {path}: {(error.strerror or str(error)).lower()}") from None
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:

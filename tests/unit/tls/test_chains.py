@@ -17,9 +17,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from kvorum.tls import contexts
+from kvorum.tls import verifier
+from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
+from kvorum.tls.session import Session
 from kvorum.tls.signing import Signer, new_key
 from tests.certificates import Certificates, Pair
 from tests.unit.tls.test_contexts import info
@@ -67,17 +69,26 @@ def client_context(pair: Pair, ca: Path) -> ssl.SSLContext:
 
 
 def connect(
-    server: TlsServer, client: ssl.SSLContext, session: ssl.SSLSession | None = None
-) -> tuple[ssl.SSLObject, ssl.SSLObject]:
+    server: TlsServer, context: ssl.SSLContext, session: ssl.SSLSession | None = None
+) -> tuple[ssl.SSLObject, Session]:
+    """Shake hands in memory. A rejection is raised once the client has read its alert."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ends = (
-        client.wrap_bio(down, up, server_hostname="localhost", session=session),
-        server.context().wrap_bio(up, down, server_side=True),
-    )
-    for end in ends * 4:
+    client = context.wrap_bio(down, up, server_hostname="localhost", session=session)
+    accepted, is_over = server.session(), False
+    while not is_over:
         with suppress(ssl.SSLWantReadError):
-            end.do_handshake()
-    return ends
+            client.do_handshake()
+        try:
+            is_over = accepted.handshake(up.read())
+        except RejectedError:
+            down.write(accepted.take_output())
+            with pytest.raises(ssl.SSLError, match=r"ALERT_(.*CERTIFICATE|UNKNOWN_CA)"):
+                client.read()
+            raise
+        down.write(accepted.take_output())
+    down.write(accepted.encrypt(b"welcome"))
+    assert client.read() == b"welcome"
+    return client, accepted
 
 
 def test_any_valid_chain_is_enough_whatever_the_order_of_the_cas(tmp_path: Path) -> None:
@@ -96,13 +107,13 @@ def test_a_server_does_not_send_the_expired_one_of_two_cas(tmp_path: Path) -> No
     write_certs(tmp_path / "root.crt", [root])
     server = TlsServer(info(pair, ca), NO_LOG)
     _, accepted = connect(server, client_context(pair, tmp_path / "root.crt"))
-    assert server.admit(accepted).common_name == "leaf"
+    assert accepted.holder.common_name == "leaf"
 
 
-@pytest.mark.parametrize("has_ticket", [True, False], ids=["ticket", "session id"])
+@pytest.mark.parametrize("by", ["ticket", "session id", "TLS 1.3"])
 @pytest.mark.parametrize("fault", ["leaf expired", "CA expired", "CA revoked"])
 def test_a_resumed_session_is_checked_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, has_ticket: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, by: str
 ) -> None:
     class Later:
         @staticmethod
@@ -117,13 +128,14 @@ def test_a_resumed_session_is_checked_again(
     crl = Certificates(tmp_path).crl()
     server = TlsServer(replace(info(pair, ca), crl_file=str(crl)), NO_LOG)
     client = client_context(pair, ca)
-    if not has_ticket:
+    if by == "TLS 1.3":
+        client.maximum_version = ssl.TLSVersion.TLSv1_3
+    if by == "session id":
         client.options |= ssl.OP_NO_TICKET
-    first, accepted = connect(server, client)
-    server.admit(accepted)
-    _, resumed = connect(server, client, first.session)
-    assert resumed.session_reused
-    assert server.admit(resumed).common_name == "leaf"
+    first, _ = connect(server, client)
+    second, resumed = connect(server, client, first.session)
+    assert second.session_reused
+    assert resumed.holder.common_name == "leaf"
 
     if fault == "CA revoked":
         signed = Signer(read_certs(ca)[0], ROOT.key).sign_crl(
@@ -131,9 +143,9 @@ def test_a_resumed_session_is_checked_again(
         )
         crl.write_bytes(signed.public_bytes(Encoding.PEM))
     else:
-        monkeypatch.setattr(contexts, "datetime", Later)
+        monkeypatch.setattr(verifier, "datetime", Later)
     with pytest.raises(PermissionError, match=fault.split()[1]):
-        server.admit(connect(server, client, first.session)[1])
+        connect(server, client, second.session)
 
 
 def test_every_revocation_list_of_a_file_counts(tmp_path: Path) -> None:

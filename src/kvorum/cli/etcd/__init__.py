@@ -2,6 +2,7 @@
 
 import gc
 import sys
+import warnings
 
 BETWEENS = ("gateway", "grpc-proxy")
 
@@ -9,6 +10,7 @@ BETWEENS = ("gateway", "grpc-proxy")
 def main() -> None:
     """The console script `etcd`."""
     gc.disable()  # nothing of what is imported is garbage: looking for it takes a tenth of a start
+    warnings.showwarning = lambda *_, **__: None  # until there is a log for them
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above
 
     set_title("etcd", sys.argv[1:])

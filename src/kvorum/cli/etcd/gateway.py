@@ -20,6 +20,7 @@ from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
+from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.gateway import Gateway, Remote
 from kvorum.rpc.accepting import Acceptor
@@ -52,6 +53,7 @@ FILES_OF_A_CLIENT: Final = 2
 def start(call: Call) -> None:
     """`gateway start`."""
     log = early_logger()
+    route_warnings(log)
     if call.number("retry-delay") <= 0:
         raise cannot_start("--retry-delay must be above 0")
     raise_file_limit()

@@ -10,7 +10,6 @@ from os import getpid, kill
 from pathlib import Path
 
 import uvloop
-from cryptography.x509.oid import NameOID
 
 from kvorum.cli.etcd.gateway import NS_PER_S
 from kvorum.cli.etcd.proxy_flags import add_flags
@@ -26,12 +25,13 @@ from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
 from kvorum.logs.outputs import early_logger
+from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.proxy import Proxy, ProxyOptions
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
-from kvorum.tls.pem import read_certs
+from kvorum.tls.pem import read_chain
 from kvorum.tls.self_signed import self_signed_pair
 
 
@@ -39,6 +39,7 @@ from kvorum.tls.self_signed import self_signed_pair
 def start(call: Call) -> None:
     """`grpc-proxy start`."""
     log = early_logger()
+    route_warnings(log)
     if call.on("debug"):
         log.set_level(Level.DEBUG)
     raise_file_limit()
@@ -188,8 +189,8 @@ def _check_nameless(cert: Path) -> None:
     """
     if not cert.exists():
         return  # who reads it next tells
-    for name in read_certs(cert)[0].subject.get_attributes_for_oid(NameOID.COMMON_NAME):
-        raise ConfigError(f"cert has non empty Common Name ({name.value!s}): {cert}")
+    if name := read_chain(cert)[0].common_name:
+        raise ConfigError(f"cert has non empty Common Name ({name}): {cert}")
 
 
 def _options(call: Call) -> ProxyOptions:

@@ -20,6 +20,8 @@ from kvorum.embed.member import Member
 from kvorum.embed.open_files import raise_file_limit
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
+from kvorum.logs.outputs import early_logger
+from kvorum.logs.python_warnings import route_warnings
 from kvorum.server.member import RemovedError
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -94,8 +96,10 @@ def main(argv: Sequence[str] | None = None) -> None:
         raise SystemExit("etcd: refusing to run under python -O: the assertions guard your data")
     die_of_interrupts()
     arguments = list(sys.argv[1:] if argv is None else argv)
+    route_warnings(early_logger())
     config, log = prepare(sys.argv[0], arguments, os.environ)
     log.route_libraries()
+    route_warnings(log.logger)
     raise_file_limit()
     code = uvloop.run(serve(Member(config, log.logger), log.logger))
     die_of_interrupts()  # the loop has put Python's handler back

@@ -16,7 +16,8 @@ from kvorum.cli.shared.pflag import PATH, STRING
 from kvorum.errors import KvorumError
 from kvorum.tls.authority import Authority
 from kvorum.tls.inspecting import Certificate, inspect, key_problems
-from kvorum.tls.pem import key_path_of, read_certs, read_crl
+from kvorum.tls.pem import key_path_of, read_chain, read_crl
+from kvorum.tls.trust import Trust
 
 FORMS = ("text", "json")
 
@@ -57,11 +58,12 @@ def seen(path: Path, ca: Path | None = None) -> list[Certificate]:
         path: the file.
         ca: whom to trust; None: the CAs beside the file.
     """
-    certs = read_certs(path)
+    path.stat()  # a missing file is told as by the other commands
+    certs = read_chain(path)
     # kubeadm has the API server's certificate one folder above its CA.
     beside = [path.with_name("ca.crt"), path.parent / "etcd" / "ca.crt"]
     authorities = [one for one in beside if one.exists()] if ca is None else [ca]
-    trusted = [cert for one in authorities for cert in read_certs(one)]
+    trusted = Trust(cert for one in authorities for cert in read_chain(one, any_label=True))
     revoked = {serial for one in authorities for serial in read_crl(one.with_suffix(".crl"))}
     first = inspect(str(path), certs, trusted, revoked=revoked)
     if first.usages == ("ca",):

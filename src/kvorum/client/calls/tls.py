@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvorum.errors import ConfigError
@@ -17,14 +16,6 @@ if TYPE_CHECKING:
     import ssl
 
     import grpc
-
-
-_SYSTEM_CAS = (
-    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Arch
-    "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora
-    "/etc/ssl/ca-bundle.pem",  # SUSE
-    "/etc/ssl/cert.pem",  # Alpine
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,32 +40,42 @@ def load_credentials(options: TlsOptions) -> grpc.ChannelCredentials:
             "KeyFile and CertFile must both be present"
             f"[key: {options.key_file or ''}, cert: {options.cert_file or ''}]"
         )
-    roots = _read(options.ca_file or _system_cas())
-    chain = _read(options.cert_file)
-    key = _read(options.key_file)
+    roots = _read_roots(options)
+    chain, key = _read_pair(options) if options.cert_file else (None, None)
     load_context(options, verify=False)  # an error here is clearer than a failed handshake
     return grpc.ssl_channel_credentials(
-        root_certificates=roots, private_key=key, certificate_chain=chain
+        root_certificates=roots or None, private_key=key, certificate_chain=chain
     )
 
 
-def _system_cas() -> str | None:
-    """The file with the CA certificates that this system trusts: gRPC would take a list of its own.
+def _read_roots(options: TlsOptions) -> bytes:
+    """Return the CAs to trust. Without a file, gRPC would take a list of its own."""
+    from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
 
-    Source: where distributions have it; SSL_CERT_FILE as in OpenSSL and Go.
-    """
-    given = os.environ.get("SSL_CERT_FILE")
-    return given or next((path for path in _SYSTEM_CAS if os.access(path, os.R_OK)), None)
+    if options.ca_file is None:
+        return blocks.certificates_pem(blocks.system_certificates())
+    return blocks.certificates_pem(blocks.read_certificates(options.ca_file, any_label=True))
 
 
-def _read(path: str | None) -> bytes | None:
-    if path is None:
-        return None
-    try:
-        return Path(path).read_bytes()
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise ConfigError(f"open {path}: {reason}") from error
+def _read_pair(options: TlsOptions) -> tuple[bytes, bytes]:
+    """Return the chain and the key in the one form of PEM that gRPC and OpenSSL both read."""
+    from kvorum.tls import blocks  # noqa: PLC0415 - as above
+
+    cert_file = options.cert_file or ""
+    chain = blocks.certificates_pem(blocks.read_certificates(cert_file))
+    return chain, blocks.read_private_key(options.key_file or cert_file).encode()
+
+
+def _load_pair(context: ssl.SSLContext, options: TlsOptions) -> None:
+    """The `ssl` module takes only paths: it gets a file without a name, in memory if possible."""
+    import tempfile  # noqa: PLC0415 - as above
+
+    content = b"".join(_read_pair(options))
+    in_memory = hasattr(os, "memfd_create")
+    with open(os.memfd_create("pair"), "wb") if in_memory else tempfile.TemporaryFile() as file:
+        file.write(content)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
 
 
 def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
@@ -89,16 +90,14 @@ def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
     if not verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    elif options.ca_file is None:
-        context.load_default_certs()
-    if options.ca_file is not None:
+    if (verify or options.ca_file is not None) and (roots := _read_roots(options)):
         try:
-            context.load_verify_locations(options.ca_file)
+            context.load_verify_locations(cadata=roots.decode())
         except ssl.SSLError as error:
             raise ConfigError(f"{options.ca_file}: no CA certificate in it ({error})") from error
     if options.cert_file is not None:
         try:
-            context.load_cert_chain(options.cert_file, options.key_file)
+            _load_pair(context, options)
         except ssl.SSLError as error:
             if "KEY_VALUES_MISMATCH" in str(error):
                 raise ConfigError("tls: private key does not match public key") from error

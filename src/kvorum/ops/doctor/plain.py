@@ -9,12 +9,11 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
-from cryptography import x509
-
 from kvorum.client import TlsOptions, parse_endpoint
 from kvorum.client.calls.plain import plain_connection
 from kvorum.clock import unix_ms
 from kvorum.ops.upgrade import command_line_of
+from kvorum.tls.der import Cert
 
 ANSWER_S_MAX = 5.0
 BODY_BYTES_MAX = 16 * 1024 * 1024
@@ -95,7 +94,7 @@ def _certificate_until(connection: http.client.HTTPConnection) -> datetime | Non
     if not isinstance(connection.sock, ssl.SSLSocket):
         return None
     found = connection.sock.getpeercert(binary_form=True)
-    return x509.load_der_x509_certificate(found).not_valid_after_utc if found else None
+    return Cert(found).valid_until if found else None
 
 
 def values_of(metrics: str) -> dict[str, float]:

@@ -23,7 +23,7 @@ from kvorum.ops.doctor.bundle import write_bundle
 from kvorum.ops.doctor.checks import Finding, Weight, certificate_finding, judge, worst_first
 from kvorum.ops.doctor.directory import examine
 from kvorum.ops.doctor.evidence import Evidence, gather
-from kvorum.tls.pem import read_certs
+from kvorum.tls.pem import read_chain
 
 NS = 1_000_000_000
 
@@ -121,7 +121,7 @@ def _own_files(call: Call) -> list[str]:
 
 def _own_certificate(path: str) -> Finding:
     """Ours, or the CA's: the first in the file to end."""
-    until = min(one.not_valid_after_utc for one in read_certs(Path(path)))
+    until = min(cert.valid_until for cert in read_chain(path, any_label=True))
     return certificate_finding(path, until)
 
 

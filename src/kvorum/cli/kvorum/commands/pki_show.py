@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import socket
-import ssl
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from kvorum.cli.kvorum.pki import (
@@ -18,16 +15,17 @@ from kvorum.cli.kvorum.pki import (
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
+from kvorum.logs.logger import NO_LOG
+from kvorum.tls.blocking import shake_hands
+from kvorum.tls.contexts import TlsClient, load_trust
+from kvorum.tls.info import TlsInfo
 from kvorum.tls.inspecting import Certificate, inspect
-from kvorum.tls.pem import key_path_of, parse_cert, read_certs, read_key
-
-if TYPE_CHECKING:
-    from cryptography import x509
+from kvorum.tls.pem import key_path_of, parse_cert
+from kvorum.tls.trust import SERVER_AUTH
+from kvorum.tls.verifier import Verifier
 
 CONNECT_S_MAX = 10.0
 CLIENT_PORT = 2379
-_TIMES = {9, 10}
-"""OpenSSL's numbers for "not yet valid" and "expired", which are told of the certificate itself."""
 
 
 @command(
@@ -57,7 +55,7 @@ def show(call: Call) -> None:
     certs: list[Certificate] = []
     with errors_told(call):
         for word in call.words:
-            certs += [_served(word, _client(call))] if "://" in word else seen(Path(word), ca)
+            certs += [_served(word, call)] if "://" in word else seen(Path(word), ca)
     certs = [_with_days(cert, call.number("days-left")) for cert in certs]
     show_certificates(call, certs)
     if any(cert.problems for cert in certs):
@@ -70,7 +68,7 @@ def _with_days(cert: Certificate, wanted: int) -> Certificate:
     return cert.with_problems([f"it ends in {days_left(cert)} days"])
 
 
-def _served(url: str, context: ssl.SSLContext) -> Certificate:
+def _served(url: str, call: Call) -> Certificate:
     """The certificate of a server, and what a client says to it."""
     parts = urlsplit(url)
     try:
@@ -79,49 +77,29 @@ def _served(url: str, context: ssl.SSLContext) -> Certificate:
         port = 0
     if parts.scheme != "https" or not parts.hostname or not port:
         raise bad_args(f"{url}: only https://HOST:PORT has a certificate")
-    address = (parts.hostname, port)
-    problems = []
+    host = parts.hostname
+    cert, key = call.text("cert"), call.text("key")
+    if cert:
+        key = key or str(key_path_of(Path(cert)))
+    trust, _ = load_trust(call.text("cacert"))
+    # The handshake takes any certificate, so that a bad one can be shown too.
+    info = TlsInfo(cert_file=cert, key_file=key if cert else "", is_self_signed=True)
+    session = TlsClient(info, NO_LOG).session(host)
     try:
-        found = _handshake(address, context)
-    except ssl.SSLCertVerificationError as error:
-        if error.verify_code not in _TIMES:
-            problems.append(f"a client refuses it: {error.verify_message}")
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        found = _handshake(address, context)
-    return inspect(url, [found], None).with_problems(problems)
-
-
-def _client(call: Call) -> ssl.SSLContext:
-    """How servers are asked."""
-    ca, cert, key = (Path(call.text(name)) for name in ("cacert", "cert", "key"))
-    if call.text("cacert"):
-        read_certs(ca)  # its errors name the file
-    context = ssl.create_default_context(cafile=call.text("cacert") or None)
-    if call.text("cert"):
-        key = key if call.text("key") else key_path_of(cert)
-        if read_key(key).public_key() != read_certs(cert)[0].public_key():
-            raise CommandError(Exit.ERROR, f"{key}: this is not the key of {cert}")
-        context.load_cert_chain(cert, key)
-    return context
-
-
-def _handshake(address: tuple[str, int], context: ssl.SSLContext) -> x509.Certificate:
-    host, port = address
-    try:
-        with (
-            socket.create_connection(address, CONNECT_S_MAX) as connection,
-            context.wrap_socket(connection, server_hostname=host) as secured,
-        ):
-            found = secured.getpeercert(binary_form=True)
-    except ssl.SSLCertVerificationError:
-        raise
-    except ssl.SSLError as error:
+        shake_hands((host, port), session, CONNECT_S_MAX)
+    except OSError as error:
+        if "tls: " not in str(error):
+            raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None
         raise CommandError(
             Exit.ERROR,
-            f"{host}:{port} refuses the handshake ({error.reason}); "
+            f"{host}:{port} refuses the handshake ({error}); "
             "if it wants a client certificate, give --cert and --key",
         ) from None
-    except OSError as error:
-        raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None
-    assert found is not None  # a server has one
-    return parse_cert(found, f"{host}:{port}")
+    chain = session.peer_chain()
+    found = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], None)
+    try:
+        Verifier(trust, SERVER_AUTH).verify(chain, is_resumed=False)[0].check_host(host)
+    except PermissionError as error:
+        if str(error) not in found.problems:
+            return found.with_problems([f"a client refuses it: {error}"])
+    return found

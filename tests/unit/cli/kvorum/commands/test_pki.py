@@ -233,9 +233,11 @@ def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) ->
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}")
         assert (cert["common_name"], cert["problems"]) == ("server", [])
         told = pki("show", url, f"--cacert={made.other.ca}", code=1)
-        assert "a client refuses it: unable to get local issuer certificate" in told
+        assert "a client refuses it: it was signed by another CA that is called 'etcd-ca'" in told
     with served(made.pair("elsewhere", hosts=["10.0.0.1"])) as url:
-        assert "IP address mismatch" in pki("show", url, f"--cacert={made.ca}", code=1)
+        assert "valid for 10.0.0.1, not 127.0.0.1" in pki(
+            "show", url, f"--cacert={made.ca}", code=1
+        )
     with served(made.expired) as url:
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}", code=1)
         assert len(cert["problems"]) == 1

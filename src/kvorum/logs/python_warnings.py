@@ -1,0 +1,26 @@
+"""Python's warnings as lines of the log: printed as they are, they would break its format."""
+
+from __future__ import annotations
+
+import os
+import warnings
+
+from kvorum.logs.logger import Level, Logger, short_path
+
+
+def route_warnings(logger: Logger) -> None:
+    """Send every warning of this process to `logger`. For programs that own their process."""
+
+    def show(
+        message: Warning | str,
+        category: type[Warning],
+        filename: str,
+        lineno: int,
+        file: object = None,
+        line: str | None = None,
+    ) -> None:
+        fields = {"category": category.__name__, "warning": str(message)}
+        logger.emit(Level.WARN, "Python warning", fields, caller=f"{short_path(filename)}:{lineno}")
+
+    warnings.showwarning = show
+    os.environ["PYTHONWARNINGS"] = "ignore"  # for worker processes, which share our stderr

@@ -1,0 +1,70 @@
+"""TLS alerts, which tell the other side why its certificate was rejected.
+
+Certificates are verified between two steps of a handshake: OpenSSL's callback does not show a
+server the whole chain, and cannot choose the alert. OpenSSL has no call that sends an alert, so the
+record is made here. It replaces what OpenSSL wanted to send, and is the last of its connection.
+
+Source: RFC 8446, sections 5.2, 6 and 7.1; the texts are those of Go crypto/tls.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+
+_FATAL: Final = 2
+_GO_TEXTS: Final = {
+    "unknown ca": "unknown certificate authority",
+    "certificate expired": "expired certificate",
+    "certificate revoked": "revoked certificate",
+    "certificate unknown": "unknown certificate",
+    "protocol version": "protocol version not supported",
+}
+
+
+class Alert(IntEnum):
+    """The alerts about certificates, by their numbers on the wire."""
+
+    BAD_CERTIFICATE = 42
+    REVOKED_CERTIFICATE = 44
+    EXPIRED_CERTIFICATE = 45
+    UNKNOWN_CA = 48
+
+
+class RejectedError(PermissionError):
+    """The other side's certificate is not accepted."""
+
+    def __init__(self, reason: str, alert: Alert = Alert.BAD_CERTIFICATE) -> None:
+        super().__init__(reason)
+        self.alert = alert
+
+
+def plain_record(alert: Alert) -> bytes:
+    """Return an alert for TLS 1.2, before our ChangeCipherSpec."""
+    return b"\x15\x03\x03\x00\x02" + bytes((_FATAL, alert))
+
+
+def encrypted_record(alert: Alert, cipher_suite: str, secret: bytes) -> bytes:
+    """Return an alert for TLS 1.3, as the first record under a traffic secret."""
+
+    def derive(label: bytes, size: int) -> bytes:
+        digest = hashes.SHA384() if cipher_suite.endswith("SHA384") else hashes.SHA256()
+        info = bytes((0, size, len(label))) + label + b"\0"
+        return HKDFExpand(digest, size, info).derive(secret)
+
+    key = derive(b"tls13 key", 16 if "AES_128" in cipher_suite else 32)
+    cipher = AESGCM(key) if "AES" in cipher_suite else ChaCha20Poly1305(key)
+    header = b"\x17\x03\x03\x00\x13"  # 3 bytes of content and 16 of the tag
+    return header + cipher.encrypt(derive(b"tls13 iv", 12), bytes((_FATAL, alert, 0x15)), header)
+
+
+def failure_text(reason: str) -> str:
+    """Return one of OpenSSL's reasons, the usual ones as Go words them."""
+    if reason == "peer did not return a certificate":
+        return "tls: client didn't provide a certificate"
+    _, is_alert, name = reason.partition(" alert ")
+    return f"remote error: tls: {_GO_TEXTS.get(name, name)}" if is_alert else f"tls: {reason}"

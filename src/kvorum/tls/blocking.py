@@ -1,0 +1,79 @@
+"""The client's side of TLS on a blocking socket."""
+
+from __future__ import annotations
+
+import io
+import socket
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from kvorum.tls.handshakes import RECORD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from kvorum.tls.session import Session
+
+
+class TlsSocket:
+    """As much of a socket as `http.client` needs. Making one does the handshake.
+
+    Raises:
+        OSError
+    """
+
+    def __init__(self, plain: socket.socket, session: Session) -> None:
+        self._plain = plain
+        self._session = session
+        data = b""
+        while not self._advance(data):
+            if not (data := plain.recv(RECORD_BYTES_MAX)):
+                raise ConnectionResetError("EOF")
+
+    def _advance(self, data: bytes) -> bool:
+        try:
+            return self._session.handshake(data)
+        finally:
+            with suppress(ConnectionError):  # the next read tells why
+                self._plain.sendall(self._session.take_output())
+
+    def sendall(self, data: bytes) -> None:
+        if data:
+            self._plain.sendall(self._session.encrypt(data))
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        """Return a reader, which keeps the connection open until it is closed too."""
+        return io.BufferedReader(_Reader(self._plain.makefile("rb", buffering=0), self._session))
+
+    def close(self) -> None:
+        self._plain.close()
+
+
+class _Reader(io.RawIOBase):
+    def __init__(self, records: socket.SocketIO, session: Session) -> None:
+        self._records = records
+        self._session = session
+        self._plaintext, self._is_over = session.decrypt(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        while not (self._plaintext or self._is_over):
+            data = self._records.read(RECORD_BYTES_MAX)
+            self._plaintext, self._is_over = self._session.decrypt(data) if data else (b"", True)
+        taken, self._plaintext = self._plaintext[: len(buffer)], self._plaintext[len(buffer) :]
+        buffer[: len(taken)] = taken
+        return len(taken)
+
+    def close(self) -> None:
+        self._records.close()
+        super().close()
+
+
+def shake_hands(address: tuple[str, int], session: Session, timeout_s: float) -> None:
+    """Connect, complete a handshake and disconnect.
+
+    Raises:
+        OSError
+    """
+    with socket.create_connection(address, timeout_s) as plain:
+        TlsSocket(plain, session)

@@ -1,0 +1,149 @@
+"""PEM files and the system's CAs, read as Go reads them. Standard library only: clients import it.
+
+Source: Go encoding/pem, crypto/tls (X509KeyPair), crypto/x509 (root_unix.go).
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvorum.errors import ConfigError
+from kvorum.tls import der
+
+CERTIFICATE: Final = "CERTIFICATE"
+
+_BLOCK: Final = re.compile(
+    rb"^-----BEGIN ([^\n]*)-----[ \t]*\r?\n"
+    rb"((?:(?!-----)[^\n:]*:[^\n]*\n)*+)"
+    rb"([^-]*+)(?<=\n)-----END \1-----[ \t]*\r?$",
+    re.MULTILINE,
+)
+_KEY_LABELS: Final = {der.INTEGER: "RSA PRIVATE KEY", der.OCTET_STRING: "EC PRIVATE KEY"}
+"""By the tag of a key's second field. Any other is PKCS #8."""
+_SYSTEM_FILES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Arch
+    "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+    "/etc/pki/tls/cacert.pem",  # OpenELEC
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # RHEL
+    "/etc/ssl/cert.pem",  # Alpine
+)
+_SYSTEM_DIRECTORIES: Final = "/etc/ssl/certs:/etc/pki/tls/certs"
+
+_drained_pipes: dict[tuple[str, int], bytes] = {}
+
+
+class Block(NamedTuple):
+    """What stands between a BEGIN and an END line, decoded."""
+
+    label: str
+    content: bytes
+    headers: bytes = b""
+
+    def encode(self) -> bytes:
+        """Return it in the form that every library reads."""
+        text = base64.b64encode(self.content).decode()
+        lines = "".join(f"{text[start : start + 64]}\n" for start in range(0, len(text), 64))
+        return f"-----BEGIN {self.label}-----\n{lines}-----END {self.label}-----\n".encode()
+
+
+def read_file(path: str | Path) -> bytes:
+    """Return what a file holds. A pipe can be read only once, so its content is remembered.
+
+    Raises:
+        ConfigError: it cannot be read; worded as Go does.
+    """
+    try:
+        status = os.stat(path)
+        if not stat.S_ISFIFO(status.st_mode):
+            return Path(path).read_bytes()
+        pipe = (str(path), status.st_ino)
+        if pipe not in _drained_pipes:
+            _drained_pipes[pipe] = Path(path).read_bytes()
+        return _drained_pipes[pipe]
+    except OSError as error:
+        raise ConfigError(f"open {path}: {(error.strerror or str(error)).lower()}") from None
+
+
+def decode(data: bytes) -> Iterator[Block]:
+    """Yield the well-formed blocks, and skip everything else."""
+    for label, headers, text in _BLOCK.findall(data):
+        with suppress(binascii.Error):
+            content = base64.b64decode(text.translate(None, b" \t\r\n"), validate=True)
+            yield Block(label.decode("latin-1"), content, headers)
+
+
+def certificates_pem(certificates: Iterable[bytes]) -> bytes:
+    return b"".join(Block(CERTIFICATE, content).encode() for content in certificates)
+
+
+def read_certificates(path: str | Path, *, any_label: bool = False) -> list[bytes]:
+    """Return the certificates of a file in DER form: at least one.
+
+    Args:
+        path: the file.
+        any_label: take a certificate under another label too, as etcd does in a file of CAs.
+
+    Raises:
+        ConfigError
+    """
+    found = [
+        block.content
+        for block in decode(read_file(path))
+        if block.label == CERTIFICATE or (any_label and _is_certificate(block.content))
+    ]
+    if not found:
+        raise ConfigError(f"{path}: this is no certificate in PEM form")
+    return found
+
+
+def read_private_key(path: str | Path) -> Block:
+    """Return the first private key of a file, under the label that fits its content.
+
+    Raises:
+        ConfigError
+    """
+    for label, content, headers in decode(read_file(path)):
+        if not f" {label}".endswith(" PRIVATE KEY"):
+            continue
+        with suppress(ValueError):
+            version, second, *_ = der.sequence(content)
+            if version.tag == der.INTEGER:
+                return Block(_KEY_LABELS.get(second.tag, "PRIVATE KEY"), content)
+        if "ENCRYPTED" in label or b"ENCRYPTED" in headers:
+            raise ConfigError(f"{path}: the key is encrypted; decrypt it first")
+        break
+    raise ConfigError(f"{path}: this is no private key in PEM form")
+
+
+def system_certificates() -> list[bytes]:
+    """Return the CAs of the system's bundle and of every file in its CA directories."""
+    bundle = os.environ.get("SSL_CERT_FILE")
+    paths = [path for path in ([bundle] if bundle else _SYSTEM_FILES) if os.access(path, os.R_OK)]
+    del paths[1:]
+    for directory in (os.environ.get("SSL_CERT_DIR") or _SYSTEM_DIRECTORIES).split(":"):
+        with suppress(OSError):
+            paths += [entry.path for entry in os.scandir(directory) if entry.is_file()]
+    found: dict[bytes, None] = {}
+    for path in dict.fromkeys(paths):
+        with suppress(ConfigError):
+            for label, content, headers in decode(read_file(path)):
+                if label == CERTIFICATE and not headers:
+                    found[content] = None
+    return list(filter(_is_certificate, found))
+
+
+def _is_certificate(content: bytes) -> bool:
+    try:
+        der.Cert(content)
+    except ValueError:
+        return False
+    return True

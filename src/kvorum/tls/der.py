@@ -1,0 +1,188 @@
+"""The fields of a certificate, as bytes.
+
+`cryptography` refuses certificates that Go accepts (a default value that is spelled out, a path
+length without `CA:TRUE`, soon the serial number 0), warns of others, and compares names by value
+where Go compares bytes. So certificates are split here, and only the needed fields are decoded.
+
+Source: RFC 5280, section 4.1; Go crypto/x509.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from typing import Final, NamedTuple
+
+BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, OID, SEQUENCE = 1, 2, 3, 4, 6, 0x30
+EMAIL, DNS_NAME, URI, IP_ADDRESS = 0x81, 0x82, 0x86, 0x87
+"""Tags of the kinds of names that Go knows."""
+
+KEY_USAGE: Final = "2.5.29.15"
+ALT_NAMES: Final = "2.5.29.17"
+BASIC_CONSTRAINTS: Final = "2.5.29.19"
+NAME_CONSTRAINTS: Final = "2.5.29.30"
+EXTENDED_KEY_USAGE: Final = "2.5.29.37"
+
+_VERSION, _EXTENSIONS, _UTC_TIME = 0xA0, 0xA3, 0x17
+_LONG_FORM: Final = 0x80
+_MAX_OID_BYTES: Final = 128
+_CHARSETS: Final = {0x14: "latin-1", 0x1E: "utf-16-be"}
+_NAME_ATTRIBUTES: Final = {
+    "2.5.4.3": "CN",
+    "2.5.4.6": "C",
+    "2.5.4.7": "L",
+    "2.5.4.8": "ST",
+    "2.5.4.10": "O",
+    "2.5.4.11": "OU",
+}
+
+
+class Element(NamedTuple):
+    """A value of ASN.1, with its tag."""
+
+    tag: int
+    value: bytes
+
+    def encode(self) -> bytes:
+        size = len(self.value)
+        if size < _LONG_FORM:
+            return bytes((self.tag, size)) + self.value
+        length = size.to_bytes((size.bit_length() + 7) // 8)
+        return bytes((self.tag, _LONG_FORM | len(length))) + length + self.value
+
+
+def split(data: bytes) -> list[Element]:
+    """Return the elements that follow each other in `data`. Raises ValueError."""
+    elements, end = [], 0
+    while end < len(data):
+        tag, size = data[end : end + 2]
+        start = end + 2
+        if size & _LONG_FORM:
+            start += size ^ _LONG_FORM
+            size = int.from_bytes(data[end + 2 : start])
+            if size < _LONG_FORM or not data[end + 2]:
+                raise ValueError("a length is not in its shortest form")
+        end = start + size
+        if end > len(data):
+            raise ValueError("it is truncated")
+        elements.append(Element(tag, data[start:end]))
+    return elements
+
+
+def sequence(data: bytes) -> list[Element]:
+    """Return the members of the SEQUENCE that `data` is. Raises ValueError."""
+    ((tag, value),) = split(data)
+    if tag != SEQUENCE:
+        raise ValueError("a SEQUENCE is expected")
+    return split(value)
+
+
+def dotted(oid: Element) -> str:
+    """Return an object identifier as text. Raises ValueError."""
+    if oid.tag != OID or len(oid.value) > _MAX_OID_BYTES:
+        raise ValueError("an OBJECT IDENTIFIER is expected")
+    arcs, arc = [], 0
+    for byte in oid.value:
+        arc = arc << 7 | byte & 0x7F
+        if not byte & 0x80:
+            arcs.append(arc)
+            arc = 0
+    both, *rest = arcs
+    first = min(both // 40, 2)
+    return ".".join(map(str, (first, both - 40 * first, *rest)))
+
+
+class Extension(NamedTuple):
+    """An extension of a certificate, not decoded."""
+
+    is_critical: bool
+    value: bytes
+
+
+class Cert:
+    """A certificate. Nothing in it has been verified.
+
+    Raises:
+        ValueError: it is malformed.
+    """
+
+    def __init__(self, der: bytes) -> None:
+        self.der = der
+        signed, algorithm, signature = sequence(der)
+        if signature.tag != BIT_STRING or signature.value[:1] != b"\0":
+            raise ValueError("its signature is no string of whole bytes")
+        self.signed, self.signature = signed.encode(), signature.value[1:]
+        fields = sequence(self.signed)
+        self.version = 1
+        if fields and fields[0].tag == _VERSION:
+            (version,) = split(fields.pop(0).value)
+            self.version += int.from_bytes(version.value)
+        serial, inner_algorithm, issuer, validity, subject, key, *optional = fields
+        if algorithm != inner_algorithm:
+            raise ValueError("it names two signature algorithms")
+        self.serial = int.from_bytes(serial.value, signed=True)
+        if self.serial < 0:
+            raise ValueError("its serial number is negative")
+        oid, *parameters = split(algorithm.value)
+        self.algorithm, self.algorithm_parameters = dotted(oid), parameters
+        self.issuer, self.subject, self.public_key = issuer.value, subject.value, key.encode()
+        self.valid_from, self.valid_until = map(_time, split(validity.value))
+        self.common_name = dict(_attributes(self.subject)).get("CN", "")  # the last, as in Go
+        self.extensions: dict[str, Extension] = {}
+        for field in optional:
+            if field.tag == _EXTENSIONS and self.version >= 3:
+                self._read_extensions(field.value)
+        self._decode_extensions()
+
+    def _read_extensions(self, data: bytes) -> None:
+        for extension in sequence(data):
+            oid, *critical, value = split(extension.value)
+            if (name := dotted(oid)) in self.extensions:
+                raise ValueError(f"it has the extension {name} twice")
+            self.extensions[name] = Extension(any(map(_is_true, critical)), value.value)
+
+    def _decode_extensions(self) -> None:
+        names = self.members(ALT_NAMES)
+        self.dns_names = tuple(value.decode("ascii") for tag, value in names if tag == DNS_NAME)
+        self.addresses = tuple(str(ip_address(value)) for tag, value in names if tag == IP_ADDRESS)
+        self.extended_usages = tuple(map(dotted, self.members(EXTENDED_KEY_USAGE)))
+        constraints = self.members(BASIC_CONSTRAINTS)
+        self.is_ca = any(map(_is_true, constraints))
+        lengths = [int.from_bytes(value) for tag, value in constraints if tag == INTEGER]
+        self.path_length = lengths[0] if lengths else None
+
+    def members(self, oid: str) -> list[Element]:
+        """Return the members of an extension that is a SEQUENCE; none if it is absent."""
+        extension = self.extensions.get(oid)
+        return sequence(extension.value) if extension else []
+
+
+def name_text(name: bytes) -> str:
+    """Return the common name of a subject or issuer, or all of it if it has none."""
+    try:
+        attributes = _attributes(name)
+    except ValueError:
+        return name.hex()
+    return dict(attributes).get("CN") or ",".join(map("=".join, reversed(attributes)))
+
+
+def _attributes(name: bytes) -> list[tuple[str, str]]:
+    pairs = (split(pair.value) for part in split(name) for pair in split(part.value))
+    return [
+        (_NAME_ATTRIBUTES.get(key := dotted(oid), key), value.decode(_CHARSETS.get(tag, "utf-8")))
+        for oid, (tag, value) in pairs
+    ]
+
+
+def _is_true(element: Element) -> bool:
+    return element.tag == BOOLEAN and any(element.value)
+
+
+def _time(element: Element) -> datetime:
+    text = element.value.decode("ascii")
+    if element.tag == _UTC_TIME:
+        text = ("19" if text >= "5" else "20") + text
+    time = datetime.fromisoformat(f"{text[:8]}T{text[8:]}")
+    if time.tzinfo is None:
+        raise ValueError("a time has no zone")
+    return time.replace(tzinfo=UTC) if time.year in {1, 9999} else time.astimezone(UTC)

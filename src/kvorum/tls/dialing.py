@@ -1,0 +1,70 @@
+"""The client's side of a TLS handshake, on the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, cast
+
+from kvorum.tls.connection import TlsConnection
+
+if TYPE_CHECKING:
+    from kvorum.tls.session import Session
+
+
+class _Handshake(asyncio.Protocol):
+    """Gives the transport to a `TlsConnection` when the handshake is over."""
+
+    def __init__(self, session: Session, inner: asyncio.Protocol) -> None:
+        self._session = session
+        self._inner = inner
+        self.outcome: asyncio.Future[TlsConnection | OSError] = asyncio.Future()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast("asyncio.Transport", transport)
+        self.data_received(b"")
+
+    def data_received(self, data: bytes) -> None:
+        if self.outcome.done():
+            return
+        try:
+            is_over = self._session.handshake(data)
+        except OSError as error:
+            self.outcome.set_result(OSError(*error.args))  # its traceback would be a cycle
+            return
+        finally:
+            self._socket.write(self._session.take_output())
+        if is_over:
+            connection = TlsConnection(self._session, self._inner)
+            self._socket.set_protocol(connection)
+            connection.connection_made(self._socket)
+            self.outcome.set_result(connection)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if not self.outcome.done():
+            self.outcome.set_result(exc if isinstance(exc, OSError) else OSError("EOF"))
+
+
+async def open_streams(
+    connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]],
+    session: Session,
+    limit: int,
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """As `asyncio.open_connection`. `connect` is `loop.create_connection` with its address bound.
+
+    Raises:
+        OSError
+    """
+    reader = asyncio.StreamReader(limit)
+    protocol = asyncio.StreamReaderProtocol(reader)
+    handshake = _Handshake(session, protocol)
+    transport, _ = await connect(lambda: handshake)
+    try:
+        outcome = await handshake.outcome
+    except BaseException:
+        transport.abort()
+        raise
+    if isinstance(outcome, OSError):
+        transport.close()  # after the alert
+        raise OSError(*outcome.args)
+    return reader, asyncio.StreamWriter(outcome, protocol, reader, asyncio.get_running_loop())

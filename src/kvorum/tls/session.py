@@ -1,0 +1,201 @@
+"""One side of a TLS connection, without I/O: bytes in, bytes out.
+
+On pyOpenSSL, because the `ssl` module cannot ask a client for a certificate and leave the verdict
+to us. Records bypass pyOpenSSL's methods, which make a small message take nearly three times
+as long, and go to the OpenSSL functions behind them. No other module uses its private names.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+from OpenSSL import SSL, crypto
+from OpenSSL._util import exception_from_error_queue, ffi, lib
+
+from kvorum.tls.alerts import RejectedError, encrypted_record, failure_text, plain_record
+from kvorum.tls.names import Holder, canonical_address
+
+_BUFFER_BYTES: Final = 256 * 1024
+_ALERT_SECRETS: Final = (b"CLIENT_HANDSHAKE_TRAFFIC_SECRET", b"SERVER_TRAFFIC_SECRET_0")
+"""What a client and a server would encrypt their next record with when they reject the other."""
+
+Admit = Callable[[Sequence[bytes], bool], Holder]
+"""Gets the other side's certificates, and whether the session is resumed. Raises RejectedError."""
+
+
+class _Scratch(threading.local):
+    def __init__(self) -> None:
+        self.pointer = ffi.new("char[]", _BUFFER_BYTES)
+        self.view = ffi.buffer(self.pointer)
+
+
+_scratch: Final = _Scratch()
+
+
+def use_chain(context: SSL.Context, chain: Sequence[bytes]) -> None:
+    """Let `context` show certificates in DER form, also those that `cryptography` cannot parse.
+
+    Raises:
+        SSL.Error, crypto.Error
+    """
+    leaf, *cas = (crypto.load_certificate(crypto.FILETYPE_ASN1, der) for der in chain)
+    if not lib.SSL_CTX_use_certificate(context._context, leaf._x509):
+        exception_from_error_queue(SSL.Error)
+    for ca in cas:
+        if not lib.SSL_CTX_add_extra_chain_cert(context._context, ca._x509):
+            exception_from_error_queue(SSL.Error)
+        lib.X509_up_ref(ca._x509)  # the context has taken over a reference
+
+
+def leave_verdict_to_sessions(context: SSL.Context, *, is_server: bool) -> None:
+    """Let OpenSSL take any certificate. Every `Session` of `context` must then have an `admit`."""
+    if is_server:
+        context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, lambda *_: True)
+    context.set_verify_depth(0)
+    wanted = _ALERT_SECRETS[is_server]
+
+    def keep_secret(connection: SSL.Connection, line: bytes) -> None:
+        if line.startswith(wanted):
+            connection.set_app_data(bytes.fromhex(line.split()[2].decode()))
+
+    context.set_keylog_callback(keep_secret)
+
+
+class Session:
+    """Call `handshake` until it returns True, then `decrypt` and `encrypt`.
+
+    Args:
+        context: certificates and limits.
+        admit: judges the other side; None: anybody will do.
+        server_name: whom a client connects to; None for a server.
+
+    Attributes:
+        holder: who the other side is, once the handshake is over.
+    """
+
+    __slots__ = ("_admit", "_alert", "_connection", "_incoming", "_outgoing", "_ssl", "holder")
+
+    def __init__(
+        self, context: SSL.Context, admit: Admit | None, server_name: str | None = None
+    ) -> None:
+        self._connection = connection = SSL.Connection(context)
+        private: Any = connection
+        self._ssl, self._incoming = private._ssl, private._into_ssl
+        self._outgoing = private._from_ssl
+        self._admit = admit
+        self._alert = b""
+        self.holder = Holder()
+        if server_name is None:
+            connection.set_accept_state()
+            return
+        connection.set_connect_state()
+        if (name := server_name.rstrip(".")) and not canonical_address(name.partition("%")[0]):
+            connection.set_tlsext_host_name(name.encode("idna"))
+
+    def handshake(self, data: bytes) -> bool:
+        """Go on with what has arrived, and return whether the handshake is over.
+
+        Send `take_output()` afterwards, also after an error: it then holds the alert.
+
+        Raises:
+            RejectedError: the other side's certificate is not accepted.
+            OSError: the handshake has failed.
+        """
+        lib.BIO_write(self._incoming, data, len(data))
+        is_over = True
+        try:
+            self._connection.do_handshake()
+        except SSL.WantReadError:
+            is_over = False
+        except SSL.Error as error:
+            raise _failure(error) from None
+        if self._admit is None:
+            return is_over
+        # In TLS 1.2 the alert has to precede our ChangeCipherSpec, which may be in the output now.
+        is_tls12 = self._connection.get_protocol_version() == SSL.TLS1_2_VERSION
+        chain = self.peer_chain() if is_over or is_tls12 else []
+        if chain or is_over:
+            try:
+                self.holder = self._admit(chain, bool(lib.SSL_session_reused(self._ssl)))
+            except RejectedError as error:
+                suite, secret = self._connection.get_cipher_name(), self._connection.get_app_data()
+                self._alert = (
+                    plain_record(error.alert)
+                    if is_tls12
+                    else encrypted_record(error.alert, suite or "", secret)
+                )
+                raise
+        if is_over:
+            self._connection.set_app_data(None)
+        return is_over
+
+    def peer_chain(self) -> list[bytes]:
+        """Return the certificates that the other side has sent, its own first, in DER form."""
+        leaf = self._connection.get_peer_certificate()
+        if leaf is None:
+            return []
+        chain = (leaf, *(self._connection.get_peer_cert_chain() or ()))
+        # A client finds the leaf in the chain too, a server does not.
+        return list(dict.fromkeys(crypto.dump_certificate(crypto.FILETYPE_ASN1, c) for c in chain))
+
+    def take_output(self) -> bytes:
+        """Return what has to be sent."""
+        if self._alert:
+            return self._alert
+        pointer, view = _scratch.pointer, _scratch.view
+        size = lib.BIO_read(self._outgoing, pointer, _BUFFER_BYTES)
+        if size < _BUFFER_BYTES:
+            return view[:size] if size > 0 else b""
+        pieces = [view[:]]
+        while (size := lib.BIO_read(self._outgoing, pointer, _BUFFER_BYTES)) > 0:
+            pieces.append(view[:size])
+        return b"".join(pieces)
+
+    def decrypt(self, data: bytes) -> tuple[bytes, bool]:
+        """Return the plaintext that `data` completes, and whether the other side has closed.
+
+        Raises:
+            OSError: a record is damaged, or is an alert.
+        """
+        ssl, pointer, view = self._ssl, _scratch.pointer, _scratch.view
+        lib.BIO_write(self._incoming, data, len(data))
+        pieces = []
+        while (size := lib.SSL_read(ssl, pointer, _BUFFER_BYTES)) > 0:
+            pieces.append(view[:size])
+        if lib.SSL_want_read(ssl):
+            return b"".join(pieces), False
+        try:
+            self._connection._raise_ssl_error(ssl, size)
+        except SSL.ZeroReturnError:
+            pass
+        except SSL.Error as error:
+            raise _failure(error) from None
+        return b"".join(pieces), True
+
+    def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        """Return the records for `data`, which is not empty.
+
+        Raises:
+            OSError: the connection has failed before.
+        """
+        source = data if type(data) is bytes else ffi.from_buffer(data)
+        if lib.SSL_write(self._ssl, source, len(source)) != len(source):
+            lib.ERR_clear_error()
+            raise OSError("tls: the connection has failed")
+        return self.take_output()
+
+    def close(self) -> bytes:
+        """Return our close_notify. That of the other side is not waited for."""
+        with suppress(SSL.Error):
+            self._connection.shutdown()
+        return self.take_output()
+
+
+def _failure(error: SSL.Error) -> OSError:
+    stack = error.args[0] if error.args else None
+    if not isinstance(stack, list) or not stack:
+        return OSError("EOF")
+    return OSError(failure_text(stack[-1][-1]))

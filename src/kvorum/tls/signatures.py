@@ -1,0 +1,88 @@
+"""The keys and signature algorithms that Go accepts in certificates.
+
+Source: Go crypto/x509, crypto/tls, crypto/rsa.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
+from cryptography.hazmat.primitives.serialization import load_der_public_key
+
+from kvorum.tls.der import Cert, dotted, sequence, split
+
+RSA_BITS_MIN: Final = 1024
+RSA_BITS_MAX: Final = 8192
+
+PublicKey: TypeAlias = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
+
+_CURVES: Final = ("secp224r1", "secp256r1", "secp384r1", "secp521r1")
+_HASHES: Final = (hashes.SHA256(), hashes.SHA384(), hashes.SHA512())
+_PKCS1: Final = {f"1.2.840.113549.1.1.{11 + i}": digest for i, digest in enumerate(_HASHES)}
+_ECDSA: Final = {f"1.2.840.10045.4.3.{2 + i}": digest for i, digest in enumerate(_HASHES)}
+_PSS_HASHES: Final = {f"2.16.840.1.101.3.4.2.{1 + i}": digest for i, digest in enumerate(_HASHES)}
+_PSS: Final = "1.2.840.113549.1.1.10"
+_ED25519: Final = "1.3.101.112"
+_BROKEN: Final = {
+    "1.2.840.113549.1.1.4": "md5",
+    "1.2.840.113549.1.1.5": "sha1",
+    "1.2.840.10045.4.1": "sha1",
+}
+_OTHER_KEY: Final = "use an RSA, ECDSA (P-256, P-384, P-521) or Ed25519 key"
+
+
+def public_key(cert: Cert, *, signs_handshakes: bool = False) -> PublicKey:
+    """Return the key of a certificate.
+
+    Raises:
+        ValueError: Go would not use it; the text says why.
+    """
+    try:
+        key = load_der_public_key(cert.public_key)
+        kind, *_ = split(sequence(cert.public_key)[0].value)
+    except (ValueError, UnsupportedAlgorithm):
+        raise ValueError(f"its key is malformed or of an unknown type: {_OTHER_KEY}") from None
+    if not isinstance(key, PublicKey) or dotted(kind) == _PSS:
+        raise ValueError(f"its key is of a type that etcd refuses: {_OTHER_KEY}")
+    if isinstance(key, rsa.RSAPublicKey):
+        if key.key_size < RSA_BITS_MIN:
+            raise ValueError(f"its key has {key.key_size} bits, which is refused as too short")
+        if signs_handshakes and key.key_size > RSA_BITS_MAX:
+            raise ValueError(f"its key has {key.key_size} bits, which is refused as too long")
+    curves = _CURVES[1:] if signs_handshakes else _CURVES
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name not in curves:
+        raise ValueError(f"its key is on the curve {key.curve.name}: {_OTHER_KEY}")
+    return key
+
+
+def algorithm_problem(cert: Cert) -> str:
+    """Return why no CA's signature on `cert` counts; empty if one can."""
+    if cert.algorithm in _BROKEN:
+        return f"it is signed with {_BROKEN[cert.algorithm]}, which is broken and refused"
+    if cert.algorithm not in {*_PKCS1, *_ECDSA, _PSS, _ED25519}:
+        return f"it is signed with the algorithm {cert.algorithm}, which etcd refuses"
+    return ""
+
+
+def has_signed(ca: Cert, cert: Cert) -> bool:
+    """Whether the key of `ca` made the signature of `cert`."""
+    try:
+        key = public_key(ca)
+        if isinstance(key, ec.EllipticCurvePublicKey):
+            key.verify(cert.signature, cert.signed, ec.ECDSA(_ECDSA[cert.algorithm]))
+        elif isinstance(key, ed25519.Ed25519PublicKey):
+            key.verify(cert.signature, cert.signed)
+            return cert.algorithm == _ED25519
+        elif cert.algorithm == _PSS:
+            hash_field = split(cert.algorithm_parameters[0].value)[0]
+            digest = _PSS_HASHES[dotted(sequence(hash_field.value)[0])]
+            pss = padding.PSS(padding.MGF1(digest), digest.digest_size)
+            key.verify(cert.signature, cert.signed, pss, digest)
+        else:
+            key.verify(cert.signature, cert.signed, padding.PKCS1v15(), _PKCS1[cert.algorithm])
+    except (ValueError, LookupError, InvalidSignature):
+        return False
+    return True
