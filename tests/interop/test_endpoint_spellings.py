@@ -13,9 +13,17 @@ from tests.seeds import seeds
 from tests.servers import start_server
 from tests.stock import require_stock
 
-SCHEMES = ("", "", "", "http://", "http://", "HTTP://", "Http://", "http://user:word@", "http://@")
+SCHEMES = (" ", "", "", "http://", "http://", "HTTP://", "Http://", "http://user:word@", "http://@")
 HOSTS = ("", "127.0.0.1", "[127.0.0.1]", "localhost", "LOCALHOST", "[localhost]", "[]", "0.0.0.0")
-ODD_HOSTS = ("[::ffff:127.0.0.1]", "[127.0.0.1", "127.0.0.1]", "[[127.0.0.1]]", "::", "127.0.0.1:")
+ODD_HOSTS = (
+    "[::]",
+    "[::ffff:127.0.0.1]",
+    "[127.0.0.1",
+    "127.0.0.1]",
+    "[[127.0.0.1]]",
+    "::",
+    "127.0.0.1:",
+)
 PORTS = ("{}", "{}", "{}", "0{}", "+{}", "-{}", "{}0000")
 TAILS = ("", "", "", "", "/", "/v3", "?a=b", "#c")
 

@@ -62,7 +62,8 @@ _PORT_MAX = 65_535
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """Read one endpoint as a user writes it."""
+    """Read one endpoint as a user writes it; spaces around it, as behind a comma, do not count."""
+    text = text.strip()
     scheme, _, rest = text.partition(":")
     if rest.startswith("//") and scheme.lower() in _WEB_SCHEMES:
         authority = re.split(r"[/?#]", rest[2:], maxsplit=1)[0]
@@ -117,7 +118,10 @@ def _host(host: str) -> str:
     address, _, zone = host.partition("%")
     if ":" in address and _ZONE.fullmatch(zone):
         with suppress(ValueError):
-            return str(IPv6Address(address).ipv4_mapped or f"[{host}]")
+            parsed = IPv6Address(address)
+            if parsed.is_unspecified:  # Go tries both families
+                return "localhost"
+            return str(parsed.ipv4_mapped or f"[{host}]")
     if host and not _HOST_NAME.fullmatch(host):
         raise ConfigError(f"lookup {host}: no such host")
     return host or "127.0.0.1"

@@ -23,6 +23,7 @@ from tests.seeds import seeds
         (":2379", "127.0.0.1:2379", TlsUse.IF_CONFIGURED),
         ("HTTP://user:word@[127.0.0.1]:02379", "127.0.0.1:2379", TlsUse.NEVER),
         ("http://[fe80::1%25lo]:2379", "[fe80::1%lo]:2379", TlsUse.NEVER),
+        ("[::]:2379", "localhost:2379", TlsUse.IF_CONFIGURED),
         ("dns:2379", "dns:///dns:2379", TlsUse.IF_CONFIGURED),
         ("unix:etcd.sock", "unix:etcd.sock", TlsUse.IF_CONFIGURED),
         ("unixs:///run/etcd.sock", "unix:/run/etcd.sock", TlsUse.ALWAYS),
