@@ -70,6 +70,11 @@ def test_member_serves_with_empty_and_zero_values() -> None:
         assert etcdctl(server, "--user=root:word", "put", "a", "1") == "OK\n"
 
 
+def test_member_serves_with_a_request_limit_above_the_largest_http2_window() -> None:
+    with start_server(extra_flags=[f"--max-request-bytes={8 << 30}"]) as server:
+        assert etcdctl(server, "put", "a", "1") == "OK\n"
+
+
 def test_member_of_another_cluster_logs_the_mismatch() -> None:
     ports = [free_port(), free_port()]
     both = "--initial-cluster=" + ",".join(f"m{n}=http://127.0.0.1:{ports[n]}" for n in (0, 1))

@@ -30,7 +30,7 @@ from kvorum.rpc.http.messages import HttpApp
 from kvorum.rpc.http.on_http2 import PlainRequest
 from kvorum.rpc.http2.connection import Connection
 from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import PREFACE, Limits
+from kvorum.rpc.http2.frames import PREFACE, WINDOW_MAX, Limits
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.pings import PROBE_ANSWER_S, KeepAlive, PingPolicy
 from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
@@ -186,7 +186,9 @@ def client_limits(config: RpcConfig) -> Limits:
     """Bounds of a client's connection with calls of gRPC."""
     return Limits(
         concurrent_streams=config.max_concurrent_streams,
-        stream_window=max(STREAM_WINDOW_MIN, config.message_bytes_max + HEAD_BYTES),
+        stream_window=min(
+            WINDOW_MAX, max(STREAM_WINDOW_MIN, config.message_bytes_max + HEAD_BYTES)
+        ),
     )
 
 
