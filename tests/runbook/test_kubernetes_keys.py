@@ -12,7 +12,7 @@ import pytest
 
 from kvorum.ops.keys.kubernetes import decode, object_folder, shown_document
 from tests.robustness.calls import Calls
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
 from tests.servers import start_server
 
 POD = (
@@ -55,7 +55,7 @@ def test_a_key_tells_resource_and_namespace(key: str, folder: str) -> None:
     assert object_folder(key.encode(), 2).decode() == folder
 
 
-def test_an_object_tells_its_metadata_and_the_rest_by_number() -> None:
+def test_an_object_is_decoded_with_its_field_names() -> None:
     found = decode(value(POD))
     assert (found["apiVersion"], found["kind"]) == ("v1", "Pod")
     assert found["metadata"] == {
@@ -70,12 +70,16 @@ def test_an_object_tells_its_metadata_and_the_rest_by_number() -> None:
                 "operation": "Update",
                 "apiVersion": "v1",
                 "time": "2026-12-17T09:30:00Z",
+                "fieldsType": "FieldsV1",
             }
         ],
     }
-    container = found["fields"]["2"]["2"]
-    assert container["2"] == "nginx:1.27"
-    assert container["3"] == ["sh", "-c", "set -e\nexec nginx"]
+    container = found["spec"]["containers"][0]
+    assert container["image"] == "nginx:1.27"
+    assert container["command"] == ["sh", "-c", "set -e\nexec nginx"]
+    unknown_kind = decode(value(POD).replace(b"\x03Pod", b"\x03Pea"))
+    assert unknown_kind["metadata"] == found["metadata"]
+    assert unknown_kind["fields"]["2"]["2"]["2"] == "nginx:1.27"
     assert decode(value(CONFIG))["data"] == {"app.ini": "a=1\nb=2\n"}
     assert decode(CUSTOM.encode())["kind"] == "Tab"
     assert decode(ENCRYPTED) == {"encrypted": "aescbc v1 key1"}
@@ -120,7 +124,7 @@ def test_objects_are_shown_by_resource_and_by_what_has_changed() -> None:
             "secrets/default/": 1,
         }
         pod = kvorum("keys", "history", "/registry/pods/default/web0", *at).stdout
-        assert r'+ fields.2.2.3[2]: "set -e\nexec nginx"' in pod
+        assert r'+ spec.containers[0].command[2]: "set -e\nexec nginx"' in pod
         diff = kvorum("keys", "diff", "/registry/", f"--from-revision={first}", *at).stdout
         assert diff.splitlines() == [
             "~ /registry/configmaps/default/settings  v1 ConfigMap",
@@ -140,3 +144,11 @@ def test_objects_are_shown_by_resource_and_by_what_has_changed() -> None:
         assert "+ metadata.labels.app: web" in kvorum(*words).stdout
         assert "hunter" not in kvorum(*words, "--output=json").stdout
         assert "- data.password: hunter2" in kvorum(*words, "--show-secrets").stdout
+        hidden = kvorum(*words, "--output=yaml")
+        assert (hidden.returncode, hidden.stdout) == (FAILED, "")
+        assert "see --show-secrets" in hidden.stderr
+        assert (
+            "  password: aHVudGVyMw==\n" in kvorum(*words, "--output=yaml", "--show-secrets").stdout
+        )
+        assert kvorum(*words[:-1], "--output=yaml").returncode == WRONG_USE
+        assert kvorum(*words, "--to-revision=999").returncode == WRONG_USE

@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvorum.cli.kvorum.keytext import line_changes, shown
+from kvorum.cli.kvorum.operation import FORMS, OwnerT, connection_flags, say
 from kvorum.cli.shared.cobra import Call, flag
-from kvorum.cli.shared.pflag import BOOL
+from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
+from kvorum.errors import ConfigError
+from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.keys.history import History
-from kvorum.ops.keys.kubernetes import Hidden, decode, facts_of, shown_document
+from kvorum.ops.keys.kubernetes import (
+    Hidden,
+    decode,
+    facts_of,
+    has_unknown_fields,
+    manifest_of,
+    parse_object,
+    shown_document,
+)
 from kvorum.ops.keys.reading import Difference
+from kvorum.ops.outcome import OperationError
 from kvorum.proto.kv_pb2 import KeyValue
 
 VALUE_CHARS: Final = 200
@@ -21,6 +33,20 @@ kubernetes_flag = flag("kubernetes", BOOL, False, "the keys are objects of Kuber
 show_secrets_flag = flag(
     "show-secrets", BOOL, False, "with --kubernetes: show the data of secrets too"
 )
+
+
+def connection_flags_with_yaml(owner: OwnerT) -> OwnerT:
+    """Decorator: `connection_flags`, whose --output may be yaml too."""
+    flags = vars(connection_flags(owner))["flags"]
+    flags[:] = [one for one in flags if one.name != "output"]
+    text = "output: text, json; with --kubernetes also yaml, for `kubectl apply`"
+    return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(owner)
+
+
+def wants_yaml(call: Call) -> bool:
+    if call.text("output") == "yaml" and not call.on("kubernetes"):
+        raise ConfigError("--output=yaml needs --kubernetes")
+    return call.text("output") == "yaml"
 
 
 class ObjectText:
@@ -54,6 +80,31 @@ class ObjectText:
             before = one.value
         return "\n".join(lines)
 
+    def manifests(self, values: Iterable[KeyValue]) -> str:
+        """Objects as YAML documents for `kubectl apply`. What is left out is reported.
+
+        Raises:
+            OperationError: all are left out.
+        """
+        documents, left_out = [], 0
+        for stored in values:
+            title = f"{shown(stored.key)}, revision {stored.mod_revision}"
+            document = parse_object(stored.value)
+            if document is None:
+                problem = "it is encrypted, or no object"
+            elif has_unknown_fields(document):
+                problem = "it has fields that this release of Kvorum does not know"
+            elif document["kind"] == "Secret" and not self._secrets:
+                problem = "it is a secret; see --show-secrets"
+            else:
+                documents.append(f"---\n# {title}\n{as_yaml(manifest_of(document))}")
+                continue
+            say(f"left out: {title}: {problem}")
+            left_out += 1
+        if left_out and not documents:
+            raise OperationError("there is no object to print")
+        return "".join(documents) or "# no objects"
+
     def document_of(self, one: KeyValue | None) -> dict[str, object] | None:
         """A key for a program, with the object in place of the bytes."""
         if one is None:
@@ -68,11 +119,14 @@ class ObjectText:
         }
 
     def _changes(self, before: bytes, after: bytes) -> Iterator[str]:
-        old = dict(facts_of(decode(before))) if before else {}
-        new = dict(facts_of(decode(after)))
+        documents = decode(before) if before else {}, decode(after)
+        old_writers, new_writers = map(_pop_managed_fields, documents)
+        if writers := {str(one.get("manager")) for one in new_writers if one not in old_writers}:
+            yield f"    written by {_one_line(', '.join(sorted(writers)))}"
+        old, new = (dict(facts_of(document)) if document else {} for document in documents)
         for path in {**old, **new}:
             one, other = old.get(path), new.get(path)
-            if one == other:
+            if one == other and (path in old) == (path in new):
                 continue
             texts = self._text(one), self._text(other)
             lines = line_changes(*texts) if path in old and path in new else []
@@ -88,6 +142,13 @@ class ObjectText:
         if isinstance(value, Hidden):
             return str(value.value) if self._secrets else repr(value)
         return value if isinstance(value, str) else json.dumps(value)
+
+
+def _pop_managed_fields(document: dict[str, Any]) -> list[dict[str, Any]]:
+    """The entries change places at each write, and would bury the real differences."""
+    metadata = document.get("metadata")
+    entries = metadata.pop("managedFields", None) if isinstance(metadata, dict) else None
+    return [one for one in entries if isinstance(one, dict)] if isinstance(entries, list) else []
 
 
 def _title(document: dict[str, Any]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -14,6 +15,12 @@ JOB_DEADLINE_S = 3 * 3600
 """No job starts while the one before runs, so one that hangs must be ended."""
 SCRATCH = "/tmp"
 
+_NO_STRING_IN_GO = re.compile(
+    r"[yYnN]|[-+]?_*(0_*[xXoObB][-+\w]+|(\d[\d_]*+\.?|\.)[\d_]*+([eE][-+_\d]+)?|\.(inf|Inf|INF))"
+    r"|\d{4}-\d\d?-\d\d?([Tt ].*)?"
+)
+"""Go's YAML reads these as booleans, numbers or times. PyYAML would not quote them."""
+
 Document = dict[str, object]
 
 
@@ -21,7 +28,13 @@ def as_yaml(document: Document) -> str:
     """A document as `kubectl apply` and the kubelet read it."""
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
-    return str(yaml.safe_dump(document, sort_keys=False, width=1_000))
+    class Dumper(yaml.SafeDumper):
+        def represent_str(self, data: str) -> yaml.ScalarNode:
+            style = "|" if "\n" in data else "'" if _NO_STRING_IN_GO.fullmatch(data) else None
+            return self.represent_scalar("tag:yaml.org,2002:str", data, style)
+
+    Dumper.add_representer(str, Dumper.represent_str)
+    return str(yaml.dump(document, Dumper=Dumper, sort_keys=False, width=1_000))
 
 
 @dataclass(frozen=True)

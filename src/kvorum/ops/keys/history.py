@@ -6,6 +6,7 @@ from collections import deque
 from dataclasses import dataclass
 
 from kvorum.client import Client
+from kvorum.errors import CompactedError, ConfigError, FutureRevisionError
 from kvorum.ops.keys.reading import changes, oldest_revision
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
@@ -22,15 +23,21 @@ class History:
     """What was before is compacted away."""
 
 
-async def history_of(client: Client, key: bytes, limit: int) -> History:
-    """The last `limit` versions of a key.
+async def history_of(client: Client, key: bytes, limit: int, until: int = 0) -> History:
+    """The last `limit` versions of a key, up to the revision `until`; 0: up to now.
 
     Raises:
+        ConfigError: `until` is compacted, or in the future.
         CompactedError: a compaction came in between.
     """
     keys = (key, b"")
-    now = await client.kv.get(*keys, keys_only=True)
-    last = now.kvs[0].mod_revision if now.kvs else now.header.revision
+    try:
+        now = await client.kv.get(*keys, revision=until, keys_only=True)
+    except CompactedError:
+        raise ConfigError(f"revision {until} is compacted away") from None
+    except FutureRevisionError:
+        raise ConfigError(f"there is no revision {until} yet") from None
+    last = now.kvs[0].mod_revision if now.kvs else until or now.header.revision
     oldest = await oldest_revision(client, keys)
     first = await client.kv.get(*keys, revision=oldest)
     newest: deque[KeyValue] = deque(first.kvs, maxlen=limit)

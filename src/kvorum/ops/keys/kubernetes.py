@@ -1,31 +1,23 @@
-"""Keys and values of Kubernetes, for people: which object it is, and what stands in it.
+"""Keys and values of Kubernetes: which object it is, and what it contains.
 
-Every object tells its kind and its metadata. Of secrets and config maps the rest is known by name
-too; of other kinds by the numbers of the fields, for their definitions fill megabytes.
-
-Source: docs/facts/kubernetes.md, "Keys" and "Values".
+Source: docs/facts/kubernetes.md, "Keys", "Values" and "Deletion".
 """
 
 from __future__ import annotations
 
 import base64
+import copy
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any, Final
 
-from google.protobuf.empty_pb2 import Empty
-from google.protobuf.message import DecodeError, Message
-from google.protobuf.unknown_fields import UnknownFieldSet
+from kvorum.ops.keys.kubernetes_schema import MAGIC, UnknownFields, as_text, decode_object, to_json
 
-from kvorum.proto.kubernetes_pb2 import AnyObject, ConfigMap, Secret, Time, Unknown
-
-PROTOBUF: Final = b"k8s\0"
 ENCRYPTED: Final = b"k8s:enc:"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-DEPTH_MAX: Final = 50
-"""So many messages in each other are looked into."""
+DEPTH_MAX: Final = 100
+"""Of an object: the functions here are recursive."""
 
 _RENAMED: Final = {
     b"services/specs/": b"services/",
@@ -33,10 +25,22 @@ _RENAMED: Final = {
     b"minions/": b"nodes/",
     b"controllers/": b"replicationcontrollers/",
 }
-_KNOWN: Final[dict[tuple[str, str], type[Secret | ConfigMap]]] = {
-    ("v1", "Secret"): Secret,
-    ("v1", "ConfigMap"): ConfigMap,
-}
+_SET_BY_SERVER: Final = (
+    "creationTimestamp",
+    "generation",
+    "managedFields",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+)
+_DELETION_FINALIZERS: Final = (
+    "foregroundDeletion",
+    "orphan",
+    "customresourcecleanup.apiextensions.k8s.io",
+)
+_NOT_SERVED: Final = ("apiextensions.k8s.io/v1beta1", "apiregistration.k8s.io/v1beta1")
+"""The API server stores these versions, and accepts only v1."""
+_JOB_UID_LABELS: Final = ("controller-uid", "batch.kubernetes.io/controller-uid")
 _SECRET_FIELDS: Final = ("data", "stringData")
 
 
@@ -81,25 +85,34 @@ def object_folder(key: bytes, depth: int) -> bytes:
 # Values.
 
 
+def parse_object(value: bytes) -> dict[str, Any] | None:
+    """Return the object in a value, secrets included; None: it is encrypted, or no object."""
+    document = _parse(value)
+    is_object = document and "kind" in document and isinstance(document.get("metadata"), dict)
+    return document if is_object else None
+
+
 def decode(value: bytes) -> dict[str, Any]:
     """What is known of a value. It may be shown as it is: what is secret is `Hidden`."""
-    if value.startswith(PROTOBUF):
-        try:
-            return _decode_message(value.removeprefix(PROTOBUF))
-        except DecodeError:
-            return {"unreadable": f"{len(value)} bytes"}
+    document = _parse(value)
+    if document is not None:
+        return _without_secrets(_bytes_as_text(document))
     if value.startswith(ENCRYPTED):
         provider, version, key = (value.split(b":", 5) + [b""] * 3)[2:5]
         return {"encrypted": b" ".join((provider, version, key)).decode(errors="replace")}
+    if value.startswith((MAGIC, b"{")):
+        return {"unreadable": f"{len(value)} bytes"}
+    return {"value": _bytes_as_text(value)}
+
+
+def _parse(value: bytes) -> dict[str, Any] | None:
     try:
-        found = json.loads(value)
+        document = decode_object(value) if value.startswith(MAGIC) else json.loads(value)
     except (ValueError, RecursionError):
-        found = None
-    if isinstance(found, dict):
-        if _is_too_deep(found, DEPTH_MAX * 2):
-            return {"unreadable": f"{len(value)} bytes"}
-        return _without_secrets(found)
-    return {"value": _text_or_size(value)}
+        return None
+    return (
+        document if isinstance(document, dict) and not _is_too_deep(document, DEPTH_MAX) else None
+    )
 
 
 def _is_too_deep(value: Any, depth: int) -> bool:
@@ -108,19 +121,6 @@ def _is_too_deep(value: Any, depth: int) -> bool:
         return False
     children = value.values() if isinstance(value, dict) else value
     return depth == 0 or any(_is_too_deep(one, depth - 1) for one in children)
-
-
-def _decode_message(data: bytes) -> dict[str, Any]:
-    outer = Unknown.FromString(data)
-    version, kind = outer.typeMeta.apiVersion, outer.typeMeta.kind
-    known = _KNOWN.get((version, kind))
-    document: dict[str, Any] = {"apiVersion": version, "kind": kind}
-    document |= _named((known or AnyObject).FromString(outer.raw))
-    if known is None:
-        fields = _numbered(outer.raw, DEPTH_MAX) or {}
-        fields.pop("1", None)
-        document["fields"] = fields
-    return _without_secrets(document)
 
 
 def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
@@ -141,78 +141,113 @@ def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
     return document
 
 
-def _named(message: Message) -> dict[str, Any]:
-    """The fields of a message that we know."""
-    return {field.name: _plain(value) for field, value in message.ListFields()}
+def _bytes_as_text(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _bytes_as_text(child) for name, child in value.items()}
+    if isinstance(value, list):
+        return [_bytes_as_text(child) for child in value]
+    if not isinstance(value, bytes):
+        return value
+    text = as_text(value)
+    return f"({len(value)} bytes) {base64.b64encode(value).decode()}" if text is None else text
 
 
-def _plain(value: Any) -> Any:
-    if isinstance(value, Time):
-        return _moment(value.seconds)
-    if isinstance(value, Message):
-        return _named(value)
-    if isinstance(value, bytes):
-        return _text_or_size(value)
-    if isinstance(value, Mapping):
-        return {key: _plain(one) for key, one in sorted(value.items())}
-    return value if isinstance(value, str | int) else [_plain(one) for one in value]
+def has_unknown_fields(value: Any) -> bool:
+    """Whether an object from `parse_object` has fields that are known by number only."""
+    if isinstance(value, dict):
+        return isinstance(value, UnknownFields) or any(map(has_unknown_fields, value.values()))
+    return isinstance(value, list) and any(map(has_unknown_fields, value))
 
 
-def _moment(seconds: int) -> str:
-    try:
-        return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    except (ValueError, OverflowError, OSError):
-        return str(seconds)
+# Edits of an object from `parse_object`.
 
 
-def _numbered(data: bytes, depth: int) -> dict[str, Any] | None:
-    """The fields of a message that we do not know, by their numbers; None: it is no message."""
-    try:
-        message = Empty.FromString(data)
-    except DecodeError:
-        return None
-    found: dict[str, Any] = {}
-    fields: Any = UnknownFieldSet(message)  # it can be iterated, which its types do not say
-    for field in fields:
-        found.setdefault(str(field.field_number), []).append(_guessed(field.data, depth))
-    # Kubernetes writes down what is zero or empty, too.
-    return {
-        number: one[0] if len(one) == 1 else one
-        for number, one in found.items()
-        if one not in ([0], [""])
-    }
+def is_terminating(document: dict[str, Any] | None) -> bool:
+    return bool(document and document["metadata"].get("deletionTimestamp"))
 
 
-def _guessed(data: Any, depth: int) -> Any:
-    """A text, a message or other bytes: that is not told. Numbers are what they are."""
-    if not isinstance(data, bytes):
-        return data if isinstance(data, int) else "(a group)"
-    text = _text_of(data)
-    # Most messages begin with field 1, whose mark is a line break.
-    if text is not None and (text.isprintable() or not text.startswith("\n")):
-        return text
-    inner = _numbered(data, depth - 1) if depth else None
-    return _text_or_size(data) if inner is None else inner
+def remove_deletion_mark(document: dict[str, Any]) -> None:
+    """Remove what the API server adds to an object when its deletion begins."""
+    if not is_terminating(document):
+        return
+    metadata = document["metadata"]
+    _drop(metadata, "deletionTimestamp", "deletionGracePeriodSeconds")
+    if isinstance(finalizers := metadata.get("finalizers"), list):
+        metadata["finalizers"] = [name for name in finalizers if name not in _DELETION_FINALIZERS]
+    if _is_kind(document, "v1", "Namespace"):
+        document |= {"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}}
+    elif _is_kind(document, "apiextensions.k8s.io/", "CustomResourceDefinition"):
+        _drop(document.get("status"), "conditions")  # `Terminating`; its controllers set the others
 
 
-def _text_of(data: bytes) -> str | None:
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return None
-    return text if text.replace("\n", "").replace("\t", "").isprintable() else None
+def manifest_of(document: dict[str, Any]) -> dict[str, Any]:
+    """Return an object without what the API server sets itself, and rejects in a new object."""
+    manifest: dict[str, Any] = json.loads(to_json(document))
+    remove_deletion_mark(manifest)
+    metadata, spec = manifest["metadata"], manifest.get("spec")
+    _drop(manifest, "status")
+    _drop(metadata, *_SET_BY_SERVER)
+    _drop(metadata.get("annotations"), LAST_APPLIED)
+    if _is_kind(manifest, "v1", "Pod"):
+        _drop(spec, "ephemeralContainers")
+    if _is_kind(manifest, "batch/", "Job") and not _at(spec, "manualSelector"):
+        _drop(spec, "selector")
+        _drop(metadata.get("labels"), *_JOB_UID_LABELS)
+        _drop(_at(spec, "template", "metadata", "labels"), *_JOB_UID_LABELS)
+    if manifest.get("apiVersion") in _NOT_SERVED:
+        manifest["apiVersion"] = manifest["apiVersion"].removesuffix("beta1")
+        if manifest["kind"] == "CustomResourceDefinition" and isinstance(spec, dict):
+            _convert_definition(spec)
+    manifest["metadata"] = {name: value for name, value in metadata.items() if value}
+    return manifest
 
 
-def _text_or_size(data: bytes) -> str:
-    text = _text_of(data)
-    return f"({len(data)} bytes) {base64.b64encode(data).decode()}" if text is None else text
+def _convert_definition(spec: dict[str, Any]) -> None:
+    """From v1beta1, which has at the top what all versions of the resource share, to v1."""
+    names = ("validation", "subresources", "additionalPrinterColumns", "selectableFields")
+    shared = {name: spec.pop(name) for name in names if name in spec}
+    if "validation" in shared:
+        shared["schema"] = shared.pop("validation")
+    _drop(spec, "version")
+    if spec.get("preserveUnknownFields") is False:
+        del spec["preserveUnknownFields"]
+    for version in _mappings(spec.get("versions")):
+        version.update(copy.deepcopy(shared))
+        for column in _mappings(version.get("additionalPrinterColumns")):
+            column["jsonPath"] = column.pop("JSONPath", "")
+    if _at(spec, "conversion", "webhookClientConfig"):
+        conversion = spec["conversion"]
+        conversion["webhook"] = {
+            "clientConfig": conversion.pop("webhookClientConfig"),
+            "conversionReviewVersions": conversion.pop("conversionReviewVersions", []),
+        }
+
+
+def _mappings(value: Any) -> list[dict[str, Any]]:
+    return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
+
+
+def _is_kind(document: dict[str, Any], group: str, kind: str) -> bool:
+    return document["kind"] == kind and str(document.get("apiVersion")).startswith(group)
+
+
+def _at(value: Any, *path: str) -> Any:
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
+
+
+def _drop(mapping: Any, *names: str) -> None:
+    if isinstance(mapping, dict):
+        for name in names:
+            mapping.pop(name, None)
 
 
 # Both ways to show it.
 
 
 def facts_of(document: Any, path: str = "") -> Iterator[tuple[str, Any]]:
-    """Every value in a document with its path: `metadata.labels.app`, `fields.2.1`."""
+    """Every value in a document with its path: `metadata.labels.app`, `spec.ports[0].port`."""
     if isinstance(document, dict) and document:
         for name, one in document.items():
             yield from facts_of(one, f"{path}.{name}" if path else str(name))

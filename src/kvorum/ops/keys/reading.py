@@ -32,13 +32,16 @@ Range = tuple[bytes, bytes]
 """A key and the `range_end` that goes with it; see `kvorum.proto.ranges`."""
 
 
-async def read(client: Client, keys: Range, revision: int = 0) -> AsyncGenerator[KeyValue, None]:
+async def read(
+    client: Client, keys: Range, revision: int = 0, *, keys_only: bool = False
+) -> AsyncGenerator[KeyValue, None]:
     """The keys of a range in their order.
 
     Args:
         client: of the cluster.
         keys: which ones.
         revision: as they were then. 0: as they are, each page by itself.
+        keys_only: leave the values out.
 
     Raises:
         CompactedError: the revision is gone, perhaps since the last page.
@@ -46,7 +49,7 @@ async def read(client: Client, keys: Range, revision: int = 0) -> AsyncGenerator
     key, end = keys
     count = PAGE_KEYS_FIRST
     while True:
-        page = await client.kv.get(key, end, revision=revision, limit=count)
+        page = await client.kv.get(key, end, revision=revision, limit=count, keys_only=keys_only)
         for one in page.kvs:
             yield one
         if not page.more:
@@ -58,20 +61,26 @@ async def read(client: Client, keys: Range, revision: int = 0) -> AsyncGenerator
 
 async def oldest_revision(client: Client, keys: Range) -> int:
     """The first revision that the cluster still has."""
-    try:
-        await client.kv.get(*keys, revision=FIRST_REVISION, count_only=True)
-    except CompactedError:
-        pass
-    else:
+    key = keys[0]
+    if await _has_revision(client, key, FIRST_REVISION):
         return FIRST_REVISION
-    # Only a watch tells the number.
-    async with client.watch(*keys, start_revision=FIRST_REVISION) as watcher:
-        try:
-            async for _ in watcher:
-                pass
-        except CompactedError:
-            return watcher.compact_revision
-    raise AssertionError("a watch ends only with an error")
+    # A watch would tell the number, but stock 3.2 does not cancel one whose revision is compacted.
+    compacted, kept = FIRST_REVISION, (await client.kv.get(key, count_only=True)).header.revision
+    while kept - compacted > 1:
+        middle = (compacted + kept) // 2
+        if await _has_revision(client, key, middle):
+            kept = middle
+        else:
+            compacted = middle
+    return kept
+
+
+async def _has_revision(client: Client, key: bytes, revision: int) -> bool:
+    try:
+        await client.kv.get(key, revision=revision, count_only=True)
+    except CompactedError:
+        return False
+    return True
 
 
 async def changes(

@@ -23,11 +23,12 @@ from kvorum.ops.keys.reading import (
     Range,
     changes,
     differences,
+    is_in,
     oldest_revision,
 )
 from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
-from kvorum.proto.rpc_pb2 import RequestOp, TxnRequest
+from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 
 OPS_MAX = 128
 """Of a transaction, as members have it if --max-txn-ops does not say otherwise."""
@@ -55,6 +56,7 @@ class Plan:
     """From what they are to what they will be."""
     left_out: tuple[KeyValue, ...]
     """They had a lease that has ended, and would stay for ever now."""
+    notes: tuple[str, ...] = ()
 
 
 async def plan_rollback(
@@ -82,22 +84,27 @@ async def plan_rollback(
     wanted = _Wanted(client, without_lease)
     try:
         async for one in differences(client, keys, from_revision or now, to_revision):
-            await wanted.add(one)
-        plan = wanted.plan(keys, now, count)
-        if from_revision:
-            undone = {one.key for one in plan.changes}
-            async for one in differences(client, keys, from_revision, now):
-                if one.key in undone:
-                    raise RefusedError(
-                        f"{quote(one.key)} has changed since revision {from_revision}",
-                        "Omit --from-revision to roll back all later changes too.",
-                    )
+            await wanted.add(
+                await _as_of(client, one, now, from_revision) if from_revision else one
+            )
     except CompactedError:
         raise await _compacted(client, keys, f"revision {to_revision}") from None
     except FutureRevisionError:
         future = max(to_revision, from_revision)
         raise ConfigError(f"there is no revision {future} yet; the newest is {now}") from None
-    return plan
+    return wanted.plan(keys, now, count)
+
+
+async def _as_of(client: Client, change: Difference, now: int, since: int) -> Difference:
+    """Start a change from the key as it is now, which must be as it was at `since`."""
+    current = (await client.kv.get(change.key, revision=now)).kvs
+    expected = [] if change.before is None else [(change.before.value, change.before.lease)]
+    if [(one.value, one.lease) for one in current] != expected:
+        raise RefusedError(
+            f"{quote(change.key)} has changed since revision {since}",
+            "Omit --from-revision to roll back all later changes too.",
+        )
+    return Difference(change.key, current[0] if current else None, change.after)
 
 
 async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = False) -> Plan:
@@ -126,32 +133,27 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     return wanted.plan(keys, now, count)
 
 
-async def carry_out(client: Client, plan: Plan) -> int:
+async def carry_out(client: Client, plan: Plan, *, guard_range: bool = True) -> int:
     """Change the keys, all or none; the revision that this made.
+
+    Without `guard_range`, writes to other keys of the range do no harm, if the keys to change are
+    few enough to be guarded one by one.
 
     Raises:
         RefusedError: somebody else has written to them, or the members do not take so much at once.
         OperationError: the keys were changed, but others were deleted in the same moment.
     """
-    operations = [_operation(one) for one in plan.changes]
-    if len(operations) > OPS_MAX:
-        operations = [
-            RequestOp(request_txn=TxnRequest(success=operations[at : at + NESTED_OPS_MAX]))
-            for at in range(0, len(operations), NESTED_OPS_MAX)
-        ]
+    if not guard_range and len(plan.changes) <= OPS_MAX:
+        return await _commit(client, list(map(_unchanged, plan.changes)), plan.changes)
     first, end = plan.keys
-    guard = compare_mod(first, "<", plan.revision + 1, end)
+    guards = [compare_mod(first, "<", plan.revision + 1, end)]
+    guards += [_unchanged(one) for one in plan.changes if not is_in(one.key, plan.keys)]
     # A range comparison sees only keys that exist, and a transaction cannot compare a count. So the
     # keys are counted before it, and again at its revision.
     if (await _revision_and_count(client, plan.keys))[1] != plan.count:
         raise _written_meanwhile()
-    try:
-        answer = await client.kv.txn().when(guard).then(*operations).commit()
-    except (TooManyOpsError, RequestTooLargeError) as error:
-        raise _too_much(error.message) from None
-    if not answer.succeeded:
-        raise _written_meanwhile()
-    revision, counts = answer.header.revision, counts_of(plan.changes)
+    revision = await _commit(client, guards, plan.changes)
+    counts = counts_of([one for one in plan.changes if is_in(one.key, plan.keys)])
     count = (await client.kv.get(*plan.keys, revision=revision, count_only=True)).count
     if count != plan.count + counts["created"] - counts["deleted"]:
         raise OperationError(
@@ -159,6 +161,26 @@ async def carry_out(client: Client, plan: Plan) -> int:
             "just before it. Run the command again"
         )
     return revision
+
+
+async def _commit(client: Client, guards: list[Compare], changed: Sequence[Difference]) -> int:
+    operations = [_operation(one) for one in changed]
+    if len(operations) > OPS_MAX:
+        operations = [
+            RequestOp(request_txn=TxnRequest(success=operations[at : at + NESTED_OPS_MAX]))
+            for at in range(0, len(operations), NESTED_OPS_MAX)
+        ]
+    try:
+        answer = await client.kv.txn().when(*guards).then(*operations).commit()
+    except (TooManyOpsError, RequestTooLargeError) as error:
+        raise _too_much(error.message) from None
+    if not answer.succeeded:
+        raise _written_meanwhile()
+    return answer.header.revision
+
+
+def _unchanged(change: Difference) -> Compare:
+    return compare_mod(change.key, "=", 0 if change.before is None else change.before.mod_revision)
 
 
 def _written_meanwhile() -> RefusedError:

@@ -14,7 +14,13 @@ from kvorum.cli.kvorum.keytext import (
     shortened,
     shown,
 )
-from kvorum.cli.kvorum.objecttext import ObjectText, kubernetes_flag, show_secrets_flag
+from kvorum.cli.kvorum.objecttext import (
+    ObjectText,
+    connection_flags_with_yaml,
+    kubernetes_flag,
+    show_secrets_flag,
+    wants_yaml,
+)
 from kvorum.cli.kvorum.operation import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
@@ -25,6 +31,7 @@ from kvorum.ops.keys.history import history_of
 from kvorum.ops.keys.kubernetes import object_folder
 from kvorum.ops.keys.reading import FIRST_REVISION, Difference, differences
 from kvorum.ops.keys.sizes import Folder, Usage, folder_of, tree_of, usage_by_folder
+from kvorum.ops.outcome import OperationError
 from kvorum.proto.kv_pb2 import KeyValue
 
 DIFFERENCES_MAX = 10_000
@@ -154,19 +161,32 @@ def _folder_document(folder: Folder) -> dict[str, object]:
     "history",
     "KEY",
     "Show the values that a key had, back to the last compaction",
-    "The newest is last. `etcdctl get KEY --rev=REVISION` prints a value in full.",
+    """\
+The newest is last. `etcdctl get KEY --rev=REVISION` prints a value in full.
+--output=yaml prints the newest value that an object had, as `kubectl apply` takes it.
+
+  kvorum keys history --kubernetes /registry/deployments/shop/web --to-revision=1200 --output=yaml
+""",
 )
 @flag("limit", INT64, 20, "show so many, the newest  [default: 20]")
+@flag("to-revision", INT64, 0, "leave out what came after this revision")
 @kubernetes_flag
 @show_secrets_flag
-@connection_flags
+@connection_flags_with_yaml
 def history(call: Call) -> None:
     run_operation(call, _history)
 
 
 async def _history(operation: Operation) -> None:
     key = only_word(operation.call, "which key: `kvorum keys history KEY`")
-    found = await history_of(operation.client, key, _at_least(operation.call, "limit", 1))
+    limit, until = (
+        _at_least(operation.call, "limit", 1),
+        _at_least(operation.call, "to-revision", 0),
+    )
+    if wants_yaml(operation.call):
+        await _print_manifest(operation, key, until)
+        return
+    found = await history_of(operation.client, key, limit, until)
     rows = [("REVISION", "VERSION", "LEASE", "VALUE")]
     rows += [
         (
@@ -190,12 +210,26 @@ async def _history(operation: Operation) -> None:
         "oldest_revision": found.oldest_revision,
     }
     text = objects.history(found) if objects else "\n".join(columns(rows))
-    if not found.versions:
+    if until and not found.versions:
+        text = f"there was no key {shown(key)} from revision {found.oldest_revision} to {until}"
+    elif not found.versions:
         since = found.oldest_revision
         text = f"there was no key {shown(key)} since revision {since}"
         if since == FIRST_REVISION:
             text = f"there has never been a key {shown(key)}"
     operation.result(document, text)
+
+
+async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
+    if "limit" in operation.call.flag_set.changed and operation.call.number("limit") != 1:
+        raise ConfigError("--output=yaml prints one value: choose it with --to-revision")
+    found = await history_of(operation.client, key, 2, until)  # the last may be its deletion
+    values = [one for one in found.versions if one.version]
+    if not values:
+        raise OperationError(
+            f"no value of {shown(key)} is known since revision {found.oldest_revision}"
+        )
+    operation.result({}, ObjectText(operation.call).manifests(values[-1:]))
 
 
 @command(
@@ -204,7 +238,8 @@ async def _history(operation: Operation) -> None:
     "Show how keys differ between two revisions",
     """\
 `+` is a key that came, `-` one that went, `~` one that has changed. Values of several lines are
-compared line by line.
+compared line by line. --output=yaml prints the objects that have changed or gone as they were at
+--from-revision, for `kubectl apply`.
 
   kvorum keys diff /config/ --from-revision=1200
 """,
@@ -213,14 +248,14 @@ compared line by line.
 @flag("to-revision", INT64, 0, "how they were then  [default: how they are now]")
 @kubernetes_flag
 @show_secrets_flag
-@connection_flags
+@connection_flags_with_yaml
 def diff(call: Call) -> None:
     run_operation(call, _diff)
 
 
 async def _diff(operation: Operation) -> None:
     call, client = operation.call, operation.client
-    keys = prefix_of(call)
+    keys, as_manifests = prefix_of(call), wants_yaml(call)
     before, after = _at_least(call, "from-revision", 1), _at_least(call, "to-revision", 0)
     after = after or (await client.kv.get(*keys, count_only=True)).header.revision
     found: list[Difference] = []
@@ -234,6 +269,10 @@ async def _diff(operation: Operation) -> None:
             f"revision {min(before, after)} is compacted away; "
             "`kvorum keys history KEY` tells how far back one can look"
         ) from None
+    if as_manifests:
+        values = [one.before for one in found if one.before is not None]
+        operation.result({}, ObjectText(call).manifests(values))
+        return
     tell, show = document_of, text_of
     if call.on("kubernetes"):
         objects = ObjectText(call)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from kvorum.cli.kvorum.commands.keys import text_of
 from kvorum.cli.kvorum.keytext import document_of, only_word, prefix_of, shown
 from kvorum.cli.kvorum.objecttext import ObjectText, kubernetes_flag, show_secrets_flag
@@ -14,6 +16,9 @@ from kvorum.cli.kvorum.operation import (
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
+from kvorum.golang.quote import to_bytes
+from kvorum.ops.keys.kubernetes import parse_object
+from kvorum.ops.keys.kubernetes_restore import make_lasting
 from kvorum.ops.keys.restoring import Plan, carry_out, counts_of, plan_rollback, plan_undelete
 from kvorum.ops.view import look
 from kvorum.proto.ranges import prefix_range
@@ -66,14 +71,17 @@ async def _rollback(operation: Operation) -> None:
         from_revision=from_revision,
         without_lease=call.on("without-lease"),
     )
-    await _finish(operation, plan)
+    await _finish(operation, plan, guard_range=not from_revision)
 
 
 @command(
     "undelete",
     "KEY",
     "Bring back a deleted key with its last value",
-    "One transaction does it, or nothing. What exists is not touched.",
+    """\
+One transaction does it, or nothing. What exists is not touched. With --kubernetes an object comes
+back as it was before its deletion began, with its namespace, and without owners that are gone.
+""",
 )
 @flag("prefix", BOOL, False, "all deleted keys that begin with KEY")
 @without_lease_flag
@@ -91,7 +99,7 @@ async def _undelete(operation: Operation) -> None:
     keys = prefix_range(key) if call.on("prefix") else (key, b"")
     await _require_one_cluster(operation)
     plan = await plan_undelete(operation.client, keys, without_lease=call.on("without-lease"))
-    await _finish(operation, plan)
+    await _finish(operation, plan, guard_range=False)
 
 
 async def _require_one_cluster(operation: Operation) -> None:
@@ -99,14 +107,19 @@ async def _require_one_cluster(operation: Operation) -> None:
         (await look(operation.client)).require_one_cluster()
 
 
-async def _finish(operation: Operation, plan: Plan) -> None:
+async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> None:
     """Show the plan, carry it out, tell how to take it back."""
     call, tell, show = operation.call, document_of, text_of
     if call.on("kubernetes"):
         objects = ObjectText(call)
         tell, show = objects.document_of, objects.difference
+        plan = await make_lasting(operation.client, plan)
+    elif any(one.after is not None and parse_object(one.after.value) for one in plan.changes):
+        operation.say("note: Kubernetes may delete these objects again; see --kubernetes")
     for change in plan.changes:
         operation.say(show(change))
+    for note in plan.notes:
+        operation.say(f"note: {note}")
     for one in plan.left_out:
         operation.say(f"left out: {shown(one.key)}: its lease has ended; see --without-lease")
     counts = counts_of(plan.changes)
@@ -117,8 +130,11 @@ async def _finish(operation: Operation, plan: Plan) -> None:
     elif operation.dry_run:
         text = f"would be: {text}"
     else:
-        revision = await carry_out(operation.client, plan)
-        key, flags = call.words[0], (f"--to-revision={revision - 1}", f"--from-revision={revision}")
+        revision = await carry_out(operation.client, plan, guard_range=guard_range)
+        # A restored namespace lies outside of the keys that were asked for.
+        changed = [to_bytes(call.words[0]), *(one.key for one in plan.changes)]
+        key = os.fsdecode(os.path.commonprefix(changed))  # noqa: RUF071 - keys, not paths
+        flags = (f"--to-revision={revision - 1}", f"--from-revision={revision}")
         words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
         again = operation.command_line("keys", "rollback", *words)
         text = f"{text}, in revision {revision}. To take it back: {again}"
@@ -127,5 +143,6 @@ async def _finish(operation: Operation, plan: Plan) -> None:
         "revision": revision,
         "changes": [{"before": tell(one.before), "after": tell(one.after)} for one in plan.changes],
         "left_out": [tell(one) for one in plan.left_out],
+        "notes": list(plan.notes),
     }
     operation.result(document, text)

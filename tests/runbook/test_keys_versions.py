@@ -1,0 +1,30 @@
+"""`kvorum keys` reads a compacted history to its end, whichever version the member has."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
+from kvorum.proto.versions import EMULATED_MINORS
+from tests.robustness.calls import Calls
+from tests.runbook.operating import answer_of
+from tests.servers import start_server
+from tests.stock import require_stock
+
+
+@pytest.mark.parametrize("minor", EMULATED_MINORS)
+@pytest.mark.parametrize("kind", ["kvorum", "stock"])
+def test_keys_top_and_undelete_after_compaction(kind: str, minor: str) -> None:
+    program = kind if kind == "kvorum" else str(require_stock(minor).etcd)
+    flags = [f"--emulated-version={minor}"] if kind == "kvorum" else []
+    with start_server(program, extra_flags=flags) as server, Calls(server.target) as calls:
+        revisions = [calls.put(b"/a/key", b"%d" % number).header.revision for number in range(9)]
+        calls.compact_call(CompactionRequest(revision=revisions[5]))
+        calls.delete_call(DeleteRangeRequest(key=b"/a/key"))
+        calls.put(b"/other", b"")
+        endpoints = f"--endpoints={server.target}"
+        (folder,) = answer_of("keys", "top", "/a/", endpoints)["folders"]
+        assert folder["revisions"] == 4
+        history = answer_of("keys", "history", "/a/key", endpoints)
+        assert history["oldest_revision"] == revisions[5]
+        assert answer_of("keys", "undelete", "/a/key", endpoints)["created"] == 1

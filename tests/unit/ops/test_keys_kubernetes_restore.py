@@ -1,0 +1,140 @@
+"""Restored objects have no reason to be deleted again. A real API server: tests/kubernetes/."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import Counter
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from kvorum.client import Client, prefix_range
+from kvorum.ops.keys import reading
+from kvorum.ops.keys.kubernetes_restore import make_lasting
+from kvorum.ops.keys.restoring import OPS_MAX, carry_out, plan_rollback, plan_undelete
+from kvorum.ops.outcome import RefusedError
+from kvorum.proto.wire import delimited
+from tests.seeds import seeds
+from tests.servers import start_server
+
+NAMESPACE = b"/registry/namespaces/shop"
+SECRETS = b"/registry/secrets/shop/"
+
+
+@pytest.fixture
+async def client(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Client]:
+    monkeypatch.setattr(reading, "PROGRESS_S", 0.01)
+    with start_server(extra_flags=["--unsafe-no-fsync"]) as server:
+        async with Client([server.client_url]) as connected:
+            yield connected
+
+
+async def put(client: Client, key: bytes, **metadata: Any) -> None:
+    await client.kv.put(key, json.dumps({"kind": "Thing", "metadata": metadata}).encode())
+
+
+async def stored(client: Client, root: bytes) -> dict[bytes, Any]:
+    kvs = (await client.kv.get(*prefix_range(root))).kvs
+    return {kv.key: json.loads(kv.value)["metadata"] for kv in kvs}
+
+
+async def write_history(client: Client, rng: random.Random, root: bytes) -> tuple[int, int]:
+    """Return the oldest and the newest revision."""
+    await put(client, root + b"namespaces/default", uid="default")
+    oldest = (await client.kv.get(root)).header.revision
+    keys = [root + b"namespaces/shop", *(root + b"pods/shop/%c" % name for name in b"abc")]
+    for step in range(20):
+        key, objects = rng.choice(keys), await stored(client, root)
+        if key not in objects:
+            candidates = [] if key == keys[0] else [one for one in keys[1:] if one in objects]
+            owners = [
+                {"name": owner[-1:].decode(), "uid": objects[owner]["uid"]}
+                for owner in candidates
+                if rng.random() < 0.5
+            ]
+            await put(client, key, uid=str(step), ownerReferences=owners)
+        elif rng.random() < 0.5:
+            await put(client, key, **objects[key] | {"deletionTimestamp": "now", "step": step})
+        else:
+            await client.kv.delete(key)
+        newest = (await client.kv.get(root)).header.revision
+        if step < 15 and rng.random() < 0.05:
+            oldest = (await client.kv.compact(newest)).header.revision
+    return oldest, newest
+
+
+async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(client: Client) -> None:
+    outcomes: Counter[str] = Counter()
+    for seed in seeds(60):
+        rng, root = random.Random(seed), b"/registry%d/" % seed
+        oldest, newest = await write_history(client, rng, root)
+        before = await stored(client, root)
+        keys = prefix_range(root + rng.choice([b"", b"pods/", b"pods/shop/a"]))
+        if rng.random() < 0.5:
+            plain = await plan_undelete(client, keys)
+        else:
+            plain = await plan_rollback(client, keys, rng.randint(oldest, newest))
+        try:
+            plan = await make_lasting(client, plain)
+        except RefusedError:
+            namespace = before.get(root + b"namespaces/shop")
+            is_planned = any(b"namespaces/" in change.key for change in plain.changes)
+            assert is_planned or namespace is None or "deletionTimestamp" in namespace
+            outcomes["refused"] += 1
+            continue
+        if not plan.changes:
+            continue
+        revision = await carry_out(client, plan, guard_range=rng.random() < 0.5)
+        after = await stored(client, root)
+        alive = {one["uid"] for one in after.values() if "deletionTimestamp" not in one}
+        for change in plain.changes:
+            if change.after is not None:
+                wanted, restored = json.loads(change.after.value)["metadata"], after[change.key]
+                assert restored["uid"] == wanted["uid"]
+                assert {restored["uid"], after[root + b"namespaces/shop"]["uid"]} <= alive
+                owners = [owner for owner in wanted["ownerReferences"] if owner["uid"] in alive]
+                assert restored["ownerReferences"] == owners
+        changed = {key for key in {*before, *after} if before.get(key) != after.get(key)}
+        extra = changed - {change.key for change in plain.changes}
+        assert extra <= {root + b"namespaces/shop"} - {*before}
+        outcomes.update(note.split()[-1].rstrip("0123456789") for note in plan.notes)
+        undo = await plan_rollback(client, prefix_range(root), revision - 1, from_revision=revision)
+        await carry_out(client, undo, guard_range=False)
+        assert await stored(client, root) == before
+    assert len(outcomes) >= 4, outcomes
+
+
+@pytest.mark.parametrize("count", [1, OPS_MAX + 1])
+async def test_namespace_created_meanwhile_is_not_overwritten(client: Client, count: int) -> None:
+    for key in (NAMESPACE, *(SECRETS + b"%d" % number for number in range(count))):
+        await put(client, key, uid="old")
+    await client.kv.delete(*prefix_range(b"/registry/"))
+    plan = await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
+    await put(client, NAMESPACE, uid="new")
+    with pytest.raises(RefusedError, match="somebody has written"):
+        await carry_out(client, plan, guard_range=False)
+    await client.kv.delete(NAMESPACE)
+    await carry_out(client, plan, guard_range=False)
+    assert len(await stored(client, b"/registry/")) == count + 1
+
+
+async def test_encrypted_object_gets_its_namespace_and_a_note(client: Client) -> None:
+    await put(client, NAMESPACE)
+    await client.kv.put(SECRETS + b"db", b"k8s:enc:aescbc:v1:key1:\x00")
+    await client.kv.delete(*prefix_range(b"/registry/"))
+    plan = await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
+    assert [change.key for change in plan.changes] == [NAMESPACE, SECRETS + b"db"]
+    assert "it is encrypted" in plan.notes[0]
+
+
+async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> None:
+    type_meta = delimited(b"\x0a", b"v1") + delimited(b"\x12", b"Secret")
+    terminating = delimited(b"\x0a", delimited(b"\x4a", b"\x08\x01"))
+    raw = terminating + delimited(b"\x7a", b"new")
+    value = b"k8s\0" + delimited(b"\x0a", type_meta) + delimited(b"\x12", raw)
+    await client.kv.put(SECRETS + b"db", value)
+    await client.kv.delete(SECRETS + b"db")
+    with pytest.raises(RefusedError, match="fields that this release of Kvorum does not know"):
+        await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
