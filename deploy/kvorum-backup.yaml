@@ -22,7 +22,7 @@ spec:
             operator: Exists
           containers:
           - name: kvorum-backup
-            image: kvorum
+            image: localhost/kvorum/etcd:3.6.16-0
             imagePullPolicy: IfNotPresent
             command:
             - kvorum

@@ -14,9 +14,11 @@ import yaml
 from kvorum.cli.kvorum.commands.deploy_watching import JOBS
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
-from tests.cluster import start_cluster
+from tests.cluster import start_cluster, start_member
 from tests.runbook.commands import DOCS, get, wait_until
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
+from tests.runbook.operating import kvorum
+from tests.servers import free_port, start_server
 
 CERTIFICATES = "--cacert /etc/etcd/ca.crt --cert /etc/etcd/root.crt --key /etc/etcd/root.key"
 
@@ -106,3 +108,23 @@ def start_as_kubelet(machine: Machine) -> None:
 def told(machine: Machine) -> str:
     """What the services have printed."""
     return machine.run(f"cat {OUTPUT}").stdout
+
+
+@pytest.mark.parametrize(
+    ("kind", "image"),
+    [("kvorum3.5", "localhost/kvorum/etcd:3.5.26-0"), ("stock3.5", "registry.k8s.io/etcd:3.5.1-0")],
+)
+def test_new_members_pod_has_the_clusters_implementation(kind: str, image: str) -> None:
+    with start_member(kind) as member:
+        done = kvorum(
+            *("member", "add", "new", f"--peer-url=http://127.0.0.1:{free_port()}"),
+            *("--start=pod", "--wait=1s", f"--endpoints={member.target}"),
+        )
+    assert f"image: {image}\n" in done.stderr
+    assert ("--emulated-version=3.5\n" in done.stderr) == kind.startswith("kvorum")
+
+
+def test_emulated_version_flag_overrides_the_images_variable() -> None:
+    flags, env = ["--emulated-version=3.5"], {"ETCD_EMULATED_VERSION": "3.6"}
+    with start_server(extra_flags=flags, env=env) as member:
+        assert '"etcdserver":"3.5.' in get(member.host, "/version", member.client_port)[1]

@@ -305,6 +305,8 @@ def _check_variables(
         if flag is not None and flag.name in found:
             continue
         if flag is not None and flag.name in given:
+            if flag.name == _EMULATED:  # an image sets the variable, as its default
+                continue
             raise ShadowedVariableError(variable)
         if variable.startswith(_VARIABLE_PREFIX) and (flag is None or text):
             shown = _BLANK if _is_secret(variable.lower()) else text

@@ -14,10 +14,12 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
-IMAGE = "kvorum"
+IMAGE = image_name(DEFAULT_SERVER_VERSION)
 
 image_flag = flag("image", STRING, IMAGE, f"image with Kvorum in it  [default: {IMAGE}]")
 

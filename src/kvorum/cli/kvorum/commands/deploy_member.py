@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from kvorum.cli.kvorum.deploying import (
+    IMAGE,
     check_absolute_paths,
     file_flags,
     hand_out,
@@ -16,11 +17,14 @@ from kvorum.cli.kvorum.operation import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
+from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
-from kvorum.ops.deploy.containerfile import containerfile_text
+from kvorum.ops.deploy.containerfile import containerfile_text, image_name, version_of_image
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.ops.start_text import Start, client_url_beside, tls_flags
+from kvorum.ops.upgrade import flags_of
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
 
 EXAMPLE = ("m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
 CERTIFICATES = "/etc/etcd"
@@ -66,7 +70,7 @@ def _member_flags(owner: OwnerT) -> OwnerT:
 def etcd_service(call: Call) -> None:
     folder = call.text("certificates")
 
-    def flags_of(name: str) -> list[str]:
+    def tls_flags_of(name: str) -> list[str]:
         return [
             *tls_flags(folder, server=name, peer=name),
             f"--client-crl-file={folder}/ca.crl",
@@ -77,7 +81,7 @@ def etcd_service(call: Call) -> None:
         call,
         "systemd",
         "etcd.service",
-        flags_of,
+        tls_flags_of,
         bin=call.text("bin"),
         user=call.text("user"),
         following="systemctl daemon-reload && systemctl enable --now etcd.service",
@@ -92,19 +96,30 @@ def etcd_service(call: Call) -> None:
 {_MEMBERS}
 Its certificates are those of kubeadm, in /etc/kubernetes/pki/etcd.
 
-  kvorum deploy etcd.yaml node1=10.0.0.1 --image=registry.example/kvorum
+  kvorum deploy etcd.yaml n1=10.0.0.1 --image=registry.example/etcd:{DEFAULT_SERVER_VERSION}-0
 """,
 )
 @_member_flags
 @image_flag
 def etcd_yaml(call: Call) -> None:
+    image, emulated = call.text("image"), flags_of(call.words_to_pass_on).get("emulated-version")
+    with usage_errors():
+        version = server_version(emulated) if emulated else version_of_image(image)
+    version = version or DEFAULT_SERVER_VERSION
+    if "image" not in call.flag_set.changed:
+        image = image_name(version)
+    tagged = version_of_image(image)
+    if tagged is None or tagged.short != version.short:
+        write_error(
+            f"Warning: `kubeadm upgrade` needs an image named REPOSITORY/etcd:{version}-0\n"
+        )
     _hand_out_start(
         call,
         "pod",
         "etcd.yaml",
         lambda _: [],
-        image=call.text("image"),
-        is_36=True,
+        image=image,
+        is_36=version >= Version(3, 6),
         following="the kubelet starts it when it is in /etc/kubernetes/manifests",
     )
 
@@ -113,19 +128,29 @@ def etcd_yaml(call: Call) -> None:
     "Containerfile",
     "",
     "How an image with Kvorum in it is built",
-    """\
-Build it in a clone of Kvorum:
+    f"""\
+Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated version as the tag:
 
-  podman build --file=deploy/Containerfile --tag=kvorum .
+  podman build --file=deploy/Containerfile --tag={IMAGE} .
 """,
     words_count=0,
 )
 @flag("base", STRING, BASE, f"image with Python 3.11 or newer  [default: {BASE}]")
 @flag("extras", STRING, "backup", "extras of the package, as backup-s3  [default: backup]")
+@flag(
+    "emulated-version",
+    STRING,
+    DEFAULT_SERVER_VERSION.short,
+    f"version of etcd that the image emulates  [default: {DEFAULT_SERVER_VERSION.short}]",
+    choices=EMULATED_MINORS,
+)
 @file_flags
 def containerfile(call: Call) -> None:
-    text = containerfile_text(call.text("base"), call.text("extras"))
-    following = "podman build --file=Containerfile --tag=kvorum ., in a clone of Kvorum"
+    version = server_version(call.text("emulated-version"))
+    text = containerfile_text(call.text("base"), call.text("extras"), version)
+    following = (
+        f"podman build --file=Containerfile --tag={image_name(version)} ., in a clone of Kvorum"
+    )
     hand_out(call, "Containerfile", text, following=following)
 
 

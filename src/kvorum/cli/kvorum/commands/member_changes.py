@@ -21,6 +21,7 @@ from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops.changing import Changer
+from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.systemd import BIN
 from kvorum.ops.membership import (
     NewMember,
@@ -39,7 +40,7 @@ from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
 JOIN_NS = 1_800 * NS
-IMAGE = "registry.k8s.io/etcd"
+STOCK_IMAGE = "registry.k8s.io/etcd"
 _EMULATED = "emulated-version"
 
 _AGAIN = """\
@@ -58,7 +59,7 @@ def _start_flags(owner: OwnerT) -> OwnerT:
         flag("start", STRING, FORMS[0], "print its start as: command, systemd, pod", choices=FORMS),
         flag("bin", PATH, BIN, f"folder of `etcd`, for a unit of systemd  [default: {BIN}]"),
         flag("data-dir", PATH, "/var/lib/etcd", "its data directory  [default: /var/lib/etcd]"),
-        flag("image", STRING, "", f"image of the Pod  [default: {IMAGE} of the cluster's version]"),
+        flag("image", STRING, "", "image of the Pod  [default: Kvorum's or stock, as the cluster]"),
         flag("wait", DURATION, JOIN_NS, "how long it may take to catch up  [default: 30m]"),
     ):
         owner = add(owner)
@@ -223,6 +224,8 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
             if _EMULATED not in flags_of(start.extra_flags):
                 version = min(_versions(view)).short
                 operation.say(f"If it is a member of Kvorum, add --{_EMULATED}={version}.")
+            if form == "pod" and not call.text("image"):
+                operation.say(f"If its node cannot get {start.image}, name another with --image.")
             if start.lacks_certificates(form):
                 operation.say(
                     "It speaks TLS: add the flags for certificates that the other members have "
@@ -246,7 +249,7 @@ def _versions(view: ClusterView) -> list[Version]:
 def _starts_kvorum(call: Call, command_lines: Sequence[Sequence[str]]) -> bool:
     """Whether the new member is known to be Kvorum; stock etcd refuses Kvorum's own flags."""
     if call.text("start") == "pod" and not call.text("image"):
-        return False
+        return any(map(is_kvorum, command_lines))
     if call.text("start") == "systemd" and call.text("bin") == BIN:
         return True
     return all(map(is_kvorum, command_lines))
@@ -261,8 +264,10 @@ def _start_of(
 ) -> Start:
     versions = _versions(view)
     inherited = inherited_flags(command_lines)
+    version, image = max(versions), f"{STOCK_IMAGE}:{max(versions)}-0"
     if _starts_kvorum(call, command_lines):
-        inherited[_EMULATED] = min(versions).short
+        version, image = min(versions), image_name(min(versions))
+        inherited[_EMULATED] = version.short
     given = flags_of(call.words_to_pass_on)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
     client_urls = call.flag_set.values.get("client-url")
@@ -274,8 +279,8 @@ def _start_of(
         data_dir=call.text("data-dir"),
         extra_flags=(*flags, *call.words_to_pass_on),
         bin=call.text("bin"),
-        image=call.text("image") or f"{IMAGE}:{max(versions)}-0",
-        is_36=max(versions) >= Version(3, 6),
+        image=call.text("image") or image,
+        is_36=version >= Version(3, 6),
     )
 
 

@@ -201,3 +201,23 @@ def test_wrong_use_is_told(
     words: list[str], reason: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert reason in refused(capfd, 2, *words)
+
+
+@pytest.mark.parametrize(
+    ("words", "has_gates", "warns"),
+    [
+        ((), True, False),
+        (("--", "--emulated-version=3.5"), False, False),
+        (("--image=registry.example:5000/kvorum/etcd:3.5.26-1",), False, False),
+        (("--image=registry.example/kvorum",), True, True),
+        (("--image=registry.example/kvorum:3.6.16-0",), True, True),
+        (("--image=registry.example/etcd:3.6.16-0", "--", "--emulated-version=3.5"), False, True),
+    ],
+)
+def test_pod_follows_the_image_tag_and_warns_of_a_name_that_kubeadm_rejects(
+    words: tuple[str, ...], has_gates: bool, warns: bool, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["deploy", "etcd.yaml", "n1=10.0.0.1", *words]) == 0
+    output = capfd.readouterr()
+    assert ("--feature-gates" in output.out) == has_gates
+    assert ("`kubeadm upgrade` needs" in output.err) == warns

@@ -1,0 +1,282 @@
+"""The real kubeadm's etcd phases of `init`, `join --control-plane` and `upgrade`, on Kvorum.
+
+kubeadm insists on fixed ports and paths, and on an address other than 127.0.0.1. So each node is a
+network namespace without a route to anywhere else, and a directory for `kubeadm --rootfs`. The test
+plays the kubelet: an image is this checkout with the variables of its Containerfile.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kvorum.ops.deploy.containerfile import image_name, version_of_image
+from kvorum.proto.versions import server_version
+from tests.kubernetes.control_plane import WAIT_S, until
+from tests.network.namespace import why_not
+from tests.network.network import Network
+from tests.runbook.operating import kvorum
+from tests.servers import server_command, server_environment
+from tests.stock import require_kubernetes
+
+pytestmark = pytest.mark.slow
+
+API_VERSION = "kubeadm.k8s.io/v1beta4"
+SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
+
+
+class Node:
+    def __init__(self, folder: Path, network: Network, index: int) -> None:
+        self.bin, self.name = require_kubernetes(), f"node{index}"
+        self.root, self.address = folder / self.name, network.address(index)
+        self.config = self.root / "etc/kubernetes"
+        self._enter = network.command(index)
+        self._running: dict[str, tuple[str, subprocess.Popen[bytes]]] = {}
+        self._mirrored: dict[str, str] = {}
+        for name in ("etc/kubernetes/manifests", "tmp", "dev", "proc/net"):
+            (self.root / name).mkdir(parents=True)
+        (self.root / "dev/null").touch()
+        # `kubeadm join` finds the node's address by the interface of its default route.
+        routes = "Iface Destination Gateway\nkvorum0 00000000 0100000A\n"
+        (self.root / "proc/net/route").write_text(routes)
+        # `kubeadm upgrade` backs the data directory up with cp.
+        libraries = subprocess.check_output(["ldd", "/bin/cp"], text=True)
+        for path in ("/bin/cp", *re.findall(r"(/\S+) \(", libraries)):
+            (self.root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, self.root / path[1:])
+
+    def registration(self) -> dict[str, str]:
+        return {"name": self.name, "criSocket": "unix:///none.sock"}
+
+    def configure(self, *documents: dict[str, Any]) -> None:
+        text = yaml.safe_dump_all({"apiVersion": API_VERSION} | one for one in documents)
+        (self.root / "kubeadm.yaml").write_text(text)
+
+    def kubeadm(self, words: str, *nodes: Node) -> str:
+        """Run kubeadm, and the kubelets of `nodes` meanwhile."""
+        log = self.root / "kubeadm.log"
+        command = [*self._enter, self.bin / "kubeadm", f"--rootfs={self.root}", *words.split()]
+        with log.open("w") as output:
+            process = subprocess.Popen(
+                command, env={"PATH": os.defpath}, stdout=output, stderr=output
+            )
+
+        def has_ended() -> bool:
+            for node in nodes:
+                node.sync_pods()
+            return process.poll() is not None
+
+        try:
+            until(has_ended, f"kubeadm {words} does not end")
+        finally:
+            process.kill()
+            print(log.read_text())
+        assert process.wait() == 0
+        return log.read_text()
+
+    def kubectl(self, *words: str, document: Any = None) -> subprocess.CompletedProcess[str]:
+        kubeconfig = self.root.with_name("node0") / "etc/kubernetes/super-admin.conf"
+        flags = [f"--kubeconfig={kubeconfig}", "--namespace=kube-system", "--request-timeout=20s"]
+        return subprocess.run(
+            [*self._enter, self.bin / "kubectl", *flags, *words],
+            env={"PATH": os.defpath, "HOME": str(self.root)},
+            input=json.dumps(document),
+            capture_output=True,
+            text=True,
+            timeout=WAIT_S,
+            check=False,
+        )
+
+    def container(self, name: str = "etcd") -> Any:
+        pod = yaml.safe_load((self.config / f"manifests/{name}.yaml").read_text())
+        return pod["spec"]["containers"][0]
+
+    def sync_pods(self) -> bool:
+        """Restart what has a new manifest; return whether all mirror Pods are up to date."""
+        manifests = {}
+        for path in self.config.glob("manifests/*.yaml"):
+            if text := path.read_text():  # kubeadm does not write them atomically
+                manifests[path.stem] = text
+        for name in {"etcd", "kube-apiserver"} & {*manifests}:
+            if name not in self._running or self._running[name][0] != manifests[name]:
+                self._restart(name, manifests[name])
+            log = self.root / f"{name}.log"
+            assert self._running[name][1].poll() is None, log.read_text()[-3000:]
+        return all(self._mirror(name, text) for name, text in manifests.items())
+
+    def probe_etcd(self) -> bool:
+        """Ask as the kubelet does."""
+        container = self.container()
+        ports = {port["name"]: port["containerPort"] for port in container.get("ports", [])}
+        for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+            get = container[probe]["httpGet"]
+            url = f"http://{get['host']}:{ports.get(get['port'], get['port'])}{get['path']}"
+            if self._curl(url).returncode:
+                return False
+        return True
+
+    def etcd_versions(self) -> Any:
+        pki = self.config / "pki/etcd"
+        files = ["--cacert", pki / "ca.crt", "--cert", pki / "healthcheck-client.crt"]
+        files += ["--key", pki / "healthcheck-client.key"]
+        return json.loads(self._curl(*files, "https://127.0.0.1:2379/version").stdout)
+
+    def _curl(self, *words: str | Path) -> subprocess.CompletedProcess[bytes]:
+        command = [*self._enter, "curl", "--noproxy", "*", "--fail", "--max-time", "30", *words]
+        return subprocess.run(command, capture_output=True, check=False)
+
+    def close(self) -> None:
+        for _, process in self._running.values():
+            process.kill()
+            process.wait()
+
+    def _restart(self, name: str, manifest: str) -> None:
+        if name in self._running:
+            self._running[name][1].terminate()
+            self._running[name][1].wait(WAIT_S)
+        container = yaml.safe_load(manifest)["spec"]["containers"][0]
+        mounts = tuple(f"={mount['mountPath']}" for mount in container["volumeMounts"])
+        flags = [
+            flag.replace("=/", f"={self.root}/") if any(m in flag for m in mounts) else flag
+            for flag in container["command"][1:]
+        ]
+        program, env = [str(self.bin / name)], {"PATH": os.defpath}
+        if name == "etcd":
+            program, env = server_command(), server_environment(variables_of(container["image"]))
+        with (self.root / f"{name}.log").open("ab") as log:
+            command = [*self._enter, *program, *flags]
+            process = subprocess.Popen(command, env=env, stdout=log, stderr=log)
+        self._running[name] = manifest, process
+
+    def _mirror(self, name: str, manifest: str) -> bool:
+        if self._mirrored.get(name) == manifest:
+            return True
+        pod, digest = yaml.safe_load(manifest), hashlib.sha256(manifest.encode()).hexdigest()
+        pod["metadata"]["name"] = mirror = f"{name}-{self.name}"
+        annotations = pod["metadata"].setdefault("annotations", {})
+        annotations |= {"kubernetes.io/config.hash": digest, "kubernetes.io/config.mirror": digest}
+        pod["spec"]["nodeName"] = self.name
+        running = '--patch={"status": {"phase": "Running"}}'
+        if (
+            self.kubectl("delete", "pod", mirror, "--force", "--ignore-not-found").returncode
+            or self.kubectl("create", "-f-", document=pod).returncode
+            or self.kubectl("patch", "pod", mirror, "--subresource=status", running).returncode
+        ):
+            return False
+        self._mirrored[name] = manifest
+        return True
+
+
+def variables_of(image: str) -> dict[str, str]:
+    """The `ETCD_*` of the Containerfile that says to give its image this name."""
+    version = version_of_image(image)
+    assert version is not None
+    text = kvorum("deploy", "Containerfile", f"--emulated-version={version.short}").stdout
+    assert f"--tag {image} " in text
+    return dict(re.findall(r"^ENV (ETCD_\w+)=(.*)", text, re.M))
+
+
+def local_etcd(minor: str) -> dict[str, str]:
+    repository, tag = image_name(server_version(minor)).split("/etcd:")
+    return {"imageRepository": repository, "imageTag": tag}
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[list[Node]]:
+    require_kubernetes()
+    if reason := why_not():
+        pytest.skip(reason)
+    with closing(Network(2)) as network, ExitStack() as stack:
+        yield [stack.enter_context(closing(Node(tmp_path, network, index))) for index in range(2)]
+
+
+def init(node: Node) -> None:
+    version = subprocess.check_output([node.bin / "kubeadm", "version", "-o", "short"], text=True)
+    node.configure(
+        {
+            "kind": "InitConfiguration",
+            "localAPIEndpoint": {"advertiseAddress": node.address},
+            "nodeRegistration": node.registration(),
+        },
+        {
+            "kind": "ClusterConfiguration",
+            "kubernetesVersion": re.match(r"v[\d.]+", version)[0],
+            "controlPlaneEndpoint": f"{node.address}:6443",
+            "encryptionAlgorithm": "ECDSA-P256",
+            "etcd": {"local": local_etcd("3.5")},
+        },
+    )
+    for phase in ("certs all", "kubeconfig all", "etcd local", "control-plane all"):
+        node.kubeadm(f"init phase {phase} --config=/kubeadm.yaml")
+    until(node.sync_pods, "the first node does not start")
+    register(node)
+    for phase in ("upload-config all", "bootstrap-token"):
+        node.kubeadm(f"init phase {phase} --config=/kubeadm.yaml", node)
+
+
+def register(node: Node) -> None:
+    annotations = {"kubeadm.alpha.kubernetes.io/cri-socket": node.registration()["criSocket"]}
+    metadata = {"name": node.name, "annotations": annotations}
+    document = {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
+    node.kubectl("create", "-f-", document=document).check_returncode()
+
+
+def join(node: Node, first: Node) -> None:
+    (node.config / "pki/etcd").mkdir(parents=True)
+    for path in (path for name in SHARED_FILES for path in first.config.glob(f"pki/{name}.*")):
+        shutil.copy(path, node.config / path.relative_to(first.config))
+    shutil.copy(first.config / "admin.conf", node.root / "discovery.conf")
+    node.configure(
+        {
+            "kind": "JoinConfiguration",
+            "controlPlane": {"localAPIEndpoint": {"advertiseAddress": node.address}},
+            "discovery": {"file": {"kubeConfigPath": "/discovery.conf"}},
+            "nodeRegistration": node.registration(),
+        }
+    )
+    for phase in ("control-plane-prepare certs", "control-plane-prepare kubeconfig"):
+        node.kubeadm(f"join phase {phase} --config=/kubeadm.yaml")
+    register(node)
+    node.kubeadm("join phase etcd-join --config=/kubeadm.yaml", node)
+
+
+def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
+    first, second = nodes
+    old, new = server_version("3.5"), server_version("3.6")
+    init(first)
+    join(second, first)
+    for node in nodes:
+        assert node.container()["image"] == image_name(old)
+        until(node.probe_etcd, "a probe fails")
+        assert node.etcd_versions()["etcdserver"] == str(old)
+
+    config = json.loads(first.kubectl("get", "configmap", "kubeadm-config", "-ojson").stdout)
+    cluster = yaml.safe_load(config["data"]["ClusterConfiguration"])
+    cluster["etcd"]["local"] |= local_etcd("3.6")
+    config["data"]["ClusterConfiguration"] = yaml.safe_dump(cluster)
+    first.kubectl("replace", "-f-", document=config).check_returncode()
+    upgrade = "upgrade node phase control-plane --certificate-renewal=false"
+    assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
+    assert first.container()["image"] == image_name(new)
+    until(first.probe_etcd, "a probe fails")
+    assert first.etcd_versions()["etcdserver"] == str(new)
+
+    # kubeadm reads the tag of a manifest that we wrote, and replaces it with its own.
+    member = f"{first.name}={first.address}"
+    ours = kvorum("deploy", "etcd.yaml", member, "--", "--emulated-version=3.5").stdout
+    (first.config / "manifests/etcd.yaml").write_text(ours)
+    until(lambda: first.sync_pods() and first.probe_etcd(), "our manifest does not run")
+    assert first.etcd_versions()["etcdserver"] == str(old)
+    assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
+    assert first.container()["image"] == image_name(new)
