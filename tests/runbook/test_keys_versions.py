@@ -7,7 +7,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
 from kvorum.proto.versions import EMULATED_MINORS
 from tests.robustness.calls import Calls
-from tests.runbook.operating import answer_of
+from tests.runbook.operating import DONE, REFUSED, answer_of, kvorum
 from tests.servers import start_server
 from tests.stock import require_stock
 
@@ -28,3 +28,5 @@ def test_keys_top_and_undelete_after_compaction(kind: str, minor: str) -> None:
         history = answer_of("keys", "history", "/a/key", endpoints)
         assert history["oldest_revision"] == revisions[5]
         assert answer_of("keys", "undelete", "/a/key", endpoints)["created"] == 1
+        rollback = kvorum("keys", "rollback", "/a/", f"--to-revision={revisions[6]}", endpoints)
+        assert rollback.returncode == (REFUSED if minor == "3.2" else DONE), rollback.stderr

@@ -88,7 +88,7 @@ def prepare(process: Process, wanted: Wanted) -> Swap:
     """
     words, variables = process.words(), process.variables()
     if is_kvorum(words) and not wanted.implementation:
-        settings = {"config-file", "ETCD_CONFIG_FILE", "ETCD_EMULATED_VERSION"}
+        settings = {"config-file", "ETCD_CONFIG_FILE"}
         if found := settings & {*flags_of(words), *variables}:
             raise RefusedError(f"process {process.pid} has its version from {min(found)}", _BY_HAND)
     wanted = wanted.of(words)

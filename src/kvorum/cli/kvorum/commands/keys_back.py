@@ -19,9 +19,17 @@ from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import make_lasting
-from kvorum.ops.keys.restoring import Plan, carry_out, counts_of, plan_rollback, plan_undelete
+from kvorum.ops.keys.restoring import (
+    OPS_MAX,
+    Plan,
+    carry_out,
+    counts_of,
+    plan_rollback,
+    plan_undelete,
+)
 from kvorum.ops.view import look
 from kvorum.proto.ranges import prefix_range
+from kvorum.proto.versions import Version
 
 without_lease_flag = flag(
     "without-lease",
@@ -122,6 +130,11 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
         operation.say(f"note: {note}")
     for one in plan.left_out:
         operation.say(f"left out: {shown(one.key)}: its lease has ended; see --without-lease")
+    if plan.changes and (guard_range or len(plan.changes) > OPS_MAX):
+        # etcd 3.2 ignores the end of a compared range, and has no nested transactions.
+        instead = f"give --from-revision, or a longer prefix: up to {OPS_MAX} keys work"
+        view = await look(operation.client)
+        view.require_version("a transaction that guards a prefix", Version(3, 3), instead)
     counts = counts_of(plan.changes)
     text = ", ".join(f"{count} {what}" for what, count in counts.items())
     revision = 0
