@@ -116,8 +116,9 @@ class ControlPlane:
 
         def answer() -> tuple[int, bytes] | None:
             with self.open("GET", path) as response:
-                is_starting = response.status == 429  # "storage is (re)initializing"
-                return None if is_starting else (response.status, response.read())
+                # Its cache is being filled, or etcd is electing a leader.
+                is_transient = response.status in (429, 500, 504)
+                return None if is_transient else (response.status, response.read())
 
         status, text = until(answer, f"{path} is not served")
         assert status in (200, 404), (path, text)

@@ -14,7 +14,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -106,8 +106,9 @@ class Node:
         """Restart what has a new manifest; return whether all mirror Pods are up to date."""
         manifests = {}
         for path in self.config.glob("manifests/*.yaml"):
-            if text := path.read_text():  # kubeadm does not write them atomically
-                manifests[path.stem] = text
+            with suppress(FileNotFoundError):  # kubeadm does not replace them atomically
+                if text := path.read_text():
+                    manifests[path.stem] = text
         for name in {"etcd", "kube-apiserver"} & {*manifests}:
             if name not in self._running or self._running[name][0] != manifests[name]:
                 self._restart(name, manifests[name])

@@ -121,8 +121,8 @@ def test_builtin_kinds_decode_as_the_api_server_shows_them_and_apply_again(
     kubectl("delete")
     words = ("diff", "/registry/", f"--from-revision={revision}", "--output=yaml", "--show-secrets")
     documents = kube.keys(*words).stdout.split("---\n")[1:]
-    ours = [text for text in documents if "sample" in text.partition("\n")[0]]
-    ours = [text for text in ours if not text.startswith("# /registry/serviceaccounts/sample/")]
+    titles = tuple(f"# {keys[item['metadata']['uid']].decode()}," for item in before.values())
+    ours = [text for text in documents if text.startswith(titles)]
     assert len(ours) == len(KINDS)
     kube.api.kubectl("apply", "--filename=-", stdin="---\n".join(ours))
     for kind, item in served().items():
