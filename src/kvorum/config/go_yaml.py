@@ -84,6 +84,9 @@ class _Builder:
         self._anchors[event.anchor] = _UNFINISHED
         if isinstance(event, yaml.ScalarEvent):
             value = _scalar(event)
+            if isinstance(value, float) and not math.isfinite(value):
+                problem = f"json: unsupported value: {event.value}"
+                raise ConfigError(f"error converting YAML to JSON: {problem}")
         elif isinstance(event, yaml.SequenceStartEvent):
             value = [self.build(item) for item in self._children()]
         else:

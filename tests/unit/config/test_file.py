@@ -133,6 +133,7 @@ def test_an_empty_file_is_the_default_member(tmp_path: Path) -> None:
             "--heartbeat-interval[100ms]",
         ),
         ("name: 'a", "error converting YAML to JSON: yaml: line 2: found unexpected end of "),
+        ("a: .inf", "error converting YAML to JSON: json: unsupported value: .inf"),
         ("a: b: c", "error converting YAML to JSON: yaml: mapping values are not allowed "),
         (
             "client-transport-security: {allowed-cn: [x]}",

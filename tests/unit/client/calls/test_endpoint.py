@@ -109,6 +109,7 @@ def test_no_spelling_gives_a_traceback() -> None:
         if not endpoint.problem:
             assert endpoint.target.isascii()
         if not (endpoint.problem or endpoint.target.startswith("unix:")):
-            assert parse_endpoint(endpoint.address).target == endpoint.target
+            url = f"http://{endpoint.address.replace('%', '%25')}"
+            assert parse_endpoint(url).target == endpoint.target
     print(counts)
     assert len(counts) == 2
