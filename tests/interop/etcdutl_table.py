@@ -72,7 +72,8 @@ RESTORE = (
     Run("snapshot restore s.db x --data-dir r"),
     Run("snapshot restore s.db --data-dir r --bogus", usage=True),
     Run("snapshot restore s.db --data-dir old"),
-    Run("snapshot restore s.db --data-dir r --wal-dir folder"),
+    # Stock refuses an empty --wal-dir too; we take it, since it may be a mount point.
+    Run("snapshot restore s.db --data-dir r --wal-dir old/member/wal"),
     Run("snapshot restore nosuch --data-dir r"),
     Run("snapshot restore folder --data-dir r"),
     Run("snapshot restore bare.db --data-dir r"),
