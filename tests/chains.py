@@ -187,6 +187,8 @@ def random_case(rng: Random, label: str) -> Case:
         certs.append(template.signed_by(rng.choices((issuer, forger, misspelled), (60, 1, 1))[0]))
         decoys.append([_decoy(rng, template, issuer) for _ in range(rng.choice((0, 0, 1, 2)))])
     anchor = len(path) - 1 if rng.random() < 0.8 else rng.randrange(len(path))
+    if not anchor and path[1:] and isinstance(path[1].key, ed448.Ed448PrivateKey):
+        anchor = 1  # OpenSSL would not present this leaf to Go, so stock could not judge it
     trusted = [certs[anchor]] * (rng.random() < 0.95) + decoys[anchor]
     sent = [cert for cert in certs[1 : anchor + rng.randrange(2)] if rng.random() < 0.97]
     sent += [cert for some in decoys[1:anchor] for cert in some]

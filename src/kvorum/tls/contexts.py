@@ -28,7 +28,7 @@ from kvorum.tls.inspecting import Certificate, inspect
 from kvorum.tls.names import Holder
 from kvorum.tls.pem import read_chain, read_key
 from kvorum.tls.reloading import Reloaded
-from kvorum.tls.session import Session, leave_verdict_to_sessions
+from kvorum.tls.session import Session, leave_verdict_to_sessions, prefer_elliptic_curves
 from kvorum.tls.trust import CLIENT_AUTH, SERVER_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 
@@ -166,6 +166,7 @@ def _load_server(info: TlsInfo) -> Loaded:
         _check_signs_tls12(info)
     context = _new_context(info)
     load_pair(context, info.cert_file, info.key_file, trust if cas else None)
+    prefer_elliptic_curves(context)
     context.set_alpn_select_callback(_select_protocol)
     context.set_session_id(b"etcd")  # without it, OpenSSL fails clients that resume
     if trust is not None:

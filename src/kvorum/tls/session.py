@@ -19,6 +19,7 @@ from kvorum.tls.alerts import RejectedError, encrypted_record, failure_text, pla
 from kvorum.tls.names import Holder, canonical_address
 
 _BUFFER_BYTES: Final = 256 * 1024
+_GROUPS: Final = b"X25519:P-256:P-384:P-521/X25519MLKEM768"
 _ALERT_SECRETS: Final = (b"CLIENT_HANDSHAKE_TRAFFIC_SECRET", b"SERVER_TRAFFIC_SECRET_0")
 """What a client and a server would encrypt their next record with when they reject the other."""
 
@@ -50,10 +51,21 @@ def use_chain(context: SSL.Context, chain: Sequence[bytes]) -> None:
         lib.X509_up_ref(ca._x509)  # the context has taken over a reference
 
 
+def prefer_elliptic_curves(context: SSL.Context) -> None:
+    """Use ML-KEM only with clients that offer nothing else: it makes a handshake 60 % dearer."""
+    if not lib.SSL_CTX_set1_curves_list(context._context, _GROUPS):
+        lib.ERR_clear_error()  # OpenSSL before 3.5 has no ML-KEM
+
+
+def _take_any(*_: object) -> bool:
+    lib.ERR_clear_error()  # a failed check's error would make the next "want read" fatal
+    return True
+
+
 def leave_verdict_to_sessions(context: SSL.Context, *, is_server: bool) -> None:
     """Let OpenSSL take any certificate. Every `Session` of `context` must then have an `admit`."""
     if is_server:
-        context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, lambda *_: True)
+        context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _take_any)
     context.set_verify_depth(0)
     wanted = _ALERT_SECRETS[is_server]
 

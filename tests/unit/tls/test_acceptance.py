@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
+from OpenSSL import SSL
 
 from kvorum.client.calls.tls import TlsOptions, load_context, load_credentials
 from kvorum.config.config import Config
@@ -227,6 +228,32 @@ async def test_alert_is_readable_with_each_cipher_suite(tmp_path: Path, suite: s
         assert b"alert bad certificate" in (await asyncio.to_thread(run)).stderr
     finally:
         await acceptor.stop(port)
+
+
+def test_handshake_goes_on_in_pieces_after_a_check_of_openssl_has_failed(tmp_path: Path) -> None:
+    """OpenSSL takes the first CA of a name, here with the wrong key, and checks the signature."""
+    top, right, wrong = (authority("top"), authority("ca", "rsa2048"), authority("ca", "rsa1024"))
+    case = issued(member(), right, top)
+    case.chain.insert(1, wrong.signed_by(top))
+    info = files(tmp_path, case)
+    client, server = TlsClient(info, NO_LOG).session("localhost"), TlsServer(info, NO_LOG).session()
+    for _ in range(2):
+        client.handshake(server.take_output())
+        for byte in client.take_output():
+            server.handshake(bytes([byte]))
+    assert server.holder.common_name == "member"
+
+
+def test_listener_prefers_the_cheaper_key_exchange(tmp_path: Path) -> None:
+    server = TlsServer(files(tmp_path, issued(member())), NO_LOG).session()
+    client = SSL.Connection(SSL.Context(SSL.TLS_METHOD))  # it offers ML-KEM first, as Go does
+    client.set_connect_state()
+    with suppress(SSL.WantReadError):
+        client.do_handshake()
+    server.handshake(client.bio_read(65536))
+    client.bio_write(server.take_output())
+    client.do_handshake()
+    assert client.get_group_name() in {"x25519", "secp256r1", "secp384r1"}
 
 
 @pytest.fixture
