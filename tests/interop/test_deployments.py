@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.processes import Process
-from kvorum.ops.upgrade import is_kvorum
 from tests.cluster import wait_for
 from tests.network.namespace import why_not
 from tests.servers import Server, free_port, server_command, server_environment, start_server

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.gateway_steps import Step, run
+from tests.interop.gateway_steps import Post, Step, run
 from tests.interop.gateway_table import (
     FLAGS,
     LATER_SCRIPTS,
@@ -19,6 +19,9 @@ from tests.interop.gateway_table import (
 )
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
+
+SINCE_3_5_10 = (Post("/v3/maintenance/hashkv"),)
+"""Emulated 3.5 has this route, and 3.5.1 lacks it. It is compared with 3.6."""
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
@@ -59,7 +62,8 @@ def without_blanks(answer: object) -> object:
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
     require_stock_35()
-    found = differences(script.steps, "stock")
+    steps = [step for step in script.steps if step not in SINCE_3_5_10]
+    found = differences(steps, "stock")
     assert not found, "\n".join(found)
 
 

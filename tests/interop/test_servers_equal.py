@@ -77,23 +77,31 @@ def assert_equal(
     assert not different, "\n".join(different)
 
 
+def as_in_3_5_1(script: Script) -> Script:
+    """Leave out HashKV at the compaction revision: emulated 3.5 has it, as stock since 3.5.16."""
+    if script.name != "endpoint":
+        return script
+    steps = tuple(one for one in script.steps if one.line != "endpoint hashkv --rev 2")
+    return replace(script, steps=steps)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_stock_etcdctl_35_sees_no_difference(script: Script) -> None:
-    assert_equal((str(require_stock_35().etcdctl),), script)
+    assert_equal((str(require_stock_35().etcdctl),), as_in_3_5_1(script))
 
 
 @pytest.mark.soak  # it follows from the test above and the last one, if they pass
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_stock_etcdctl_34_sees_no_difference(script: Script) -> None:
-    assert_equal((str(require_stock_34().etcdctl),), script, modern=False)
+    assert_equal((str(require_stock_34().etcdctl),), as_in_3_5_1(script), modern=False)
 
 
 @pytest.mark.soak  # it follows from the two others, if they pass: ten minutes of a core for doubts
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_our_etcdctl_on_kvorum_does_what_stock_does_on_stock(script: Script) -> None:
     """Ours on a stock server: `test_etcdctl_equal`. Stock's on ours: above."""
-    assert_equal(OURS, script, reference=(str(require_stock_35().etcdctl),))
+    assert_equal(OURS, as_in_3_5_1(script), reference=(str(require_stock_35().etcdctl),))
 
 
 # The alarms of 3.4.23 come without a header, and its own etcdctl panics of that; ours have one.

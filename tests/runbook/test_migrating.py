@@ -7,8 +7,8 @@ from random import Random
 import pytest
 import yaml
 
+from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.processes import process_of
-from kvorum.ops.upgrade import flags_of, is_kvorum
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
 from tests.interop.test_v2_data import v2

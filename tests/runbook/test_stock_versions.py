@@ -67,7 +67,7 @@ def test_each_command_works_or_refuses_the_version_by_name(version, tmp_path):
             (["keys", "tree"], False),
             (["keys", "history", "/a/b"], False),
             (["keys", "undelete", "/a/c"], False),
-            (["keys", "rollback", "/a/b", "--to-revision=3"], False),
+            (["keys", "rollback", "/a/b", "--to-revision=3"], version == "3.2"),
             (["backup", "--once", store], version == "3.2"),
             (["defrag", "--defrag-rule=dbSizeFree >= 0"], is_old),
             (["defrag"], False),

@@ -26,13 +26,13 @@ from typing import Final
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops import successor
+from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.deploy.systemd import command_line
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.ops.processes import Process
 from kvorum.ops.successor import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
-from kvorum.ops.upgrade import flags_of, is_kvorum
 from kvorum.proto.versions import Version
 
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"

@@ -10,6 +10,7 @@ from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
 from kvorum.errors import ConfigError
+from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.pods import (
     KUBEADM_PKI,
     NAMESPACE,
@@ -20,7 +21,6 @@ from kvorum.ops.deploy.pods import (
     host_paths,
 )
 from kvorum.ops.deploy.systemd import BIN, USER, service
-from kvorum.ops.upgrade import flags_of
 
 CLIENT_PORT = 2379
 HEALTH_PORT = 2381

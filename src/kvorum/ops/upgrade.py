@@ -8,12 +8,11 @@ Source: the upgrade guides of etcd.io.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import PurePath
 
 from kvorum.datadir.stock_membership import read_v2_data
+from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.membership import add_command, remove_command
 from kvorum.ops.outcome import OperationError
 from kvorum.ops.processes import process_of
@@ -217,27 +216,3 @@ def _going_back(view: ClusterView, target: Version) -> list[Finding]:
     if min(known) < Version(3, 6):
         cure = f"Restore a backup that was taken with {target.short}"
     return [Finding("", f"the cluster has moved beyond {target.short} as a whole", cure)]
-
-
-def flags_of(words: Sequence[str]) -> dict[str, str]:
-    """The flags of a command line of `etcd` with their values; of a repeated flag, the last."""
-    flags = {}
-    for word, following in zip(words, [*words[1:], ""], strict=False):
-        if word.startswith("-"):
-            name, has_value, value = word.lstrip("-").partition("=")
-            is_flag = following.startswith("-") and not following[1:].isdigit()
-            flags[name] = value if has_value or is_flag else following
-    return flags
-
-
-def is_kvorum(words: Sequence[str]) -> bool:
-    """Whether a command line is that of Kvorum's `etcd`, which is a Python program."""
-    return bool(words) and PurePath(words[0]).name.startswith("python")
-
-
-def command_line_of(variables: bytes) -> list[str]:
-    """What a member was started with, from its `/debug/vars`; empty: it does not tell."""
-    try:
-        return [str(word) for word in json.loads(variables)["cmdline"]]
-    except (ValueError, KeyError, TypeError):
-        return []

@@ -17,11 +17,12 @@ from kvorum.datadir.v2data import check_no_marker
 from kvorum.embed.securing import Security
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Level, Logger
+from kvorum.ops.command_line import flags_of
 from kvorum.ops.exchanging import COMMAND_S_MAX, OWN_FLAGS, arguments_for
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.migration import Directories, check_room
 from kvorum.ops.processes import Process
-from kvorum.ops.upgrade import V2_DATA_CURE, Finding, flags_of
+from kvorum.ops.upgrade import V2_DATA_CURE, Finding
 from kvorum.ops.upgrading import Target
 from kvorum.ops.view import MemberView
 from kvorum.option import Section

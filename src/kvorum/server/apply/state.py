@@ -84,11 +84,9 @@ class State:
         self._guarded = guarded
         self._log = log
         self._loop = asyncio.get_running_loop()
-        self._watch_scheduled = False
-        self._compaction_scheduled = False
+        self._watch_scheduled = self._compaction_scheduled = False
         self._compaction_pause_s = HASH_PAUSE_S
         self._is_caught_up = False
-
         rules = rules_of(options.version)
         self.member_id = opened.member_id
         self.backend = opened.backend

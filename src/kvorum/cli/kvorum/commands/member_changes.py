@@ -21,6 +21,7 @@ from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops.changing import Changer
+from kvorum.ops.command_line import command_line_of, flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.systemd import BIN
 from kvorum.ops.membership import (
@@ -33,7 +34,6 @@ from kvorum.ops.membership import (
 )
 from kvorum.ops.removals import was_removed
 from kvorum.ops.start_text import FORMS, Start, client_url_beside, inherited_flags
-from kvorum.ops.upgrade import command_line_of, flags_of, is_kvorum
 from kvorum.ops.view import ClusterView, look
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version

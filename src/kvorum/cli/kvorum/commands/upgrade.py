@@ -6,14 +6,8 @@ from kvorum.cli.kvorum.operation import Operation, Outcome, connection_flags, ru
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
-from kvorum.ops.upgrade import (
-    Finding,
-    check_upgrade,
-    check_v2_data,
-    command_line_of,
-    members_to_move,
-    next_version,
-)
+from kvorum.ops.command_line import command_line_of
+from kvorum.ops.upgrade import Finding, check_upgrade, check_v2_data, members_to_move, next_version
 from kvorum.ops.view import ClusterView, look
 from kvorum.proto.versions import Version, parse_version
 

@@ -1,0 +1,31 @@
+"""The command line of a member: its flags, and whether it is Kvorum's."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from pathlib import PurePath
+
+
+def flags_of(words: Sequence[str]) -> dict[str, str]:
+    """The flags of a command line of `etcd` with their values; of a repeated flag, the last."""
+    flags = {}
+    for word, following in zip(words, [*words[1:], ""], strict=False):
+        if word.startswith("-"):
+            name, has_value, value = word.lstrip("-").partition("=")
+            is_flag = following.startswith("-") and not following[1:].isdigit()
+            flags[name] = value if has_value or is_flag else following
+    return flags
+
+
+def is_kvorum(words: Sequence[str]) -> bool:
+    """Whether a command line is that of Kvorum's `etcd`, which is a Python program."""
+    return bool(words) and PurePath(words[0]).name.startswith("python")
+
+
+def command_line_of(variables: bytes) -> list[str]:
+    """What a member was started with, from its `/debug/vars`; empty: it does not tell."""
+    try:
+        return [str(word) for word in json.loads(variables)["cmdline"]]
+    except (ValueError, KeyError, TypeError):
+        return []
