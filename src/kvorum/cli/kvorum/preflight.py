@@ -14,7 +14,7 @@ from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
-from kvorum.embed.securing import Security
+from kvorum.embed.securing import tls_refusal
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Level, Logger
 from kvorum.ops.command_line import flags_of
@@ -96,8 +96,8 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
         arguments = [*arguments, f"--{_CONFIG_FILE}={_inside(process, path)}"]
     with chdir(process.folder / "cwd"):
         config = _load(arguments, variables)
-        if not (config.auto_tls or config.peer_auto_tls):  # those would write certificates
-            Security(replace(config, **_files_inside(process, config)), _QUIET)
+        if refusal := tls_refusal(replace(config, **_files_inside(process, config))):
+            raise KvorumError(refusal)
 
 
 def _stand_ins(arguments: Sequence[str]) -> list[str]:
