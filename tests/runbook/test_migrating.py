@@ -184,6 +184,18 @@ def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
         assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
+def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(tmp_path):
+    with local_cluster(["stock3.3"]) as cluster:
+        for flag, code in (
+            (f"--trusted-ca-file={tmp_path}/ca", REFUSED),
+            ("--client-cert-auth", 0),
+        ):
+            cluster.members[0].extra_flags.append(flag)
+            cluster.restart(0)
+            done = kvorum(*migrate(cluster, "--dry-run"))
+            assert (done.returncode, "--client-cert-auth" in done.stderr) == (code, bool(code))
+
+
 def test_an_operator_restarts_the_members_by_hand(tmp_path):
     with local_cluster(["kvorum3.5"]) as cluster, runs_in(tmp_path) as begin:
         (member,) = cluster.members

@@ -26,9 +26,12 @@ from kvorum.ops.upgrade import V2_DATA_CURE, Finding
 from kvorum.ops.upgrading import Target
 from kvorum.ops.view import MemberView
 from kvorum.option import Section
+from kvorum.proto.versions import Version
 from kvorum.server.options import V2_KEEP_ASIDE
 
 _QUIET: Final = Logger(lambda _: None, Level.ERROR)
+CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
+
 _CONFIG_FILE: Final = "config-file"
 _KVORUM_ONLY: Final = {
     "front-processes",
@@ -57,7 +60,9 @@ def check_member(
             _check_for_stock(arguments, process, program)
     except (KvorumError, OSError) as error:
         advice = "Change that, and restart the member as it is"
-        yield Finding(member.label, f"{target} would not start: {error}".rstrip("."), advice)
+        yield Finding(
+            member.label, f"{target} does not fit its configuration: {error}".rstrip("."), advice
+        )
         return
     directories = directories_of(process)
     if process and target.implementation == KVORUM:
@@ -89,7 +94,7 @@ def directories_of(process: Process | None) -> Directories | None:
 def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
     if process is None:
         if _CONFIG_FILE not in flags_of(arguments):
-            _load([*arguments, *_stand_ins(arguments)], {})
+            _check_client_auth(_load([*arguments, *_stand_ins(arguments)], {}), arguments, {})
         return
     variables = process.variables()
     if path := flags_of(arguments).get(_CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
@@ -98,6 +103,20 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
         config = _load(arguments, variables)
         if refusal := tls_refusal(replace(config, **_files_inside(process, config))):
             raise KvorumError(refusal)
+    _check_client_auth(config, arguments, variables)
+
+
+def _check_client_auth(
+    config: Config, arguments: Sequence[str], variables: Mapping[str, str]
+) -> None:
+    """Refuse a configuration that admits anonymous TLS clients now, and would not with Kvorum."""
+    is_required = config.client_cert_auth or config.version >= CA_REQUIRES_CERTIFICATE_SINCE
+    is_required |= bool(flags_of(arguments).get("ca-file") or variables.get("ETCD_CA_FILE"))
+    if config.trusted_ca_file and not is_required:
+        raise KvorumError(
+            "with --trusted-ca-file, Kvorum requires client certificates as etcd 3.4 does, and"
+            f" {config.version.short} does not; add --client-cert-auth, or remove the CA"
+        )
 
 
 def _stand_ins(arguments: Sequence[str]) -> list[str]:
