@@ -126,6 +126,8 @@ def test_the_preflight_names_what_blocks_and_changes_nothing(tmp_path):
         (member,) = cluster.members
         for flags, code, text in (
             (["--to=mysql"], WRONG_USE, "must be one of"),
+            (["--backup=/no/such/file", "--dry-run"], WRONG_USE, "not a writable directory"),
+            (["--here", "--program=/no/etcd"], WRONG_USE, "not an executable file"),
             (["--here", f"--program={require_stock('3.5').etcd}"], WRONG_USE, "is not Kvorum"),
         ):
             done = kvorum(*migrate(cluster, *flags))
@@ -184,16 +186,18 @@ def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
         assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
-def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(tmp_path):
+@pytest.mark.parametrize("side", ["--", "--peer-"])
+def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, tmp_path):
+    assert kvorum("pki", "init", f"--folder={tmp_path}/pki").returncode == 0
     with local_cluster(["stock3.3"]) as cluster:
         for flag, code in (
-            (f"--trusted-ca-file={tmp_path}/ca", REFUSED),
-            ("--client-cert-auth", 0),
+            (f"{side}trusted-ca-file={tmp_path}/pki/ca.crt", REFUSED),
+            (f"{side}client-cert-auth", 0),
         ):
             cluster.members[0].extra_flags.append(flag)
             cluster.restart(0)
             done = kvorum(*migrate(cluster, "--dry-run"))
-            assert (done.returncode, "--client-cert-auth" in done.stderr) == (code, bool(code))
+            assert (done.returncode, f"{side}client-cert-auth" in done.stderr) == (code, bool(code))
 
 
 def test_an_operator_restarts_the_members_by_hand(tmp_path):
@@ -232,6 +236,21 @@ def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_pa
             cluster.restart(0)
             run.wait_done()
         assert now == first
+
+
+def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(tmp_path):
+    with start_machine(tmp_path / "log") as machine:
+        done = machine.run(
+            f"cd /var/tmp; cp {require_stock('3.4').etcd} old; mkdir -m 700 private\n"
+            f"cp {require_stock('3.5').etcd} private/new; cp private/new new\n"
+            "setpriv --reuid=77 --regid=78 --clear-groups ./old >log 2>&1 &\n"
+            "etcdctl --dial-timeout=30s --command-timeout=30s put key value\n"
+            "kvorum upgrade run --here --program=./new --dry-run\n"
+            "kvorum upgrade run --here --program=private/new || pidof old | sed s/.*/alive/"
+        )
+    assert "would stop process" in done.stdout, done.stdout
+    assert "user 77, who runs the member, cannot run" in done.stdout, done.stdout
+    assert "alive" in done.stdout.splitlines(), done.stdout
 
 
 def test_a_unit_moves_there_and_back(tmp_path):

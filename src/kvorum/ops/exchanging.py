@@ -144,7 +144,7 @@ def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
         raise RefusedError(f"{unit} starts its member through {program}", _BY_HAND)
     old = [program, *flags.split(" ")[1:]]
     if not _keeps_program(process.words(), wanted):
-        program, old = command_line([_program(wanted)]), ["", *old[_program_length(old) :]]
+        program, old = command_line([_program(process, wanted)]), ["", *old[_program_length(old) :]]
     flags = " ".join(["", *_adapted(old[1:], wanted.implementation, wanted.version)])
     path = UNITS / f"{unit}.d" / DROP_IN
 
@@ -184,9 +184,11 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
         (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net", "root")
     ):
         raise RefusedError(f"process {process.pid} has a supervisor or a container", _BY_HAND)
-    program = old[: _program_length(old)] if _keeps_program(old, wanted) else [_program(wanted)]
+    program = (
+        old[: _program_length(old)] if _keeps_program(old, wanted) else [_program(process, wanted)]
+    )
     new = [*program, *arguments_for(old, wanted.implementation, wanted.version)]
-    owner = {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
+    owner = _owner(process)
     user = owner["Uid"][0]
     if not process.has_log_of(user):  # a setuid program has the words and files of its caller
         raise RefusedError(f"the user of process {process.pid} does not own its log", _BY_HAND)
@@ -258,21 +260,55 @@ def _adapted(arguments: Sequence[str], implementation: str, version: Version) ->
     return [*kept, f"--{OWN_FLAGS[0]}={version.short}"] if implementation == KVORUM else kept
 
 
-def _program(wanted: Wanted) -> str:
-    """The full path of the new program, which has the right version."""
+def _program(process: Process, wanted: Wanted) -> str:
+    """The full path of the new program, if it has the version and the member's user can run it."""
     version, to_kvorum = wanted.version.short, wanted.implementation == KVORUM
     own = os.path.join(sysconfig.get_path("scripts"), "etcd") if to_kvorum else ""
     path = which(wanted.program or own)
     if path is None:
         what = NAMES[KVORUM] if to_kvorum else version
-        raise ConfigError(f"a member runs here, so --program must name the etcd of {what}")
+        found = (
+            f"{wanted.program} is not an executable file"
+            if wanted.program
+            else "a member runs here"
+        )
+        raise ConfigError(f"{found}, so --program must name the etcd of {what}")
     told = _output(path, "--version")
     if ("Git SHA: kvorum" in told) != to_kvorum:
         raise ConfigError(f"--program {path} is not {NAMES[wanted.implementation]}")
     first = told.partition("\n")[0]
     if not to_kvorum and not first.startswith(f"etcd Version: {version}."):
         raise ConfigError(f"--program {path} is not etcd {version}: it says {first!r}")
-    return os.path.abspath(path)
+    path = os.path.abspath(path)
+    if (user := process.numbers("Uid")[0]) != os.geteuid() and not _runs_as(process, path):
+        raise ConfigError(
+            f"user {user}, who runs the member, cannot run {path}; install it, and its Python if it"
+            " has one, where that user may read them"
+        )
+    return path
+
+
+def _runs_as(process: Process, program: str) -> bool:
+    root = os.open("/", os.O_PATH)
+    order = {"words": [program, "--version"], "pidfds": [], "folder": root, "variables": {}}
+    try:
+        done = subprocess.run(
+            [sys.executable, "-I", successor.__file__],
+            env={**os.environ, successor.ORDER: json.dumps(order | _owner(process))},
+            pass_fds=[root],
+            capture_output=True,
+            timeout=COMMAND_S_MAX,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return False
+    finally:
+        os.close(root)
+    return done.returncode == 0
+
+
+def _owner(process: Process) -> dict[str, list[int]]:
+    return {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
 
 
 def _output(*words: str) -> str:

@@ -48,7 +48,10 @@ def _main() -> None:
             system_call(PIDFD_SEND_SIGNAL, pidfd, signal.SIGTERM, 0, 0)
         select.select([pidfd], [], [])
         os.close(pidfd)
-    os.execvpe(order["words"][0], order["words"], order["variables"])
+    try:
+        os.execvpe(order["words"][0], order["words"], order["variables"])
+    except OSError as error:
+        raise SystemExit(f"kvorum: cannot start {order['words'][0]}: {error.strerror}") from None
 
 
 if __name__ == "__main__":

@@ -110,13 +110,19 @@ def _check_client_auth(
     config: Config, arguments: Sequence[str], variables: Mapping[str, str]
 ) -> None:
     """Refuse a configuration that admits anonymous TLS clients now, and would not with Kvorum."""
-    is_required = config.client_cert_auth or config.version >= CA_REQUIRES_CERTIFICATE_SINCE
-    is_required |= bool(flags_of(arguments).get("ca-file") or variables.get("ETCD_CA_FILE"))
-    if config.trusted_ca_file and not is_required:
-        raise KvorumError(
-            "with --trusted-ca-file, Kvorum requires client certificates as etcd 3.4 does, and"
-            f" {config.version.short} does not; add --client-cert-auth, or remove the CA"
-        )
+    if config.version >= CA_REQUIRES_CERTIFICATE_SINCE:
+        return
+    for side, ca_file, is_required in (
+        ("", config.trusted_ca_file, config.client_cert_auth),
+        ("peer-", config.peer_trusted_ca_file, config.peer_client_cert_auth),
+    ):
+        variable = f"ETCD_{side.upper().replace('-', '_')}CA_FILE"  # that old flag does require it
+        is_old_flag = flags_of(arguments).get(f"{side}ca-file") or variables.get(variable)
+        if ca_file and not (is_required or is_old_flag):
+            raise KvorumError(
+                f"with --{side}trusted-ca-file, Kvorum requires client certificates as etcd 3.4"
+                f" does, and {config.version.short} does not; add --{side}client-cert-auth"
+            )
 
 
 def _stand_ins(arguments: Sequence[str]) -> list[str]:

@@ -47,6 +47,9 @@ def check_flags(call: Call) -> None:
         raise ConfigError("--program, --image and --manifest need --here")
     if call.text("manifest") and not Path(call.text("manifest")).is_file():
         raise ConfigError(f"--manifest {call.text('manifest')}: there is no such file")
+    directory = Path(call.text("backup")).absolute().parent
+    if call.text("backup") and not (directory.is_dir() and os.access(directory, os.W_OK)):
+        raise ConfigError(f"--backup: {directory} is not a writable directory")
 
 
 def wait_s(call: Call) -> float:

@@ -39,7 +39,7 @@ With --here it restarts the processes, systemd units and static Pods of this mac
 member back if it fails. With --with a command does it, and finds the member's name in $MEMBER and
 the version in $VERSION. Otherwise you are told which member to restart.
 
-To resume, run the same command again. To roll back at any time, run it with the other --to.
+To resume, run the same command again. To roll back a healthy cluster, give the other --to.
 
   kvorum migrate --dry-run
   kvorum migrate --here
