@@ -62,9 +62,8 @@ def test_the_table_permits_exactly_what_stock_declares(version):
     assert capabilities.FIELDS.keys() - declared == too_new
 
 
-def newer_requests(random, requests):
-    """One request that some old version does not know."""
-    name = f"u{random.randrange(1000)}"
+def newer_requests(random, requests, name="other"):
+    """One request that some old version does not know; `name` is the user that it may add."""
     return random.choice(
         (
             ("MemberAdd", {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}),
@@ -79,6 +78,19 @@ def newer_requests(random, requests):
             ("Compact", {"revision": requests.revision - 3}),
         )
     )
+
+
+def add_users(member, random):
+    """Before any lease exists: old stock denies its own revoke when a new user overtakes it.
+
+    docs/security.md lists that divergence under "Mixed clusters".
+    """
+    root = member.login("root")
+    for number in range(30):
+        method, fields = newer_requests(random, Requests(random), f"u{number}")
+        if method == "UserAdd":
+            with suppress(Refused):
+                member.call(method, root, **fields)
 
 
 def stock_agrees_on(method, fields):
@@ -133,6 +145,7 @@ def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
             if cluster.wait_leader() == 0 and seed % 2:  # a stock leader expires leases its own way
                 cluster.restart(0)
             members[0].enable_auth(GRANTS)
+            add_users(members[0], Random(seed))
             with ThreadPoolExecutor(2) as pool:
                 first, second = pool.map(use, [members] * 2, [f"{seed}/a", f"{seed}/b"])
             assert cluster.running() == [0, 1, 2]

@@ -345,7 +345,8 @@ def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         flags = [f"--listen-addr={address}", f"--endpoints={address}"]
         words = [*command.split(), *flags] if command else [f"--listen-peer-urls=http://{address}"]
-        line = [sys.executable, "-c", program, *words]
+        # A server that ran inside this process has set PYTHONWARNINGS; -W comes before it.
+        line = [sys.executable, "-W", "default::UserWarning", "-c", program, *words]
         done = subprocess.run(
             line, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
         )
