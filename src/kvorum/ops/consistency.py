@@ -75,7 +75,7 @@ async def _hashes(client: Client, members: Sequence[MemberView], s_max: float) -
 
 
 async def _range_hashes(client: Client, members: Sequence[MemberView]) -> Hashes:
-    # Linearizable reads never go back, unless a member has counted fewer revisions than another.
+    # The revisions of linearizable reads never decrease, unless the members have diverged.
     revisions = [await _revision(client, one) for one in (*members, *members)]
     if any(later < earlier for earlier, later in pairwise(revisions)):
         last = revisions[len(members) :]

@@ -24,6 +24,14 @@ from kvorum.proto.versions import Version
 
 LOOK_S = 0.5
 
+_OLD_PROGRAM_STARTS = (
+    "its old program still starts on its data as long as another member has not moved"
+)
+_EXPORT_FIRST = (
+    "Kvorum starts on its data directory as it is, and stock etcd after an export with etcdutl"
+    " migrate --format stock"
+)
+
 Exchange = Callable[[MemberView], Awaitable[Swap | None]]
 """Has the program of a member exchanged, or tells somebody to do it; may return a way back."""
 Verify = Callable[[ClusterView], Awaitable[None]]
@@ -97,9 +105,9 @@ class RollingRestart:
             )
         except OperationError as error:
             if swap is None or not await self._may_restart(member):
+                advice = _EXPORT_FIRST if self.target.implementation else _OLD_PROGRAM_STARTS
                 raise OperationError(
-                    f"{error}. Look at its log; its old program still starts on its data as long as"
-                    " another member has not moved. Then give the same command again"
+                    f"{error}. Look at its log; {advice}. Then give the same command again"
                 ) from None
             self.say(f"{trouble}: rolling it back")
             swap.back()

@@ -107,7 +107,7 @@ class _Restore:
         return replace(self._plan, changes=tuple(changed), notes=tuple(self._notes))
 
     async def choose_live_value(self, restored: KeyValue) -> None:
-        """Go back to the value before the deletion began, or else remove the mark."""
+        """Restore the value from before the deletion began, or else remove the mark."""
         if restored.value.startswith(ENCRYPTED):
             self._note(restored.key, "it is encrypted, so it may be terminating or lack its owner")
         document = parse_object(restored.value)
