@@ -24,6 +24,7 @@ from kvorum.errors import (
     UserNotFoundError,
 )
 from kvorum.proto import raft_auth_pb2
+from kvorum.proto.fast_requests import PlainTxn
 from kvorum.proto.rpc_pb2 import (
     AuthDisableRequest,
     AuthEnableRequest,
@@ -32,7 +33,6 @@ from kvorum.proto.rpc_pb2 import (
     PutRequest,
     TxnRequest,
 )
-from kvorum.proto.stand_ins import PlainTxn
 from kvorum.proto.txns import txn_parts
 
 

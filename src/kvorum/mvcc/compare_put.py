@@ -1,7 +1,7 @@
 """The transaction that kube-apiserver writes with: if a key is as expected, put it, else get it.
 
 Any transaction can be run by `txn`, which walks it when it is checked and again when it is applied.
-This one is recognised by its bytes (`proto/plain.py`). Then nothing is left to check, and its parts
+This one is recognised by its bytes (`proto/fast_path.py`). Then nothing is left to check, and its parts
 are at hand. Members that find it in the log run it by `txn`; `tests/unit/mvcc/test_compare_put.py`
 holds the two against each other.
 """
@@ -16,7 +16,7 @@ from kvorum.mvcc.requests import get_alone, response_head, revision_header
 from kvorum.mvcc.revision import main_of
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.write import put_alone
-from kvorum.proto.stand_ins import PlainTxn
+from kvorum.proto.fast_requests import PlainTxn
 from kvorum.proto.wire import varint
 
 _PUT_DONE: Final = [

@@ -8,7 +8,7 @@ from weakref import WeakSet
 
 from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
-from kvorum.proto.plain import PLAIN
+from kvorum.proto.fast_path import PLAIN
 from kvorum.rpc.grpc.callers import Callers
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.routing import GrpcApp, StreamMethods, UnaryMethods

@@ -28,6 +28,7 @@ from kvorum.histogram import SECONDS, Histogram
 from kvorum.storage.batch import EMPTY, Batch, Rows
 from kvorum.storage.buckets import KEY, Bucket
 from kvorum.storage.bulk import make_database
+from kvorum.storage.closed_backend import Closed, Refusal
 from kvorum.storage.committer import Committer
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
@@ -38,8 +39,7 @@ from kvorum.storage.environment import (
     lock_table,
 )
 from kvorum.storage.lmdb_open import HAS_TWO_ENGINES, is_format_3, translate_error
-from kvorum.storage.refusal import Closed, Refusal
-from kvorum.storage.rewriting import Rewrite
+from kvorum.storage.online_defrag import Rewrite
 
 BATCH_INTERVAL_S: Final = 0.1
 BATCH_LIMIT: Final = 10_000

@@ -1,10 +1,10 @@
 """The write-ahead log and the raft snapshot files of a member, in etcd's formats."""
 
-from kvorum.wal.log import Wal, WalFailedError
 from kvorum.wal.reader import WalContents, read_wal, valid_snapshot_entries
 from kvorum.wal.records import WalSnapshot
 from kvorum.wal.segments import exists, lock_newest
 from kvorum.wal.snapfiles import SnapshotFiles, read_snapshot
+from kvorum.wal.writer import Wal, WalFailedError
 
 __all__ = [
     "SnapshotFiles",

@@ -14,7 +14,8 @@ from typing import Final
 
 from kvorum.errors import CorruptionError, DecodeError
 from kvorum.proto.raftpb import Entry, HardState
-from kvorum.wal import tail
+from kvorum.wal import torn_write
+from kvorum.wal.batch_decoder import RUN_BYTES, Run, read_run
 from kvorum.wal.records import (
     CRC,
     ENTRY,
@@ -29,7 +30,6 @@ from kvorum.wal.records import (
     parse_record,
     read_canonical,
 )
-from kvorum.wal.runs import RUN_BYTES, Run, read_run
 from kvorum.wal.segments import Segment, all_segments, segments_from, written_bytes
 
 ADVICE: Final = (
@@ -266,7 +266,7 @@ def read_segments(
 
 
 @contextmanager
-def mapped(path: Path) -> Iterator[tail.Data]:
+def mapped(path: Path) -> Iterator[torn_write.Data]:
     """The bytes of a segment up to the last written block, read as they are used."""
     with path.open("rb") as file:
         size = written_bytes(file.fileno())
@@ -279,7 +279,7 @@ def mapped(path: Path) -> Iterator[tail.Data]:
 
 def _read_segment(
     segment: Segment,
-    data: tail.Data,
+    data: torn_write.Data,
     crc: int,
     take: Take,
     take_run: TakeRun | None,
@@ -348,7 +348,7 @@ def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
 
 
 def _judge_end(
-    data: tail.Data, offset: int, torn: str | None, *, is_last: bool
+    data: torn_write.Data, offset: int, torn: str | None, *, is_last: bool
 ) -> tuple[str | None, str | None]:
     """`(what is damaged, what is torn)` behind the last record that could be read."""
     left = len(data) - offset
@@ -361,8 +361,8 @@ def _judge_end(
     if left < LENGTH_BYTES:
         return None, torn
     if torn is not None:
-        return tail.damage_of_record(data, offset, torn), torn
-    damage = tail.damage_of_end(data, offset)
-    if damage is None and tail.first_written(data, offset) is not None:
+        return torn_write.damage_of_record(data, offset, torn), torn
+    damage = torn_write.damage_of_end(data, offset)
+    if damage is None and torn_write.first_written(data, offset) is not None:
         torn = "sectors in front of the last ones were not written"
     return damage, torn

@@ -21,7 +21,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission
-from kvorum.proto.plain import plain_txn
+from kvorum.proto.fast_path import plain_txn
 from kvorum.proto.rpc_pb2 import (
     AuthDisableRequest,
     Compare,

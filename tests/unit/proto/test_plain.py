@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.proto.plain import plain_get, plain_put, plain_txn
+from kvorum.proto.fast_path import plain_get, plain_put, plain_txn
+from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
-from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.server.metrics.request_text import compact
 from tests.unit.mvcc.stores import delete_op, put_op, range_op
 

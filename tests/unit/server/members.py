@@ -14,7 +14,7 @@ from kvorum.cluster.bootstrap import Bootstrap, bootstrap
 from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.requests import apply_range
-from kvorum.proto.plain import plain_put
+from kvorum.proto.fast_path import plain_put
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from kvorum.server.member import EtcdServer
 from kvorum.server.opening import open_member

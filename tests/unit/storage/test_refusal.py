@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvorum.storage.refusal import Refusal
+from kvorum.storage.closed_backend import Refusal
 
 
 def test_a_write_that_failed_tells_how_much_room_the_disk_has(tmp_path: Path) -> None:

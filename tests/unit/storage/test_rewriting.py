@@ -14,7 +14,7 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META, revision_key
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.lmdb_file import LmdbFile
-from kvorum.storage.rewriting import Rewrite, RewriteCancelledError
+from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
 
 DEADLINE_S = 10.0
 LONG = b"u" * 600  # longer than a key of LMDB

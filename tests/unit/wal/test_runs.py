@@ -11,8 +11,8 @@ import pytest
 from kvorum.errors import CorruptionError
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal, WalSnapshot
+from kvorum.wal.batch_decoder import RUN_BYTES, Run
 from kvorum.wal.reader import ContentsCollector, read_segments
-from kvorum.wal.runs import RUN_BYTES, Run
 from kvorum.wal.segments import list_segments
 
 

@@ -14,7 +14,7 @@ from kvorum.errors import CorruptionError
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal, read_wal
 from kvorum.wal.segments import list_segments
-from kvorum.wal.tail import SECTOR_BYTES
+from kvorum.wal.torn_write import SECTOR_BYTES
 from tests.unit.wal.logs import (
     SEGMENT_BYTES,
     START,

@@ -23,7 +23,7 @@ CANCEL, EXPIRE, DEFINE, FORGET = 0, 1, 2, 3
 number from now on; that kind is not used any more."""
 FIRST_KIND: Final = 16
 PLAIN_PUT, PLAIN_GET = 1 << 31, 1 << 30
-"""One of them is set in the kind of a request that `proto.plain` reads: those of one turn are
+"""One of them is set in the kind of a request that `proto.fast_path` reads: those of one turn are
 answered together."""
 
 PUT_PATH: Final = b"/etcdserverpb.KV/Put"

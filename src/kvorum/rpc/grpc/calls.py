@@ -27,7 +27,7 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import Logger
 from kvorum.proto import strict
-from kvorum.proto.plain import Plain
+from kvorum.proto.fast_path import Plain
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, check_encoding
 from kvorum.rpc.grpc.metadata import (

@@ -13,7 +13,8 @@ from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.rules import V3_6
 from kvorum.proto import capabilities, entries, strict
-from kvorum.proto.plain import plain_put
+from kvorum.proto.fast_path import plain_put
+from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -21,7 +22,6 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.server.api.access import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE_STREAM, TXN

@@ -19,9 +19,9 @@ from kvorum.errors import Code, PermissionDeniedError, StatusError, WireError
 from kvorum.mvcc import checks
 from kvorum.mvcc.range_stream import check_range_stream
 from kvorum.mvcc.rules import Rules
+from kvorum.proto.fast_requests import PlainGet, PlainTxn
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest
-from kvorum.proto.stand_ins import PlainGet, PlainTxn
 from kvorum.proto.txns import txn_parts
 from kvorum.proto.versions import Version
 from kvorum.server.membership.changes import checked_urls

@@ -13,11 +13,11 @@ from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_briefly
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import BYTES_PER_WORK, INLINE_WORK_MAX
+from kvorum.proto.fast_requests import PlainGet
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from kvorum.proto.stand_ins import PlainGet
 from kvorum.server.apply.state import State
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests

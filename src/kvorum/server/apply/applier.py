@@ -38,6 +38,7 @@ from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
+from kvorum.proto.fast_requests import PlainTxn
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
     ClusterVersionSetRequest,
@@ -59,7 +60,6 @@ from kvorum.proto.rpc_pb2 import (
     PutRequest,
     TxnRequest,
 )
-from kvorum.proto.stand_ins import PlainTxn
 from kvorum.proto.versions import Version, parse_version
 from kvorum.proto.wire import delimited
 from kvorum.server.apply.alarms import Alarm, alarm_member

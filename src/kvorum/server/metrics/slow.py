@@ -16,9 +16,9 @@ from kvorum.errors import WireError
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Level, Logger
 from kvorum.proto import entries
+from kvorum.proto.fast_requests import PlainGet
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
-from kvorum.proto.stand_ins import PlainGet
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.request_text import compact, entry_text, txn_text
 from kvorum.server.ports.long_reads import LongAnswer

@@ -1,7 +1,7 @@
 """Defragmentation of a running member: the database is written anew, beside the one in use.
 
 A worker process makes the copy (`workers.defrag`); what was changed meanwhile is brought over in
-small pieces between requests; then the copy takes the place of the file (`storage.rewriting`).
+small pieces between requests; then the copy takes the place of the file (`storage.online_defrag`).
 Requests are served all the time. Commits are held only for the last, small round, and then what is
 written goes into the batch in memory: the log, which is what makes a write durable, is not touched.
 
@@ -27,7 +27,7 @@ from kvorum.logs.logger import Logger
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import COMMIT_POLL_S, DatabaseWorkers
 from kvorum.storage import Backend, CommitFailedError
-from kvorum.storage.rewriting import Rewrite, RewriteCancelledError
+from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
 
 FEW_ROWS: Final = 10_000
 """So many rows may be left for the round during which commits are held."""

@@ -2,7 +2,7 @@
 
 After the rows of one transaction it copies those that were added to the bucket `key` meanwhile, as
 often as that were many: what is left for the member to bring over is small. See
-`workers.pool` and `kvorum.storage.rewriting`.
+`workers.pool` and `kvorum.storage.online_defrag`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import pytest
 from kvorum.errors import DuplicateKeyError, RequestTooLargeError, TooManyKeysError
 from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
-from kvorum.proto.plain import plain_get
+from kvorum.proto.fast_path import plain_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from kvorum.server.metrics.request_text import request_text
 from kvorum.server.ports.long_reads import answered

@@ -29,7 +29,7 @@ from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.reader import ADVICE, LogEnd, Reading, WalContents, mapped, read_to_end
 from kvorum.wal.records import METADATA, SNAPSHOT, STATE, Encoder, WalSnapshot, crc_frame
 from kvorum.wal.segments import SEGMENT_BYTES, Segment
-from kvorum.wal.tail import first_written
+from kvorum.wal.torn_write import first_written
 
 MAX_WALS: Final = 5
 

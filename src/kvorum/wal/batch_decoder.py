@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.wal_pb2 import EntryColumns, RecordColumns
 from kvorum.wal.records import ENTRY, LENGTH_BYTES, PADDING_FLAG, STATE, extend_crc
-from kvorum.wal.tail import Data
+from kvorum.wal.torn_write import Data
 
 RUN_BYTES: Final = 64 * 1024
 """The records of a run begin within so many bytes. Its copies fit into a processor's cache."""

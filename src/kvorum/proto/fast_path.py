@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvorum.errors import DecodeError
+from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
-from kvorum.proto.stand_ins import PlainGet, PlainPut, PlainTxn
 from kvorum.proto.wire import read_varint, varint
 
 _SERIALIZABLE: Final = b"\x38\x01"
