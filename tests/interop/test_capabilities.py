@@ -94,7 +94,7 @@ def add_users(member, random):
 
 
 def stock_agrees_on(method, fields):
-    """Leaves out what makes stock members disagree among themselves (`mvcc.portable`)."""
+    """Leaves out what makes stock members disagree among themselves (`mvcc.txn_envelope`)."""
     return method in {"Put", "DeleteRange", "LeaseRevoke"} or (
         method == "Txn" and not re.search("request_range|request_txn", repr(fields))
     )

@@ -20,9 +20,9 @@ import pytest
 from kvorum.errors import WireError, status_of
 from kvorum.mvcc import checks, requests
 from kvorum.mvcc.hashing import hash_all
-from kvorum.mvcc.rules import V3_4, V3_5, V3_6, Rules
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn import apply_txn
+from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6, Rules
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     Compare,

@@ -22,7 +22,7 @@ from kvorum.errors import (
     TooManyOpsError,
     ValueProvidedError,
 )
-from kvorum.mvcc.rules import V3_6, Rules
+from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.proto.intervals import IntervalSet
 from kvorum.proto.rpc_pb2 import (
     Compare,

@@ -31,8 +31,8 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from kvorum.clock import let_threads_run
+from kvorum.mvcc.key_count_log import LivenessLog
 from kvorum.mvcc.keyvalue import key_of
-from kvorum.mvcc.liveness import LivenessLog
 from kvorum.mvcc.packed import PackedRecords, Piece
 from kvorum.mvcc.record import (
     COPIED_BYTES_MAX,

@@ -29,8 +29,8 @@ from kvorum.mvcc.requests import (
     range_bound,
     range_tail,
 )
-from kvorum.mvcc.rules import V3_6, Rules
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.wire import delimited

@@ -29,8 +29,8 @@ from kvorum.mvcc.revision import (
     is_tombstone,
     main_of,
 )
-from kvorum.mvcc.rules import Rules
 from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
+from kvorum.mvcc.version_compat import Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, MARKS, META, SCHEDULED_COMPACT_REV
 from kvorum.storage.files import DatabaseFile, Row

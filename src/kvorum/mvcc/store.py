@@ -28,7 +28,7 @@ from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.history import HISTORY_CHUNK_ROWS, read_history
 from kvorum.mvcc.restore import StoredIndex, build_index, compact_revisions
 from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
-from kvorum.mvcc.rules import V3_6, Rules
+from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import value_work
 from kvorum.mvcc.write import WriteTxn
 from kvorum.storage import Backend

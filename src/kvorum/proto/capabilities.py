@@ -70,7 +70,7 @@ CONF_CHANGES: Final[Mapping[int, Capability]] = {ConfChangeType.ADD_LEARNER_NODE
 """By the type of a configuration change. 3.3 declares learners, but panics on one."""
 
 ENVELOPE: Final = Capability(V3_3, "a read at a past revision inside a writing transaction")
-"""3.2 members disagree on such a transaction, and cannot nest it (`mvcc.portable`)."""
+"""3.2 members disagree on such a transaction, and cannot nest it (`mvcc.txn_envelope`)."""
 
 
 def needed_by(request: Message) -> Capability:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kvorum.datadir.restore import RestoreOptions
-from kvorum.mvcc.rules import V3_6
+from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto.auth_pb2 import User
 from kvorum.proto.lease_pb2 import Lease
 from kvorum.proto.rpc_pb2 import AlarmMember

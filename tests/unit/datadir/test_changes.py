@@ -18,7 +18,7 @@ from kvorum.datadir.changes import (
 from kvorum.datadir.hashkv import hash_at
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, row_key
-from kvorum.mvcc.rules import V3_6
+from kvorum.mvcc.version_compat import V3_6
 from kvorum.storage import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 from kvorum.storage.files import open_database

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvorum.datadir.hashkv import FileHash, file_hash_kv
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.mvcc.rules import V3_6
+from kvorum.mvcc.version_compat import V3_6
 from kvorum.storage import Backend
 from tests.unit.datadir.files import make_snapshot
 from tests.unit.mvcc.leases import LeaseBook

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from google_crc32c import extend
 
-from kvorum.mvcc.rules import Rules
+from kvorum.mvcc.version_compat import Rules
 from kvorum.proto.kv_pb2 import KeyValue
 
 

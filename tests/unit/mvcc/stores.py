@@ -11,9 +11,9 @@ from typing import Any
 from kvorum.mvcc import requests
 from kvorum.mvcc.events import Event
 from kvorum.mvcc.restore import StoredIndex
-from kvorum.mvcc.rules import V3_6, Rules
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn import apply_txn
+from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import (
     DeleteRangeRequest,

@@ -15,7 +15,7 @@ from kvorum.errors import (
     ValueProvidedError,
 )
 from kvorum.mvcc.checks import check_delete_range, check_put, check_range, check_txn
-from kvorum.mvcc.rules import V3_5
+from kvorum.mvcc.version_compat import V3_5
 from kvorum.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.hashing import HashKV
-from kvorum.mvcc.rules import V3_5
+from kvorum.mvcc.version_compat import V3_5
 from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
     META,

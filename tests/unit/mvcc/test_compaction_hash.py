@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.mvcc.compaction_hash import HASHES_KEPT
 from kvorum.mvcc.hashing import HashKV
-from kvorum.mvcc.rules import V3_5
+from kvorum.mvcc.version_compat import V3_5
 from kvorum.storage.buckets import KEY
 from tests.unit.mvcc.stores import Client, open_client
 

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import LeaseNotFoundError
-from kvorum.mvcc.compare_put import compare_and_put
 from kvorum.mvcc.txn import apply_txn
+from kvorum.mvcc.txn_fast_path import compare_and_put
 from kvorum.proto.fast_path import plain_txn
 from kvorum.proto.rpc_pb2 import TxnRequest
 from tests.unit.mvcc.stores import delete_op, open_client

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV, hash_all, hash_buckets
-from kvorum.mvcc.rules import V3_4, V3_5, V3_6
+from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6
 from kvorum.storage.buckets import (
     BUCKETS,
     CONSISTENT_INDEX,

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvorum.mvcc.liveness import CHUNK_CHANGES, LivenessLog
+from kvorum.mvcc.key_count_log import CHUNK_CHANGES, LivenessLog
 
 RANGES = [(b"", b""), (b"k1", b""), (b"k1", b"k5"), (b"k5", b"k1"), (b"k3", b"k3\0"), (b"z", b"")]
 

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.mvcc.rules import V3_5, V3_6, Rules
+from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest
 from tests.unit.mvcc.model import Model

@@ -7,10 +7,10 @@ import random
 import pytest
 
 from kvorum.errors import TooManyKeysError
-from kvorum.mvcc import reach
+from kvorum.mvcc import txn_limits
 from kvorum.mvcc.checks import Look, check_txn
-from kvorum.mvcc.reach import DryRun
 from kvorum.mvcc.txn import apply_txn
+from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, VALUE_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from tests.seeds import seeds
@@ -66,7 +66,7 @@ def test_a_write_that_looks_at_too_many_keys_is_refused(
     nested = txn_op(put_op(b"x"), compare=[VERSIONS])
     request = TxnRequest(success=[nested], failure=[range_op(b"k", b"l")])
     assert looks_of(request) == [VERSIONS, RangeRequest(key=b"k", range_end=b"l")]
-    monkeypatch.setattr(reach, "WRITE_KEYS_MAX", finished(measure(client, request)).work)
+    monkeypatch.setattr(txn_limits, "WRITE_KEYS_MAX", finished(measure(client, request)).work)
     finished(measure(client, request))
     client.put(b"k")
     with pytest.raises(TooManyKeysError):

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc import saved_index
 from kvorum.mvcc.restore import StoredIndex, build_index, open_index
-from kvorum.mvcc.rules import V3_5, V3_6, Rules
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV, revision_key
 from tests.unit.mvcc.leases import LeaseBook

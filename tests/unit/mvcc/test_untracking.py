@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import gc
 
-from kvorum.mvcc.untracking import KEYS_MIN, untrack
+from kvorum.mvcc.gc_untrack import KEYS_MIN, untrack
 from tests.unit.mvcc.test_index import Filled, check_invariants
 
 

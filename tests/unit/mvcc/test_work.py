@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.mvcc import liveness
+from kvorum.mvcc import key_count_log
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.long_reads import long_txn, txn_briefly
 from kvorum.mvcc.range_stream import RangePieces
@@ -35,7 +35,7 @@ class Meter:
         self._wrap(KeyIndex, "records_of", len)
         self._wrap(Backend, "get", lambda value: len(value or b"") // 1024)
         self._wrap(Backend, "revisions_within", lambda values: sum(map(len, values)) // 1024)
-        self._wrap(liveness._Chunk, "_names", lambda keys: len(keys) // 4)
+        self._wrap(key_count_log._Chunk, "_names", lambda keys: len(keys) // 4)
 
     def _wrap(self, owner: type, name: str, cost: Callable[[Any], int]) -> None:
         original = getattr(owner, name)

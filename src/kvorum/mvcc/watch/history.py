@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from kvorum.mvcc.events import Event
     from kvorum.mvcc.watch.index import WatchGroup
-    from kvorum.mvcc.watch.ports import History, WatchLimits
+    from kvorum.mvcc.watch.interfaces import History, WatchLimits
 
 
 class Part(NamedTuple):

@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, final
 from kvorum.mvcc.watch import response
 from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.stream import Judge, Watcher, WatchStream, permit
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from kvorum.mvcc.events import Event
     from kvorum.mvcc.watch.index import WatchGroup
-    from kvorum.mvcc.watch.ports import History, StreamSink
+    from kvorum.mvcc.watch.interfaces import History, StreamSink
 
 
 def _ignore() -> None:

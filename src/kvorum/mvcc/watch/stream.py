@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from kvorum.mvcc.watch.hub import WatchHub
     from kvorum.mvcc.watch.index import WatchGroup
-    from kvorum.mvcc.watch.ports import StreamSink
+    from kvorum.mvcc.watch.interfaces import StreamSink
     from kvorum.proto.rpc_pb2 import WatchRequest
 
 DUPLICATE_ID_REASON = "mvcc: duplicate watch ID provided on the WatchStream"

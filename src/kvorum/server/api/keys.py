@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 
-from kvorum.mvcc import checks, portable
+from kvorum.mvcc import checks, txn_envelope
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
-from kvorum.mvcc.rules import V3_6
+from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto import capabilities, entries, strict
 from kvorum.proto.fast_path import plain_put
 from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
@@ -161,15 +161,15 @@ class KeysApi:
     def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
         """Return what goes into the log, and how it is applied. Thread-safe."""
         raw = canonical(request, raw)
-        if portable.OPEN_END in raw:
-            portable.check_no_reuse_after_delete(request)
+        if txn_envelope.OPEN_END in raw:
+            txn_envelope.check_no_reuse_after_delete(request)
         if does == checks.WRITES:
             return raw, self._applier.txn, request, b""
         if does & checks.READS_AT_REVISION:
             capabilities.ENVELOPE.require(self._state.usable_version)
         # Stock runs nested ranges on every member, and panics on an unknown sort option.
         checks.check_txn(request, V3_6, self._options.max_txn_ops)
-        envelope = portable.envelope(request, raw)
+        envelope = txn_envelope.envelope(request, raw)
         return envelope, self._applier.enveloped_txn, strict.parse(TxnRequest, envelope), raw
 
     def compact(self, request: CompactionRequest, raw: bytes) -> Response:

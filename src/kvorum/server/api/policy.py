@@ -18,7 +18,7 @@ from kvorum.auth import AuthInfo, AuthStore, Guard
 from kvorum.errors import Code, PermissionDeniedError, StatusError, WireError
 from kvorum.mvcc import checks
 from kvorum.mvcc.range_stream import check_range_stream
-from kvorum.mvcc.rules import Rules
+from kvorum.mvcc.version_compat import Rules
 from kvorum.proto.fast_requests import PlainGet, PlainTxn
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest

@@ -8,8 +8,8 @@ from contextlib import closing
 from typing import TypeVar
 
 from kvorum.mvcc import checks
-from kvorum.mvcc.reach import DryRun
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.txn_limits import DryRun
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.server.api.reading import Reading
 

@@ -31,8 +31,8 @@ from kvorum.errors import (
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import requests
 from kvorum.mvcc import txn as transactions
-from kvorum.mvcc.compare_put import compare_and_put
-from kvorum.mvcc.portable import enveloped, ignore_lease_targets
+from kvorum.mvcc.txn_envelope import enveloped, ignore_lease_targets
+from kvorum.mvcc.txn_fast_path import compare_and_put
 from kvorum.mvcc.write import put_alone
 from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
@@ -190,7 +190,7 @@ class Applier:
         return self._headers.at(self._store.revision) + body if awaited else b""
 
     def enveloped_txn(self, request: TxnRequest) -> bytes:
-        """As `txn` for an envelope (`mvcc.portable`), with the response to what is inside it."""
+        """As `txn` for an envelope (`mvcc.txn_envelope`), with the response to what is inside it."""
         self._check_txn_alarms(request)
         return self.txn(enveloped(request))
 

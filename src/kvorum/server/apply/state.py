@@ -28,10 +28,10 @@ from kvorum.mvcc import saved_index
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, open_index
-from kvorum.mvcc.rules import V3_4, V3_5_LATE, V3_6, Rules
 from kvorum.mvcc.store import Store
+from kvorum.mvcc.version_compat import V3_4, V3_5_LATE, V3_6, Rules
 from kvorum.mvcc.watch.hub import WatchHub
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto import entries
 from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
 from kvorum.proto.raftpb import Snapshot

@@ -12,7 +12,7 @@ from typing import Final
 from kvorum.clock import monotonic_ns, monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
-from kvorum.mvcc.untracking import untrack
+from kvorum.mvcc.gc_untrack import untrack
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest
 from kvorum.server.apply.state import State

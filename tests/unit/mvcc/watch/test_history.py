@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from kvorum.mvcc.watch.history import HistoryWindow
 from kvorum.mvcc.watch.index import FRAGMENT, NO_PUT, ONE_KEY, PREV_KV, TO_LAST_KEY, WatchGroup
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchResponse
 
 from .watching import Member, header_of, member, text

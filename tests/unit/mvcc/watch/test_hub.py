@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.response import id_field
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest
 

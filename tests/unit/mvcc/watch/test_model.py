@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 from .watching import Client, Member, member

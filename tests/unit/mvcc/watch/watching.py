@@ -10,7 +10,7 @@ from typing import Any
 
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.watch.hub import WatchHub
-from kvorum.mvcc.watch.ports import WatchLimits
+from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import (
     ResponseHeader,
     WatchCancelRequest,

@@ -18,7 +18,7 @@ from kvorum.errors import (
     UserEmptyError,
 )
 from kvorum.logs.logger import NO_LOG, Event, Logger
-from kvorum.mvcc import reach
+from kvorum.mvcc import txn_limits
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import OPERATION_WORK
 from kvorum.proto import entries
@@ -173,7 +173,7 @@ async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_th
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that another member let into the log is applied like any other."""
-    monkeypatch.setattr(reach, "WRITE_KEYS_MAX", OPERATION_WORK + 19)
+    monkeypatch.setattr(txn_limits, "WRITE_KEYS_MAX", OPERATION_WORK + 19)
     compare = Compare(key=b"k", range_end=b"l", target=Compare.VERSION, version=1)
     request = TxnRequest(compare=[compare], success=[put_op(b"a")])
     raw = request.SerializeToString()
