@@ -13,7 +13,7 @@ from unittest.mock import patch
 from cryptography.hazmat.primitives.asymmetric import rsa
 from tests.certificates import Certificates
 
-from kvorum.tls.signing import new_key
+from kvorum.tls.issuer import new_key
 
 
 class Sides(NamedTuple):

@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvorum.auth.rights import is_range
+from kvorum.auth.permissions import is_range
 from kvorum.proto import rpc_pb2
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
 from kvorum.proto.rpc_pb2 import AuthStatusResponse

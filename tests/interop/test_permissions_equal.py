@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.auth.rights import Rights
+from kvorum.auth.permissions import Rights
 from kvorum.proto.auth_pb2 import Permission
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36

@@ -3,7 +3,7 @@
 `AuthStore` holds those of a member, and `Guard` decides by them.
 """
 
-from kvorum.auth.guard import NOBODY, AuthInfo, Guard
+from kvorum.auth.authorizer import NOBODY, AuthInfo, Guard
 from kvorum.auth.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum.auth.store import ROOT, AuthStore
 

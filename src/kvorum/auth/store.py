@@ -4,7 +4,7 @@ Place: the server applies the log's requests here, on every member. Rows are wri
 stock members write them, for a member's database may become a stock member's, and the other way
 round. All is read from the rows: changes are rare, and nothing else asks.
 
-What they permit is the matter of `kvorum.auth.guard`.
+What they permit is the matter of `kvorum.auth.authorizer`.
 
 Source: answers, log entries and rows of stock 3.4.23, 3.5.1 and 3.6.
 """
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, final
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.auth.passwords import COST, hash_password
-from kvorum.auth.rights import Rights
+from kvorum.auth.permissions import Rights
 from kvorum.errors import (
     Code,
     CorruptionError,

@@ -18,8 +18,8 @@ from typing import Final
 
 from kvorum.cluster import v2store
 from kvorum.cluster.bootstrap import BOOTSTRAP_TERM, Bootstrap, bootstrap
-from kvorum.cluster.founding import Resolve, check_advertised, check_distinct, check_named
 from kvorum.cluster.ids import hex_id
+from kvorum.cluster.initial_cluster import Resolve, check_advertised, check_distinct, check_named
 from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster, parse_urls
 from kvorum.datadir.identity import NewIdentity

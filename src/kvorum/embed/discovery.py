@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from kvorum.cluster.bootstrap import bootstrap
-from kvorum.cluster.founding import Founders
 from kvorum.cluster.ids import hex_id
+from kvorum.cluster.initial_cluster import Founders
 from kvorum.cluster.urls import format_initial_cluster, parse_initial_cluster
 from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import Registered, Registry, Service

@@ -18,7 +18,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kvorum.cluster.bootstrap import Bootstrap, Joining, bootstrap
-from kvorum.cluster.founding import (
+from kvorum.cluster.ids import bootstrap_member_id, hex_id
+from kvorum.cluster.initial_cluster import (
     Founders,
     Resolve,
     check_advertised,
@@ -26,7 +27,6 @@ from kvorum.cluster.founding import (
     check_named,
     difference,
 )
-from kvorum.cluster.ids import bootstrap_member_id, hex_id
 from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster
 from kvorum.config.config import Config

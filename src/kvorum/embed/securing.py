@@ -22,7 +22,7 @@ from kvorum.tls.info import TlsInfo
 
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsClient, TlsServer
-    from kvorum.tls.inspecting import Certificate
+    from kvorum.tls.inspection import Certificate
 
 
 LOOK_S: Final = 3600.0

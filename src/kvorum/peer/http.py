@@ -19,7 +19,7 @@ import h11
 
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.ports.peers import PeerError
-from kvorum.tls.dialing import open_streams
+from kvorum.tls.dialer import open_streams
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.tls.issuer import CLOCKS_APART, Signer, is_signed_by, key_usage, new_key, sign_ca
 from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_certs, write_key
-from kvorum.tls.signing import CLOCKS_APART, Signer, is_signed_by, key_usage, new_key, sign_ca
 
 
 class Usage(Enum):

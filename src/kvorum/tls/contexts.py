@@ -24,10 +24,10 @@ from kvorum.tls.ciphers import CIPHER_SUITES, DEFAULT_CIPHERS
 from kvorum.tls.der import KEY_USAGE, Cert
 from kvorum.tls.files import check_pair, load_pair, revoked_serials
 from kvorum.tls.info import TlsInfo
-from kvorum.tls.inspecting import Certificate, inspect
+from kvorum.tls.inspection import Certificate, inspect
 from kvorum.tls.names import Holder
 from kvorum.tls.pem import read_chain, read_key
-from kvorum.tls.reloading import Reloaded
+from kvorum.tls.reload import Reloaded
 from kvorum.tls.session import Session, leave_verdict_to_sessions, prefer_elliptic_curves
 from kvorum.tls.trust import CLIENT_AUTH, SERVER_AUTH, Trust
 from kvorum.tls.verifier import Verifier

@@ -10,7 +10,7 @@ from OpenSSL import SSL, crypto
 from kvorum.errors import ConfigError
 from kvorum.tls.blocks import read_file
 from kvorum.tls.der import Cert
-from kvorum.tls.inspecting import Certificate, inspect
+from kvorum.tls.inspection import Certificate, inspect
 from kvorum.tls.pem import read_chain, read_crl, read_key
 from kvorum.tls.session import use_chain
 from kvorum.tls.signatures import algorithm_problem, public_key

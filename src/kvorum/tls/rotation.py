@@ -22,8 +22,8 @@ from pathlib import Path
 from kvorum.durable import fsync_directory, replace_file
 from kvorum.errors import ConfigError
 from kvorum.tls.authority import Authority
+from kvorum.tls.issuer import is_signed_by, new_key, sign_ca
 from kvorum.tls.pem import KEY_MODE, read_certs, read_key, write_certs, write_key
-from kvorum.tls.signing import is_signed_by, new_key, sign_ca
 
 
 class Rotation:

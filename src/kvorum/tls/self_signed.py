@@ -17,8 +17,8 @@ from cryptography.x509.oid import NameOID
 
 from kvorum.errors import ConfigError
 from kvorum.tls.authority import Usage, host_name
+from kvorum.tls.issuer import key_usage, new_key, sign_self
 from kvorum.tls.pem import read_certs, write_certs, write_key
-from kvorum.tls.signing import key_usage, new_key, sign_self
 
 if TYPE_CHECKING:
     from kvorum.logs.logger import Logger

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.auth import NOBODY, AuthInfo, AuthStore, Guard
-from kvorum.auth.rights import Rights
+from kvorum.auth.permissions import Rights
 from kvorum.errors import (
     AuthOldRevisionError,
     PermissionDeniedError,

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvorum.auth import AuthInfo
-from kvorum.auth.signed import METHODS, open_signed_tokens
+from kvorum.auth.jwt_token import METHODS, open_signed_tokens
 from kvorum.errors import ConfigError, StatusError
 
 KEYS = {

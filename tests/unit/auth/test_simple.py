@@ -1,7 +1,7 @@
 from __future__ import annotations
 
-from kvorum.auth import simple
-from kvorum.auth.simple import SimpleTokens, index_of, new_letters
+from kvorum.auth import simple_token
+from kvorum.auth.simple_token import SimpleTokens, index_of, new_letters
 
 TTL_S = 10.0
 
@@ -49,7 +49,7 @@ def test_a_user_and_everybody_can_be_logged_out() -> None:
 
 
 def test_tokens_are_bounded_and_the_one_unused_for_longest_goes(monkeypatch) -> None:  # type: ignore[no-untyped-def]
-    monkeypatch.setattr(simple, "TOKENS_MAX", 3)
+    monkeypatch.setattr(simple_token, "TOKENS_MAX", 3)
     tokens = SimpleTokens(TTL_S, Clock())
     letters = [new_letters() for _ in range(4)]
     for one in letters[:3]:

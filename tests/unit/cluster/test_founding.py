@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.cluster.founding import check_advertised, check_distinct, check_named
+from kvorum.cluster.initial_cluster import check_advertised, check_distinct, check_named
 from kvorum.errors import ConfigError
 
 A, B = "http://10.0.0.1:2380", "http://10.0.0.2:2380"

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum.auth.rights import Permitted
+from kvorum.auth.permissions import Permitted
 from kvorum.lease import Lessor
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend

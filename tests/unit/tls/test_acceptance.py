@@ -34,7 +34,7 @@ from kvorum.rpc.listener import bind
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.der import Cert
-from kvorum.tls.dialing import open_streams
+from kvorum.tls.dialer import open_streams
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.trust import CLIENT_AUTH, Trust

@@ -20,9 +20,9 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.tls import verifier
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsServer
+from kvorum.tls.issuer import Signer, new_key
 from kvorum.tls.pem import read_certs, read_crl, write_certs, write_key
 from kvorum.tls.session import Session
-from kvorum.tls.signing import Signer, new_key
 from tests.certificates import Certificates, Pair
 from tests.unit.tls.test_contexts import info
 

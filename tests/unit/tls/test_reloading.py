@@ -10,8 +10,8 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
-from kvorum.tls import reloading
-from kvorum.tls.reloading import Reloaded
+from kvorum.tls import reload
+from kvorum.tls.reload import Reloaded
 
 
 class Watched:
@@ -78,9 +78,9 @@ def test_what_cannot_be_used_changes_nothing(
 def test_files_are_not_read_when_nothing_has_changed(
     watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reloading, "SETTLED_MS", -1)
+    monkeypatch.setattr(reload, "SETTLED_MS", -1)
     assert watched.value.now() == "a"
-    monkeypatch.setattr(reloading, "read_file", None)
+    monkeypatch.setattr(reload, "read_file", None)
     assert watched.value.now() == "a"
 
 

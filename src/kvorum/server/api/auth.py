@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from kvorum.auth import AuthStore
-from kvorum.auth.rights import is_range
+from kvorum.auth.permissions import is_range
 from kvorum.errors import Code, InvalidAuthMgmtError, PermissionNotGivenError, StatusError
 from kvorum.proto import entries
 from kvorum.proto.raft_auth_pb2 import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.auth.simple import index_of
+from kvorum.auth.simple_token import index_of
 from kvorum.server.api.access import CallerAccess
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.parts import MemberParts

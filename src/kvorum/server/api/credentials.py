@@ -13,10 +13,10 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from kvorum.auth import PASSWORD_BYTES_MAX, hash_password
+from kvorum.auth.jwt_token import SignedTokens, open_signed_tokens
 from kvorum.auth.options import SIGNED
 from kvorum.auth.passwords import KnownPasswords, hash_of_nobody, is_password
-from kvorum.auth.signed import SignedTokens, open_signed_tokens
-from kvorum.auth.simple import new_letters
+from kvorum.auth.simple_token import new_letters
 from kvorum.clock import unix_ms
 from kvorum.errors import (
     AuthFailedError,

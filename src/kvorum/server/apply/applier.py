@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvorum.auth import NOBODY, AuthInfo, Guard
-from kvorum.auth.rights import is_range
+from kvorum.auth.permissions import is_range
 from kvorum.cluster import v2requests
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.auth import ROOT, AuthInfo, AuthStore, Guard
-from kvorum.auth.simple import SimpleTokens
+from kvorum.auth.simple_token import SimpleTokens
 from kvorum.clock import monotonic_s
 from kvorum.cluster.versions import DOWNGRADES_SINCE, check_not_downgraded
 from kvorum.golang.text import duration_text, format_size

@@ -19,7 +19,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.tls.blocking import shake_hands
 from kvorum.tls.contexts import TlsClient, load_trust
 from kvorum.tls.info import TlsInfo
-from kvorum.tls.inspecting import Certificate, inspect
+from kvorum.tls.inspection import Certificate, inspect
 from kvorum.tls.pem import key_path_of, parse_cert
 from kvorum.tls.trust import SERVER_AUTH
 from kvorum.tls.verifier import Verifier

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, final
 
-from kvorum.auth.guard import AuthInfo
+from kvorum.auth.authorizer import AuthInfo
 from kvorum.errors import Code, ConfigError, StatusError
 from kvorum.golang.values import GoParseError, parse_duration_ns
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 
-from kvorum.auth.rights import Permitted, Rights
+from kvorum.auth.permissions import Permitted, Rights
 from kvorum.auth.store import AuthStore
 from kvorum.errors import (
     AuthOldRevisionError,
