@@ -15,9 +15,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvorum.datadir.adoption import AdoptionOptions, adopt
-from kvorum.datadir.log_version import V3_4
+from kvorum.datadir.import_etcd import AdoptionOptions, adopt
 from kvorum.datadir.migrate import migrate, parse_target_version
+from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.server.opening import open_member

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-from kvorum.datadir.give_back import give_back
+from kvorum.datadir.export_etcd import give_back
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.taking import QUIET
 from tests.cluster import start_cluster, wait_for

@@ -19,8 +19,8 @@ from random import Random
 import pytest
 
 from kvorum.clock import unix_ms
-from kvorum.datadir.changes import LEASE_TTL_S
 from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.incremental import LEASE_TTL_S
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse

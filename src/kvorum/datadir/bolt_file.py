@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.datadir.adoption import WORK_PREFIX
+from kvorum.datadir.import_etcd import WORK_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.storage.bbolt import write_bolt

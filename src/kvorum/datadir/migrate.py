@@ -1,8 +1,8 @@
 """Takes a stopped member's directory to another version, or to and from stock etcd's format.
 
     migrate(…, target_version=V)      the row `storageVersion`, as stock's `etcdutl migrate` does
-    migrate(…, format="kvorum")       adopts a directory of stock etcd (`kvorum.datadir.adoption`)
-    migrate(…, format="stock")        gives one of ours back (`kvorum.datadir.give_back`)
+    migrate(…, format="kvorum")       adopts a directory of stock etcd (`kvorum.datadir.import_etcd`)
+    migrate(…, format="stock")        gives one of ours back (`kvorum.datadir.export_etcd`)
 
 A bbolt file is never changed in place: it is written anew beside and renamed. So a crash leaves the
 old file or the new one.
@@ -18,13 +18,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
-from kvorum.datadir.adoption import AdoptionOptions, adopt, remove_work_files, storage_version
 from kvorum.datadir.bolt_file import take_place, write_beside
-from kvorum.datadir.give_back import give_back
-from kvorum.datadir.log_version import V3_5, V3_6, oldest_reader
+from kvorum.datadir.export_etcd import give_back
+from kvorum.datadir.import_etcd import AdoptionOptions, adopt, remove_work_files, storage_version
 from kvorum.datadir.ownership import chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
+from kvorum.datadir.wal_version import V3_5, V3_6, oldest_reader
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import NEWEST_STOCK, Version, parse_version

@@ -2,7 +2,7 @@
 
 Stock's while a downgrade is under way, for the program that comes next is an older one, when
 `kvorum migrate` has asked for it, and at every stop with `--leave-format=etcd`.
- `datadir.give_back` does it: the database is written beside
+ `datadir.export_etcd` does it: the database is written beside
 ours and takes its name at the very end. So whoever loses patience and kills the member finds
 Kvorum's directory, whole, and may stop a member on it once more.
 """
@@ -13,8 +13,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from kvorum.datadir.adoption import logged
-from kvorum.datadir.give_back import give_back
+from kvorum.datadir.export_etcd import give_back
+from kvorum.datadir.import_etcd import logged
 from kvorum.embed import init_daemon
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvorum.datadir.changes import LEASE_TTL_S, Continued, revision_at, unobserved_since
 from kvorum.datadir.hashkv import compact_revision
+from kvorum.datadir.incremental import LEASE_TTL_S, Continued, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog import Backup, Catalog, Segment, iso, number_of

@@ -26,9 +26,9 @@ from kvorum.cluster.ids import hex_id
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
-from kvorum.datadir.adoption import AdoptionOptions, adopt, remove_work_files
 from kvorum.datadir.defrag import defragment_at_start
 from kvorum.datadir.force_new_cluster import force_new_cluster
+from kvorum.datadir.import_etcd import AdoptionOptions, adopt, remove_work_files
 from kvorum.datadir.stored_state import (
     check_indexes,
     decode_conf_state,

@@ -14,7 +14,7 @@ from kvorum.cluster import v2store
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, remove_change, update_change
 from kvorum.cluster.versions import DowngradeError
-from kvorum.datadir.adoption import ADOPTING, AdoptionOptions, adopt, logged
+from kvorum.datadir.import_etcd import ADOPTING, AdoptionOptions, adopt, logged
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.membership_pb2 import Attributes
@@ -366,7 +366,7 @@ def test_the_log_tells_what_happens_and_how_long_it_took(stock: StockDirectory) 
 
 def test_progress_is_in_the_log_at_most_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
-    monkeypatch.setattr("kvorum.datadir.adoption.monotonic_s", lambda: now_s)
+    monkeypatch.setattr("kvorum.datadir.import_etcd.monotonic_s", lambda: now_s)
     events: list[Event] = []
     tell = logged(Logger(events.append, Level.INFO), "adopting the database")
     for done in range(0, 100, 10):

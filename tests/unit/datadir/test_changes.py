@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvorum.datadir.changes import (
+from kvorum.datadir.hashkv import hash_at
+from kvorum.datadir.incremental import (
     KEY_KIND,
     LEASE_KIND,
     Continued,
@@ -15,7 +16,6 @@ from kvorum.datadir.changes import (
     read_changes,
     revision_at,
 )
-from kvorum.datadir.hashkv import hash_at
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, row_key
 from kvorum.mvcc.version_compat import V3_6

@@ -12,8 +12,8 @@ from kvorum.cluster import v2store
 from kvorum.cluster.members import add_change
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.bolt_file import MIGRATING
-from kvorum.datadir.log_version import V3_4, V3_5, V3_6
 from kvorum.datadir.migrate import migrate, parse_target_version
+from kvorum.datadir.wal_version import V3_4, V3_5, V3_6
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.raftpb import HardState

@@ -8,8 +8,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
 
-from kvorum.datadir.changes import last_contiguous
 from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.incremental import last_contiguous
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment

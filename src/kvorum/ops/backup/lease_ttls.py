@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.datadir.changes import GRANT_KIND, encode
+from kvorum.datadir.incremental import GRANT_KIND, encode
 from kvorum.errors import WireError
 from kvorum.lease.lease import Lease
 from kvorum.ops.backup.figures import Figures

@@ -7,8 +7,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvorum.client import Client
-from kvorum.datadir.changes import Continued
 from kvorum.datadir.hashkv import has_keys, hash_at
+from kvorum.datadir.incremental import Continued
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.outcome import OperationError

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.clock import unix_ms
-from kvorum.datadir.changes import KEY_KIND, LATE_KIND, encode, encode_time
+from kvorum.datadir.incremental import KEY_KIND, LATE_KIND, encode, encode_time
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
 from kvorum.ops.backup.catalog import SHA_DIGITS, Segment

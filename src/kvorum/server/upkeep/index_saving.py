@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.datadir.adoption import WORK_PREFIX
+from kvorum.datadir.import_etcd import WORK_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger

@@ -31,7 +31,7 @@ FORMATS = ("kvorum", "stock")
 @flag("wal-dir", PATH, "", "directory of the log, if the member has --wal-dir")
 def migrate(call: Call) -> None:
     from kvorum.datadir import migrate as ops  # noqa: PLC0415 - help needs none of it
-    from kvorum.datadir.log_version import V3_5  # noqa: PLC0415
+    from kvorum.datadir.wal_version import V3_5  # noqa: PLC0415
 
     data_dir = Path(call.text("data-dir"))
     wanted, wal_dir, version = (call.text(name) for name in ("format", "wal-dir", "target-version"))

@@ -35,9 +35,8 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
-from kvorum.datadir.adoption import remove_work_files
 from kvorum.datadir.bolt_file import take_place, write_beside
-from kvorum.datadir.log_version import V3_5, V3_6, oldest_reader
+from kvorum.datadir.import_etcd import remove_work_files
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import (
@@ -48,6 +47,7 @@ from kvorum.datadir.stored_state import (
     newest_snapshot,
 )
 from kvorum.datadir.v2data import MARKER, check_no_marker
+from kvorum.datadir.wal_version import V3_5, V3_6, oldest_reader
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
