@@ -8,7 +8,7 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.requests import PeerRequests
 from kvorum.peer.transport import PeerTransport
-from kvorum.server.ports.peers import RaftPort
+from kvorum.server.interfaces.peers import RaftPort
 
 
 def peer_options(
@@ -32,7 +32,7 @@ def peer_requests(
 
 
 class PeerNetwork:
-    """See `kvorum.server.ports.peers.Network`."""
+    """See `kvorum.server.interfaces.peers.Network`."""
 
     def __init__(
         self, config: Config, security: Security, member_id: int, cluster_id: int, log: Logger

@@ -34,7 +34,7 @@ from kvorum.rpc.listener import Listener, bind
 from kvorum.rpc.metrics.calls import CallFigures
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.unix_sockets import bind_unix, remove_file
-from kvorum.server.ports.clients import CallersPort, ProbePort
+from kvorum.server.interfaces.clients import CallersPort, ProbePort
 from kvorum.tls.handshakes import Secured
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import h11
 
 from kvorum.peer.chunks import ChunkDecoder
-from kvorum.server.ports.peers import PeerError
+from kvorum.server.interfaces.peers import PeerError
 from kvorum.tls.dialer import open_streams
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 

@@ -38,7 +38,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
-from kvorum.server.ports.peers import DefragReason, PeerInfoPort
+from kvorum.server.interfaces.peers import DefragReason, PeerInfoPort
 
 PROTOBUF: Final = "application/protobuf"
 HASH_PATH: Final = "/members/hashkv"

@@ -30,8 +30,8 @@ from kvorum.peer.writing import StreamWriter
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
+from kvorum.server.interfaces.peers import RaftPort, RemovedSenderError, WrongTargetError
 from kvorum.server.metrics.families import TRANSFER_SECONDS
-from kvorum.server.ports.peers import RaftPort, RemovedSenderError, WrongTargetError
 
 
 class Remote:

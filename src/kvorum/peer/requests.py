@@ -22,8 +22,8 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest,
 )
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import DatabaseState, DefragReason, PeerRefusedError
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefusedError
 
 QUESTION_TIMEOUTS: Final = 5
 """A question may take so many timeouts in all, each of which is for one thing that is waited for:

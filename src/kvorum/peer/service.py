@@ -41,7 +41,7 @@ from kvorum.proto.raftpb import Message
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
-from kvorum.server.ports.peers import (
+from kvorum.server.interfaces.peers import (
     PeerInfoPort,
     RaftPort,
     RemovedSenderError,

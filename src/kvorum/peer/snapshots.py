@@ -20,7 +20,7 @@ from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.peer.posting import check_answer, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.ports.peers import RaftPort, SnapshotBytes
+from kvorum.server.interfaces.peers import RaftPort, SnapshotBytes
 from kvorum.server.snapshots.receiving import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"

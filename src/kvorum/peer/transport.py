@@ -9,7 +9,7 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.peer import Peer, Remote
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.ports.peers import RaftPort
+from kvorum.server.interfaces.peers import RaftPort
 
 
 class PeerTransport:

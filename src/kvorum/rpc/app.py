@@ -29,7 +29,7 @@ from kvorum.rpc.services import (
 )
 from kvorum.server.concurrency.port import ConcurrencyPort
 from kvorum.server.concurrency.session import Sessions
-from kvorum.server.ports.clients import (
+from kvorum.server.interfaces.clients import (
     AuthPort,
     CallersPort,
     ClusterPort,

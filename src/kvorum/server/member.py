@@ -37,13 +37,15 @@ from kvorum.server.api.raft import RaftApi
 from kvorum.server.api.reading import Reading
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.long_reads import LongReads
+from kvorum.server.interfaces.peers import Network, NoPeers, PeerTransportPort
+from kvorum.server.maintenance.leases import ROUND_S
+from kvorum.server.maintenance.upkeep import Upkeep
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.long_reads import LongReads
-from kvorum.server.ports.peers import Network, NoPeers, PeerTransportPort
 from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.disk import DiskWriter
 from kvorum.server.replication.node import Node, consensus_core
@@ -52,8 +54,6 @@ from kvorum.server.replication.pulse import Pulse
 from kvorum.server.replication.reads import Reads
 from kvorum.server.snapshots.receiving import SnapshotInstaller
 from kvorum.server.snapshots.sending import SnapshotSources
-from kvorum.server.upkeep.leases import ROUND_S
-from kvorum.server.upkeep.upkeep import Upkeep
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import CommitFailedError
 

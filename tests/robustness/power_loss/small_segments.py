@@ -7,7 +7,7 @@ at which a log goes on in another file, and at which another index begins to cou
 from __future__ import annotations
 
 from kvorum.cli.etcd.main import main
-from kvorum.server.upkeep import index_saving, upkeep
+from kvorum.server.maintenance import index_saving, upkeep
 from kvorum.wal import Wal
 
 SEGMENT_BYTES = 256 << 10

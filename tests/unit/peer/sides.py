@@ -22,8 +22,8 @@ from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.rpc.listener import Listener, bind
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import RemovedSenderError, WrongTargetError
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 
 CLUSTER_ID = 0xC1
 NEWEST = Version(3, 6)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from kvorum.logs.logger import Event, Logger
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import DatabaseState, DefragReason, PeerError, PeerRefusedError
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError, PeerRefusedError
 
 T = TypeVar("T")
 

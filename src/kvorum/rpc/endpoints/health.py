@@ -11,8 +11,8 @@ from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.answers import as_json, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
+from kvorum.server.interfaces.clients import ProbePort
 from kvorum.server.metrics.family import Values
-from kvorum.server.ports.clients import ProbePort
 
 KNOWN_ALARMS = frozenset({"NOSPACE", "CORRUPT"})
 

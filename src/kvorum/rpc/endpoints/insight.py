@@ -24,7 +24,7 @@ from typing import Any, Final
 from kvorum.rpc.endpoints.answers import HTML, NOSNIFF, as_json, error, moved, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, descriptor_limit, memory_values
-from kvorum.server.ports.clients import ProbePort
+from kvorum.server.interfaces.clients import ProbePort
 
 JSON_UTF8: Final = "application/json; charset=utf-8"
 PPROF: Final = "/debug/pprof"

@@ -41,7 +41,7 @@ from kvorum.rpc.fronts.setup import Setup
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
 from kvorum.rpc.unix_sockets import remove_file
-from kvorum.server.ports.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KeyValuePort
 from kvorum.tls.info import TlsInfo
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
 from kvorum.rpc.http2.headers import Headers
-from kvorum.server.ports.clients import Caller, CallersPort, GatedPort, GatePort, UsersPort
+from kvorum.server.interfaces.clients import Caller, CallersPort, GatedPort, GatePort, UsersPort
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"

@@ -41,8 +41,8 @@ from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client, MethodFigures
 from kvorum.rpc.options import RpcConfig
-from kvorum.server.ports.clients import ReadResponse, Response, UsersPort
-from kvorum.server.ports.long_reads import LongAnswer
+from kvorum.server.interfaces.clients import ReadResponse, Response, UsersPort
+from kvorum.server.interfaces.long_reads import LongAnswer
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
 SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongAnswer]"]

@@ -30,7 +30,7 @@ from kvorum.rpc.http2.hpack import literal
 from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client
 from kvorum.rpc.options import RpcConfig
-from kvorum.server.ports.clients import UsersPort
+from kvorum.server.interfaces.clients import UsersPort
 
 UnaryMethods = Mapping[str, tuple[Any, UnaryMethod]]
 """Class of the request and method, by path (`/etcdserverpb.KV/Put`)."""

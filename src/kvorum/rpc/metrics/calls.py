@@ -20,8 +20,8 @@ from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.metrics.families import HANDLING_SECONDS
+from kvorum.server.interfaces.long_reads import LongAnswer
 from kvorum.server.metrics.family import Labelled, Value, Values
-from kvorum.server.ports.long_reads import LongAnswer
 
 CODES: Final = tuple(code.go_name for code in Code)
 """Names of the statuses, by number."""

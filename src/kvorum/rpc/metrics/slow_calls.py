@@ -30,8 +30,8 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.rpc.metrics.calls import EndedCall
+from kvorum.server.interfaces.long_reads import LongAnswer
 from kvorum.server.metrics.request_text import request_text
-from kvorum.server.ports.long_reads import LongAnswer
 
 MESSAGE = "request stats"
 _UNKNOWN = -1

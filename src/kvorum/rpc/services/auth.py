@@ -22,7 +22,7 @@ from kvorum.proto.rpc_pb2 import (
     AuthUserListResponse,
 )
 from kvorum.rpc.grpc.routing import UnaryMethods
-from kvorum.server.ports.clients import AuthPort, Response
+from kvorum.server.interfaces.clients import AuthPort, Response
 
 _CHANGES = {
     "AuthEnable": (AuthEnableRequest, "auth_enable"),

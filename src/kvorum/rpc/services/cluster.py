@@ -22,7 +22,7 @@ from kvorum.proto.rpc_pb2 import (
     MemberUpdateResponse,
 )
 from kvorum.rpc.grpc.routing import UnaryMethods
-from kvorum.server.ports.clients import ClusterPort
+from kvorum.server.interfaces.clients import ClusterPort
 
 
 def methods(server: ClusterPort) -> UnaryMethods:

@@ -19,7 +19,7 @@ from kvorum.proto.health_pb2 import (
 )
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
-from kvorum.server.ports.clients import ServingPort
+from kvorum.server.interfaces.clients import ServingPort
 
 SERVICE = ""
 

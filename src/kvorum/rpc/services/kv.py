@@ -15,7 +15,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.versions import Version
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services import range_stream
-from kvorum.server.ports.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KeyValuePort
 
 RANGE_STREAM_SINCE: Final = Version(3, 7)
 

@@ -21,7 +21,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
-from kvorum.server.ports.clients import InfoPort, LeasePort, Response
+from kvorum.server.interfaces.clients import InfoPort, LeasePort, Response
 from kvorum.server.workers.steps import in_steps
 
 FORWARDED_MAX: Final = 16

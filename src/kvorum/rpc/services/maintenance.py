@@ -22,7 +22,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services.snapshot import stream_snapshot
-from kvorum.server.ports.clients import (
+from kvorum.server.interfaces.clients import (
     InfoPort,
     LeaderPort,
     MaintenancePort,

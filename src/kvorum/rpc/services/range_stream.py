@@ -14,7 +14,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.wire import varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import StreamedAnswer
-from kvorum.server.ports.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KeyValuePort
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
 UNSENT_BYTES_MAX: Final = 1024 * 1024

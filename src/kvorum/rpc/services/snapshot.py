@@ -19,7 +19,7 @@ from kvorum.proto.rpc_pb2 import SnapshotRequest
 from kvorum.proto.wire import delimited, varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import StreamedAnswer
-from kvorum.server.ports.clients import SnapshotPort, SnapshotReading
+from kvorum.server.interfaces.clients import SnapshotPort, SnapshotReading
 
 UNSENT_BYTES_MAX: Final = 128 * 1024
 _REMAINING_TAG: Final = b"\x10"

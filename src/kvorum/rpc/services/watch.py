@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from kvorum.proto.rpc_pb2 import WatchRequest
 from kvorum.rpc.grpc.routing import Call, StreamMethods
-from kvorum.server.ports.clients import WatchPort
+from kvorum.server.interfaces.clients import WatchPort
 
 
 class Watching:

@@ -30,9 +30,9 @@ from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import Judged
-from kvorum.server.ports.clients import Caller, GatePort, ReadResponse
-from kvorum.server.ports.long_reads import LongRead
-from kvorum.server.ports.proposal import ApplyMethod, Proposal
+from kvorum.server.interfaces.clients import Caller, GatePort, ReadResponse
+from kvorum.server.interfaces.long_reads import LongRead
+from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import Propose, canonical
 from kvorum.server.workers.steps import in_steps
 

@@ -9,7 +9,7 @@ from kvorum.auth.simple_token import index_of
 from kvorum.server.api.access import CallerAccess
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.ports.clients import Caller
+from kvorum.server.interfaces.clients import Caller
 
 UNKNOWN: Final = Caller(b"", is_known=False)
 

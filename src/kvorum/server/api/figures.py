@@ -12,6 +12,7 @@ from kvorum.cluster.ids import hex_id
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.server.apply.state import State
+from kvorum.server.maintenance.leases import LeaseKeeper
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import ABSENT
 from kvorum.server.metrics.family import Labelled, Value, Values
@@ -20,7 +21,6 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.reads import Reads
-from kvorum.server.upkeep.leases import LeaseKeeper
 
 
 class Figures:

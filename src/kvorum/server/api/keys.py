@@ -27,8 +27,8 @@ from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE_STREAM, TXN
 from kvorum.server.api.preflight import Preflight
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
-from kvorum.server.ports.clients import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.ports.proposal import ApplyMethod, Proposal
+from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
+from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 

@@ -11,7 +11,7 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from kvorum.server.api.access import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.quota import LEASE_BYTES
-from kvorum.server.ports.clients import LeaseLife, Response
+from kvorum.server.interfaces.clients import LeaseLife, Response
 from kvorum.server.workers.steps import in_steps, sorted_in_steps
 
 

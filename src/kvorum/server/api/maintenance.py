@@ -15,9 +15,9 @@ from kvorum.server.api.access import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE
+from kvorum.server.interfaces.clients import Response
 from kvorum.server.metrics.raft_status import describe_raft
 from kvorum.server.options import QUOTA_BYTES_DEFAULT
-from kvorum.server.ports.clients import Response
 from kvorum.server.snapshots.sending import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 

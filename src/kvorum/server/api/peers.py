@@ -10,10 +10,10 @@ from kvorum.server.api.callers import Callers
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.policy import MEMBER_PROMOTE
 from kvorum.server.apply.state import State
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import DatabaseState, DefragReason
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import DatabaseState, DefragReason
+from kvorum.server.maintenance.upkeep import Upkeep
 from kvorum.server.replication.node import Node
-from kvorum.server.upkeep.upkeep import Upkeep
 
 
 class PeerApi:

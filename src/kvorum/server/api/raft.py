@@ -18,7 +18,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD, MalformedMessageError
 from kvorum.server.apply.state import State
-from kvorum.server.ports.peers import RemovedSenderError, WrongTargetError
+from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 from kvorum.server.replication.node import Node
 from kvorum.server.snapshots.receiving import SnapshotInstaller
 from kvorum.server.snapshots.sending import SnapshotSource, SnapshotSources

@@ -19,9 +19,9 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.long_reads import LongRead
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.ports.long_reads import LongRead
 from kvorum.server.replication.reads import Reads
 
 TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX

@@ -64,7 +64,7 @@ from kvorum.proto.versions import Version, parse_version
 from kvorum.proto.wire import delimited
 from kvorum.server.apply.alarms import Alarm, alarm_member
 from kvorum.server.apply.quota import has_put
-from kvorum.server.ports.proposal import ApplyMethod
+from kvorum.server.interfaces.proposal import ApplyMethod
 
 if TYPE_CHECKING:
     from kvorum.server.apply.state import State

@@ -17,9 +17,9 @@ from kvorum.proto import entries
 from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType
 from kvorum.raft import ConfChangeError
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.proposal import Proposal, end_all
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.ports.proposal import Proposal, end_all
 from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.proposals import Proposals
 from kvorum.storage import Backend, CommitFailedError

@@ -15,8 +15,8 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.proto.wire import delimited
-from kvorum.server.ports.clients import ReadResponse, Response, WatchPort
-from kvorum.server.ports.long_reads import answered
+from kvorum.server.interfaces.clients import ReadResponse, Response, WatchPort
+from kvorum.server.interfaces.long_reads import answered
 
 
 class ConcurrencyPort(WatchPort, Protocol):

@@ -28,10 +28,10 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from kvorum.server.concurrency.port import ConcurrencyPort, local_range, prefix_end
-from kvorum.server.ports.long_reads import answered
+from kvorum.server.interfaces.long_reads import answered
 
 if TYPE_CHECKING:
-    from kvorum.server.ports.clients import ReadResponse, WatchHandle
+    from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
 
 Turn = asyncio.Future[bool]
 """True: no older key is left. False: the key itself is gone. Cancel it to give up."""

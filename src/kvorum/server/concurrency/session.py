@@ -27,7 +27,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.concurrency.port import ConcurrencyPort, key_of, send_txn
 from kvorum.server.concurrency.queue import Queues
-from kvorum.server.ports.clients import Response
+from kvorum.server.interfaces.clients import Response
 
 SESSION_TTL_S: Final = 60
 """Of the lease that is made for a caller who names none. Nobody keeps it alive but the caller."""

@@ -11,7 +11,7 @@ from collections import deque
 from typing import Final
 
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvorum.server.ports.clients import WatchPort
+from kvorum.server.interfaces.clients import WatchPort
 
 HELD_MAX: Final = 64
 

@@ -29,8 +29,8 @@ from kvorum.proto.membership_pb2 import (
 )
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version, parse_version
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.peers import PeerError, PeerQueriesPort
 from kvorum.server.replication.proposals import Proposals
 
 LOG_ATTRIBUTES_SINCE: Final = MEMBERSHIP_REQUESTS.since

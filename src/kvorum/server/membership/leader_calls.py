@@ -27,8 +27,8 @@ from kvorum.errors import (
     StoppedError,
     WireError,
 )
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import PeerError, PeerQueriesPort, PeerRefusedError
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort, PeerRefusedError
 
 RETRY_S: Final = 0.05
 """Between two questions. Source: etcd (LeaseRenew)."""

@@ -13,6 +13,7 @@ from kvorum.errors import StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import ConfChange
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.peers import PeerQueriesPort, PeerTransportPort
 from kvorum.server.membership.announcing import Announcer
 from kvorum.server.membership.changes import Reconfiguration
 from kvorum.server.membership.connectivity import Connectivity
@@ -20,7 +21,6 @@ from kvorum.server.membership.downgrading import Downgrading
 from kvorum.server.membership.leader_calls import LeaderCalls
 from kvorum.server.membership.leadership import Leadership
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.peers import PeerQueriesPort, PeerTransportPort
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.reads import Reads

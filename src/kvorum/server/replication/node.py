@@ -43,9 +43,9 @@ from kvorum.raft import (
     RawNode,
     StateRole,
 )
+from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.peers import NoPeers
 from kvorum.server.replication.disk import AppendJob, DiskJob, DiskWriter, nothing
 from kvorum.server.replication.proposals import Proposals
 

@@ -25,8 +25,8 @@ from kvorum.proto import capabilities, entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.versions import Version
+from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.proposal import ApplyMethod, Proposal
 
 if TYPE_CHECKING:
     import asyncio

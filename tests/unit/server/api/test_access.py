@@ -26,7 +26,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.app import client_services
 from kvorum.server.api import policy
 from kvorum.server.apply.applier import Judged
-from kvorum.server.ports.clients import Caller
+from kvorum.server.interfaces.clients import Caller
 from tests.random_requests import METHODS, Requests
 from tests.seeds import seeds
 from tests.unit.server.members import eventually, put, running

@@ -24,11 +24,11 @@ from kvorum.errors import (
     TimeoutLeaderFailError,
     WireError,
 )
+from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.membership.leader_calls import LeaderCalls
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
-from kvorum.server.ports.clients import LeaseLife
-from kvorum.server.ports.peers import PeerError, PeerRefusedError
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import options_of
 from tests.unit.server.others import Others, recording_log

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvorum.errors import NoLeaderError, RequestTimeoutError, StoppedError
-from kvorum.server.ports.proposal import Proposal
+from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.replication.proposals import PendingTable
 
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
-from kvorum.server.upkeep.corruption import CorruptionChecker, InconsistentError
-from kvorum.server.upkeep.key_hashes import Hashed
+from kvorum.server.maintenance.corruption import CorruptionChecker, InconsistentError
+from kvorum.server.maintenance.key_hashes import Hashed
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.others import Events, Others, recording_log
 

@@ -26,8 +26,8 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.rules.defrag import USAGE_DISARMED
 from kvorum.server.apply.alarms import Alarms
-from kvorum.server.ports.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.upkeep.databases import Databases
+from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
+from kvorum.server.maintenance.databases import Databases
 
 LOOK_S: Final = 5.0
 TOLD_AGAIN_S: Final = 3600.0

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from kvorum.proto.raftpb import Message
 from kvorum.rules.defrag import Sizes
-from kvorum.server.ports.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseLife
 
 
 class RemovedSenderError(Exception):

@@ -15,8 +15,8 @@ from typing import Final
 from kvorum.clock import unix_ms
 from kvorum.logs.logger import Logger
 from kvorum.rules.schedule import Schedule
-from kvorum.server.ports.peers import DefragReason, PeerError
-from kvorum.server.upkeep.databases import Databases
+from kvorum.server.interfaces.peers import DefragReason, PeerError
+from kvorum.server.maintenance.databases import Databases
 
 LOOK_S: Final = 5.0
 

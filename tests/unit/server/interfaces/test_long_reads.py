@@ -14,9 +14,9 @@ import pytest
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
 from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
+from kvorum.server.interfaces import long_reads
+from kvorum.server.interfaces.long_reads import LongAnswer, LongRead, LongReads
 from kvorum.server.member import EtcdServer
-from kvorum.server.ports import long_reads
-from kvorum.server.ports.long_reads import LongAnswer, LongRead, LongReads
 from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, eventually, running
 

@@ -16,24 +16,24 @@ from kvorum.mvcc.gc_untrack import untrack
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest
 from kvorum.server.apply.state import State
+from kvorum.server.interfaces.peers import PeerQueriesPort
+from kvorum.server.maintenance.compacting import Compactor, Rule, rule_of
+from kvorum.server.maintenance.corruption import CheckRound, CorruptionChecker
+from kvorum.server.maintenance.databases import Databases, OwnDatabase
+from kvorum.server.maintenance.defrag_rounds import LOOK_S as DEFRAG_LOOK_S
+from kvorum.server.maintenance.defrag_rounds import DefragRounds
+from kvorum.server.maintenance.defragmenting import Defragmenter
+from kvorum.server.maintenance.index_saving import IndexSaver
+from kvorum.server.maintenance.key_hashes import KeyHashes
+from kvorum.server.maintenance.leases import LeaseKeeper
+from kvorum.server.maintenance.nospace import LOOK_S as CURE_LOOK_S
+from kvorum.server.maintenance.nospace import NospaceCure
+from kvorum.server.maintenance.space import LOOK_S as SPACE_LOOK_S
+from kvorum.server.maintenance.space import SpaceWatch
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.peers import PeerQueriesPort
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.reads import Reads
-from kvorum.server.upkeep.compacting import Compactor, Rule, rule_of
-from kvorum.server.upkeep.corruption import CheckRound, CorruptionChecker
-from kvorum.server.upkeep.databases import Databases, OwnDatabase
-from kvorum.server.upkeep.defrag_rounds import LOOK_S as DEFRAG_LOOK_S
-from kvorum.server.upkeep.defrag_rounds import DefragRounds
-from kvorum.server.upkeep.defragmenting import Defragmenter
-from kvorum.server.upkeep.index_saving import IndexSaver
-from kvorum.server.upkeep.key_hashes import KeyHashes
-from kvorum.server.upkeep.leases import LeaseKeeper
-from kvorum.server.upkeep.nospace import LOOK_S as CURE_LOOK_S
-from kvorum.server.upkeep.nospace import NospaceCure
-from kvorum.server.upkeep.space import LOOK_S as SPACE_LOOK_S
-from kvorum.server.upkeep.space import SpaceWatch
 from kvorum.server.workers.pool import DatabaseWorkers
 
 INDEX_ROUND_S: Final = 1.0

@@ -12,8 +12,8 @@ import pytest
 from kvorum.errors import LeaseNotFoundError, NotLeaderError, RequestTimeoutError
 from kvorum.lease import Lessor
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
+from kvorum.server.maintenance.leases import REVOKES_PER_ROUND_MAX, LeaseKeeper
 from kvorum.server.member import EtcdServer
-from kvorum.server.upkeep.leases import REVOKES_PER_ROUND_MAX, LeaseKeeper
 from kvorum.storage import Backend
 from tests.unit.server.members import Clock, eventually, options_of, put, rows, running
 
@@ -161,8 +161,8 @@ def kept(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tuple[LeaseKeeper, Lessor, Log]]:
     """The keeper of a member that leads, one of several, with lease 1."""
-    monkeypatch.setattr("kvorum.server.upkeep.leases.monotonic_s", clock)
-    monkeypatch.setattr("kvorum.server.upkeep.leases.since_boot_s", clock)
+    monkeypatch.setattr("kvorum.server.maintenance.leases.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.server.maintenance.leases.since_boot_s", clock)
     log = Log()
     with Backend.open(tmp_path / "db", fsync=False) as backend:
         lessor = Lessor(backend, clock, 1, checkpoint_interval_s=CHECKPOINT_S)

@@ -13,8 +13,8 @@ from kvorum.datadir.defrag import defragment_at_start
 from kvorum.errors import StatusError, StoppedError
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.mvcc.hashing import hash_all
+from kvorum.server.maintenance.defragmenting import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.upkeep.defragmenting import Defragmenter
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key

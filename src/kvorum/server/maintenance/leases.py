@@ -36,8 +36,8 @@ from kvorum.lease import Lessor
 from kvorum.lease.lessor import CHECKPOINTS_PER_BATCH_MAX, REVOKES_PER_S_MAX
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
+from kvorum.server.interfaces.clients import LeaseLife
 from kvorum.server.options import ServerOptions
-from kvorum.server.ports.clients import LeaseLife
 from kvorum.server.workers.steps import sorted_in_steps
 
 ROUND_S: Final = 0.5

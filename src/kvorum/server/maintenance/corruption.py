@@ -24,8 +24,8 @@ from kvorum.cluster.members import Cluster
 from kvorum.errors import KvorumError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
-from kvorum.server.ports.peers import PeerError, PeerQueriesPort
-from kvorum.server.upkeep.key_hashes import Hashed
+from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort
+from kvorum.server.maintenance.key_hashes import Hashed
 
 
 class InconsistentError(KvorumError):

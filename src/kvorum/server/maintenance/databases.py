@@ -14,15 +14,15 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.errors import WireError
 from kvorum.mvcc.store import Store
-from kvorum.server.options import ServerOptions
-from kvorum.server.ports.peers import (
+from kvorum.server.interfaces.peers import (
     DatabaseState,
     DefragReason,
     PeerError,
     PeerQueriesPort,
     PeerRefusedError,
 )
-from kvorum.server.upkeep.defragmenting import Defragmenter
+from kvorum.server.maintenance.defragmenting import Defragmenter
+from kvorum.server.options import ServerOptions
 
 POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
