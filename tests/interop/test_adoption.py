@@ -20,7 +20,7 @@ from kvorum.datadir.migrate import migrate, parse_target_version
 from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from kvorum.server.opening import open_member
+from kvorum.server.bootstrap import open_member
 from tests.interop.adopted import (
     STOCK_FLAGS,
     Client,

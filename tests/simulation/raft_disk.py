@@ -3,7 +3,7 @@
 What the core reads is kept in memory, as a member keeps it. The disk is the list of everything that
 was written, in its order; a crash leaves any part of it that begins at the front and has all that
 was synced. A member that starts again reads that through the log's own reader, by the rules of
-`server.opening`.
+`server.bootstrap`.
 """
 
 from __future__ import annotations

@@ -37,8 +37,8 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.requests import PeerRequests
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, parse_version
 from kvorum.resolving import resolve
+from kvorum.server.bootstrap import Founding
 from kvorum.server.interfaces.peers import PeerError
-from kvorum.server.opening import Founding
 from kvorum.wal import exists
 
 FOUNDERS_S: Final = 2.0

@@ -34,8 +34,8 @@ from kvorum.peer.metrics import peer_values
 from kvorum.peer.service import PeerService, not_started
 from kvorum.rpc.listener import Listener
 from kvorum.server.apply.quota import log_quota
-from kvorum.server.member import EtcdServer
-from kvorum.server.opening import DIRECTORY_MODE, Founding, open_member
+from kvorum.server.bootstrap import DIRECTORY_MODE, Founding, open_member
+from kvorum.server.server import EtcdServer
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)
 """Young collections are rare and old ones rarer: what a request makes dies by reference count."""

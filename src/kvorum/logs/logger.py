@@ -2,7 +2,7 @@
 
     log.info("published local member to cluster through raft", local_member_id=hex_id(n))
 
-writes `{"level":"info","ts":"…","caller":"server/member.py:120","msg":"published …",
+writes `{"level":"info","ts":"…","caller":"server/server.py:120","msg":"published …",
 "local-member-id":"…"}`: an underscore in a field's name comes out as a hyphen (none at its end).
 Where the lines go and in which form is set up by `kvorum.logs.outputs`; here is only what the
 layers below need.

@@ -21,7 +21,7 @@ from kvorum.peer.posting import check_answer, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import RaftPort, SnapshotBytes
-from kvorum.server.snapshots.receiving import TEMPORARY_PREFIX
+from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
 HEAD_BYTES_MAX: Final = 64 * 1024 * 1024

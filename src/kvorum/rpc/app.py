@@ -27,7 +27,7 @@ from kvorum.rpc.services import (
     maintenance,
     watch,
 )
-from kvorum.server.concurrency.port import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyPort
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.interfaces.clients import (
     AuthPort,

@@ -7,7 +7,7 @@ at which a log goes on in another file, and at which another index begins to cou
 from __future__ import annotations
 
 from kvorum.cli.etcd.main import main
-from kvorum.server.maintenance import index_saving, upkeep
+from kvorum.server.maintenance import index_saver, maintenance
 from kvorum.wal import Wal
 
 SEGMENT_BYTES = 256 << 10
@@ -18,10 +18,10 @@ def use_small_segments() -> None:
         defaults = vars(Wal)[name].__func__.__kwdefaults__
         assert "segment_bytes" in defaults
         defaults["segment_bytes"] = SEGMENT_BYTES
-    index_saving.ROWS_MIN = index_saving.PAUSE_FACTOR = 0  # type: ignore[misc]
-    index_saving.PAUSE_S_MIN = 0  # type: ignore[misc]
-    index_saving.CHANGES_MIN = 40  # type: ignore[misc]
-    upkeep.INDEX_ROUND_S = 0.02  # type: ignore[misc]
+    index_saver.ROWS_MIN = index_saver.PAUSE_FACTOR = 0  # type: ignore[misc]
+    index_saver.PAUSE_S_MIN = 0  # type: ignore[misc]
+    index_saver.CHANGES_MIN = 40  # type: ignore[misc]
+    maintenance.INDEX_ROUND_S = 0.02  # type: ignore[misc]
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.membership_pb2 import Attributes
 from kvorum.proto.raftpb import ConfState
 from kvorum.proto.versions import Version
-from kvorum.server.opening import OpenedMember, open_member
+from kvorum.server.bootstrap import OpenedMember, open_member
 from kvorum.server.options import V2_KEEP_ASIDE
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.buckets import (

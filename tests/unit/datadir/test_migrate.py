@@ -18,7 +18,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.raftpb import HardState
 from kvorum.proto.versions import Version
-from kvorum.server.opening import open_member
+from kvorum.server.bootstrap import open_member
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.buckets import (

@@ -52,7 +52,7 @@ async def fill(client: Client, *, keys: int) -> None:
 
 @pytest.fixture(autouse=True)
 def _quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvorum.server.maintenance.upkeep.CURE_LOOK_S", 0.2)
+    monkeypatch.setattr("kvorum.server.maintenance.maintenance.CURE_LOOK_S", 0.2)
 
 
 async def test_a_full_cluster_makes_room_by_itself(tmp_path: Path) -> None:

@@ -16,9 +16,9 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.requests import apply_range
 from kvorum.proto.fast_path import plain_put
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
-from kvorum.server.member import EtcdServer
-from kvorum.server.opening import open_member
+from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
+from kvorum.server.server import EtcdServer
 
 DEADLINE_S = 20.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)

@@ -11,7 +11,7 @@ import pytest
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.etcdserver_pb2 import Metadata
-from kvorum.server.opening import OpenedMember, open_member
+from kvorum.server.bootstrap import OpenedMember, open_member
 from kvorum.wal import Wal, lock_newest
 from tests.unit.server.members import (
     CLIENT_URLS,

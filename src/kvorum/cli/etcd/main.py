@@ -22,7 +22,7 @@ from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
-from kvorum.server.member import RemovedError
+from kvorum.server.server import RemovedError
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 INIT_PID = 1

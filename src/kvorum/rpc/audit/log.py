@@ -33,7 +33,7 @@ from kvorum.rpc.metrics.requests import (
     told_fields,
     touched,
 )
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"

@@ -16,7 +16,7 @@ from kvorum.errors import Code, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
 from kvorum.rpc.metrics.calls import CallFigures, Client, EndedCall
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 
 def audited_unary(

@@ -45,8 +45,8 @@ from kvorum.rpc.grpc.unary import ALWAYS_SENT_BYTES
 from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
 from kvorum.server.interfaces.clients import KeyValuePort
-from kvorum.server.interfaces.long_reads import LongRead
 from kvorum.server.interfaces.proposal import Proposal
+from kvorum.server.interfaces.read_scheduler import LongRead
 
 AT_ONCE_MAX: Final = 100
 """Plain requests that are answered together: their answers are all in memory then."""

@@ -17,7 +17,7 @@ from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway

@@ -42,7 +42,7 @@ from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client, MethodFigures
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import ReadResponse, Response, UsersPort
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
 SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongAnswer]"]

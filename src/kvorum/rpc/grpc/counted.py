@@ -15,7 +15,7 @@ from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodFigures
-from kvorum.server.interfaces.long_reads import LongAnswer, answered
+from kvorum.server.interfaces.read_scheduler import LongAnswer, answered
 
 AsWireError = Callable[[BaseException], WireError]
 

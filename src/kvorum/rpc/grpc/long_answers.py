@@ -15,7 +15,7 @@ from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.streams import Stream
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 LOOK_S: Final = 30.0

@@ -18,7 +18,7 @@ from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import MethodFigures
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 
 
 class Span(Protocol):

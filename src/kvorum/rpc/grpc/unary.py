@@ -27,8 +27,8 @@ from kvorum.rpc.grpc.responses import ok_block, refusal_block, send_ok, start_bl
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
-from kvorum.server.interfaces.long_reads import LongAnswer, LongRead
 from kvorum.server.interfaces.proposal import Proposal
+from kvorum.server.interfaces.read_scheduler import LongAnswer, LongRead
 
 ALWAYS_SENT_BYTES: Final = 16 * 1024
 """Responses up to this size are never dropped."""

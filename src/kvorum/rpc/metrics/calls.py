@@ -20,7 +20,7 @@ from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.metrics.families import HANDLING_SECONDS
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 from kvorum.server.metrics.family import Labelled, Value, Values
 
 CODES: Final = tuple(code.go_name for code in Code)

@@ -30,7 +30,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.rpc.metrics.calls import EndedCall
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 from kvorum.server.metrics.request_text import request_text
 
 MESSAGE = "request stats"

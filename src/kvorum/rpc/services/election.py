@@ -19,8 +19,8 @@ from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services.streamed import StreamedAnswer
 from kvorum.rpc.services.unknown import as_unknown, with_unknown_code
 from kvorum.server.concurrency.election import Elections
-from kvorum.server.concurrency.observing import observe
-from kvorum.server.concurrency.port import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyPort
+from kvorum.server.concurrency.observer import observe
 from kvorum.server.concurrency.session import Sessions
 
 UNSENT_BYTES_MAX: Final = 64 * 1024

@@ -5,8 +5,8 @@ from __future__ import annotations
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.services.unknown import with_unknown_code
+from kvorum.server.concurrency.interface import ConcurrencyPort
 from kvorum.server.concurrency.mutex import Mutexes
-from kvorum.server.concurrency.port import ConcurrencyPort
 from kvorum.server.concurrency.session import Sessions
 
 

@@ -1,6 +1,6 @@
 """etcdserverpb.Maintenance.Snapshot: the whole database, in pieces, then its SHA-256.
 
-Pieces are of the size in which they come out of the pipe (`kvorum.server.snapshots.sending`, at
+Pieces are of the size in which they come out of the pipe (`kvorum.server.snapshots.sender`, at
 most 128 KiB); stock's are of 32 KiB. They are built here of bytes, not by protobuf. While more than
 `UNSENT_BYTES_MAX` wait for the client, no further piece is asked for.
 

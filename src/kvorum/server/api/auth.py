@@ -16,7 +16,7 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserChangePasswordRequest,
     InternalAuthenticateRequest,
 )
-from kvorum.server.api.access import Access
+from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 

@@ -36,10 +36,10 @@ from kvorum.proto.raft_auth_pb2 import (
 )
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
-from kvorum.server.api.turns import Turns
+from kvorum.server.api.fair_semaphore import Turns
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.reads import Reads
+from kvorum.server.replication.read_index import Reads
 
 HASHES_MAX: Final = 10_000
 """Passwords that wait to be hashed or compared: so many clients may come back at once."""

@@ -8,7 +8,7 @@ from collections.abc import Awaitable
 from kvorum.errors import LeaseNotFoundError, NotLeaderError
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
-from kvorum.server.api.access import Access
+from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.interfaces.clients import LeaseLife, Response

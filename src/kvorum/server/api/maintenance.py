@@ -11,14 +11,14 @@ from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
-from kvorum.server.api.access import Access
+from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE
 from kvorum.server.interfaces.clients import Response
 from kvorum.server.metrics.raft_status import describe_raft
 from kvorum.server.options import QUOTA_BYTES_DEFAULT
-from kvorum.server.snapshots.sending import SnapshotSource
+from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_FORMAT: Final = Version(3, 5)

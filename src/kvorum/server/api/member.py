@@ -11,15 +11,15 @@ from typing import Final
 from kvorum.auth import ROOT
 from kvorum.errors import LeaseNotFoundError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse
-from kvorum.server.api.access import Access
 from kvorum.server.api.auth import AuthApi
+from kvorum.server.api.authorization import Access
 from kvorum.server.api.cluster import ClusterApi
-from kvorum.server.api.keys import KeysApi
+from kvorum.server.api.kv import KeysApi
 from kvorum.server.api.leases import LeasesApi
 from kvorum.server.api.local_client import LocalClient
 from kvorum.server.api.maintenance import MaintenanceApi
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.concurrency.port import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyPort
 from kvorum.server.metrics.family import Values
 
 NO_LEASE: Final = -1

@@ -7,17 +7,17 @@ from dataclasses import dataclass
 
 from kvorum.logs.logger import Logger
 from kvorum.server.api.credentials import Credentials
-from kvorum.server.api.figures import Figures
-from kvorum.server.api.reading import Reading
+from kvorum.server.api.metrics import Figures
+from kvorum.server.api.range import Reading
 from kvorum.server.apply.state import State
-from kvorum.server.maintenance.upkeep import Upkeep
+from kvorum.server.maintenance.maintenance import Upkeep
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.reads import Reads
-from kvorum.server.snapshots.sending import SnapshotSources
+from kvorum.server.replication.read_index import Reads
+from kvorum.server.snapshots.sender import SnapshotSources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,13 +6,13 @@ Source: docs/facts/peer.md, "Endpoints".
 from __future__ import annotations
 
 from kvorum.errors import NotLeaderError
-from kvorum.server.api.callers import Callers
+from kvorum.server.api.authentication import Callers
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.policy import MEMBER_PROMOTE
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.clients import LeaseLife
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason
-from kvorum.server.maintenance.upkeep import Upkeep
+from kvorum.server.maintenance.maintenance import Upkeep
 from kvorum.server.replication.node import Node
 
 

@@ -24,7 +24,7 @@ from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.proto.versions import Version
-from kvorum.server.membership.changes import checked_urls
+from kvorum.server.membership.reconfiguration import checked_urls
 from kvorum.server.options import ServerOptions
 from kvorum.server.workers.steps import in_steps
 

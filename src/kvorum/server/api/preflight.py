@@ -11,7 +11,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.proto.rpc_pb2 import TxnRequest
-from kvorum.server.api.reading import Reading
+from kvorum.server.api.range import Reading
 
 _T = TypeVar("_T")
 

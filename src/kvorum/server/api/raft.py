@@ -20,8 +20,8 @@ from kvorum.raft import APPEND_THREAD, APPLY_THREAD, MalformedMessageError
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 from kvorum.server.replication.node import Node
-from kvorum.server.snapshots.receiving import SnapshotInstaller
-from kvorum.server.snapshots.sending import SnapshotSource, SnapshotSources
+from kvorum.server.snapshots.receiver import SnapshotInstaller
+from kvorum.server.snapshots.sender import SnapshotSource, SnapshotSources
 
 _V2_ADVICE: Final = (
     "This snapshot would erase it: move the leadership to a stock member (`etcdctl move-leader`)"

@@ -20,8 +20,8 @@ from kvorum.server.apply.state import State
 from kvorum.server.interfaces.proposal import Proposal, end_all
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.proposals import Proposals
+from kvorum.server.replication.snapshot_trigger import Snapshotter
 from kvorum.storage import Backend, CommitFailedError
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META, TERM
 

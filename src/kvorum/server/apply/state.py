@@ -41,11 +41,11 @@ from kvorum.server.apply.applier import Applier, Judged
 from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
-from kvorum.server.opening import OpenedMember
+from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.cutting import Snapshotter
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.snapshots.receiving import use_database
+from kvorum.server.replication.snapshot_trigger import Snapshotter
+from kvorum.server.snapshots.receiver import use_database
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)

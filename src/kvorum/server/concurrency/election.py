@@ -30,7 +30,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.proto.wire import delimited
-from kvorum.server.concurrency.port import (
+from kvorum.server.concurrency.interface import (
     ConcurrencyPort,
     first_created,
     header_field,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, DeleteRangeResponse
 from kvorum.proto.wire import delimited
-from kvorum.server.concurrency.port import ConcurrencyPort, header_field, prefix_of, settled
+from kvorum.server.concurrency.interface import ConcurrencyPort, header_field, prefix_of, settled
 from kvorum.server.concurrency.session import Sessions
 
 _KEY_TAG = b"\x12"

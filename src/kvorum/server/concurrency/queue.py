@@ -27,8 +27,8 @@ from kvorum.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from kvorum.server.concurrency.port import ConcurrencyPort, local_range, prefix_end
-from kvorum.server.interfaces.long_reads import answered
+from kvorum.server.concurrency.interface import ConcurrencyPort, local_range, prefix_end
+from kvorum.server.interfaces.read_scheduler import answered
 
 if TYPE_CHECKING:
     from kvorum.server.interfaces.clients import ReadResponse, WatchHandle

@@ -25,7 +25,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvorum.server.concurrency.port import ConcurrencyPort, key_of, send_txn
+from kvorum.server.concurrency.interface import ConcurrencyPort, key_of, send_txn
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
 

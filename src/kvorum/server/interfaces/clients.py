@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
-from kvorum.server.interfaces.long_reads import LongRead
 from kvorum.server.interfaces.proposal import Proposal
+from kvorum.server.interfaces.read_scheduler import LongRead
 
 if TYPE_CHECKING:
     from kvorum.auth import AuthStore

@@ -27,7 +27,7 @@ from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.rules.defrag import USAGE_DISARMED
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.maintenance.databases import Databases
+from kvorum.server.maintenance.remote_defrag import Databases
 
 LOOK_S: Final = 5.0
 TOLD_AGAIN_S: Final = 3600.0

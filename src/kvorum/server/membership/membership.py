@@ -14,16 +14,16 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import ConfChange
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.peers import PeerQueriesPort, PeerTransportPort
-from kvorum.server.membership.announcing import Announcer
-from kvorum.server.membership.changes import Reconfiguration
 from kvorum.server.membership.connectivity import Connectivity
-from kvorum.server.membership.downgrading import Downgrading
-from kvorum.server.membership.leader_calls import LeaderCalls
+from kvorum.server.membership.downgrade import Downgrading
+from kvorum.server.membership.leader_forwarding import LeaderCalls
 from kvorum.server.membership.leadership import Leadership
+from kvorum.server.membership.publish import Announcer
+from kvorum.server.membership.reconfiguration import Reconfiguration
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.reads import Reads
+from kvorum.server.replication.read_index import Reads
 
 Every = Callable[[float, Callable[[], object]], None]
 """Does something every so many seconds, until the member stops."""

@@ -90,7 +90,7 @@ class MemberCounters:
         self.loop_held_s: defaultdict[str, Histogram] = defaultdict(
             partial(Histogram, HOLD_SECONDS)
         )
-        """How long the event loop was held, by what; see `server.replication.pulse`."""
+        """How long the event loop was held, by what; see `server.replication.heartbeat_thread`."""
         self.sources: list[Callable[[], Values]] = []
         """Who else has values to show; asked at each scrape."""
 

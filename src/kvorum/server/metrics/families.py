@@ -257,7 +257,7 @@ LONG_READS: tuple[Family, ...] = (
     gauge("kvorum_long_reads_held_bytes", "Bytes of their answers that are not sent yet."),
     counter("kvorum_long_reads_refused_total", "Reads of many keys that were refused."),
 )
-"""What stock does not have: see `server.interfaces.long_reads`."""
+"""What stock does not have: see `server.interfaces.read_scheduler`."""
 
 SPACE: tuple[Family, ...] = (
     gauge(
@@ -265,7 +265,7 @@ SPACE: tuple[Family, ...] = (
         "Hours until the database reaches its quota if it goes on growing; +Inf: it does not.",
     ),
 )
-"""What stock does not have: see `server.maintenance.space`."""
+"""What stock does not have: see `server.maintenance.quota_forecast`."""
 
 MEMBER_FAMILIES: tuple[Family, ...] = (
     *SERVER,

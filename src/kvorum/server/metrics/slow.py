@@ -19,7 +19,7 @@ from kvorum.proto import entries
 from kvorum.proto.fast_requests import PlainGet
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.request_text import compact, entry_text, txn_text
 

@@ -43,11 +43,11 @@ from kvorum.raft import (
     RawNode,
     StateRole,
 )
+from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
-from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.disk import AppendJob, DiskJob, DiskWriter, nothing
 from kvorum.server.replication.proposals import Proposals
+from kvorum.server.replication.wal_thread import AppendJob, DiskJob, DiskWriter, nothing
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY

@@ -10,7 +10,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import long_answers
 from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.server.interfaces.long_reads import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongAnswer
 from tests.unit.rpc.peer import LATER, H2Client, grpc_frame
 
 PART_BYTES = 100_000

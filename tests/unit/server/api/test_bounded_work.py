@@ -14,7 +14,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.fast_path import plain_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
-from kvorum.server.interfaces.long_reads import answered
+from kvorum.server.interfaces.read_scheduler import answered
 from kvorum.server.metrics.request_text import request_text
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.server.members import put, rows, running

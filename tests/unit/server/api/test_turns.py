@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvorum.errors import TooManyRequestsError
-from kvorum.server.api.turns import Turns
+from kvorum.server.api.fair_semaphore import Turns
 
 
 class Work:

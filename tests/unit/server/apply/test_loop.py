@@ -33,10 +33,10 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.proto.versions import Version
-from kvorum.server.interfaces.long_reads import LongRead, answered
+from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.member import EtcdServer
-from kvorum.server.opening import open_member
+from kvorum.server.interfaces.read_scheduler import LongRead, answered
+from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend, CommitFailedError
 from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.unit.server.members import (

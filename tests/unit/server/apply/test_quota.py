@@ -28,7 +28,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
-from kvorum.server.member import EtcdServer
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, put_nowait, running
 
 NOSPACE, CORRUPT = 1, 2

@@ -44,10 +44,10 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.concurrency.election import Elections
 from kvorum.server.concurrency.mutex import Mutexes
-from kvorum.server.concurrency.observing import observe
+from kvorum.server.concurrency.observer import observe
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import HELD_MAX
-from kvorum.server.member import EtcdServer
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, rows, running
 
 LEASE = 0x3E8

@@ -14,9 +14,9 @@ import pytest
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
 from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
-from kvorum.server.interfaces import long_reads
-from kvorum.server.interfaces.long_reads import LongAnswer, LongRead, LongReads
-from kvorum.server.member import EtcdServer
+from kvorum.server.interfaces import read_scheduler
+from kvorum.server.interfaces.read_scheduler import LongAnswer, LongRead, LongReads
+from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, eventually, running
 
@@ -47,8 +47,10 @@ def read(server: EtcdServer, **fields: Any) -> LongRead:
 @pytest.fixture(autouse=True)
 def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads of 1,500 keys are of few, those of all are not."""
-    monkeypatch.setattr(long_reads, "FEW_KEYS", FEW)
-    monkeypatch.setattr(long_reads, "TURN_S", 0)  # one step a turn, however quick the machine is
+    monkeypatch.setattr(read_scheduler, "FEW_KEYS", FEW)
+    monkeypatch.setattr(
+        read_scheduler, "TURN_S", 0
+    )  # one step a turn, however quick the machine is
 
 
 def budget(server: EtcdServer, bytes_max: int) -> LongReads:
@@ -96,7 +98,7 @@ async def test_clients_take_turns_however_much_one_of_them_asks(server: EtcdServ
     greedy = [start("greedy", 2000 + number) for number in range(20)]
     modest = start("modest", 1999)
     await done(asyncio.gather(modest, *greedy))
-    assert "modest" in ended[: 2 * long_reads.RUNNING_MAX], ended
+    assert "modest" in ended[: 2 * read_scheduler.RUNNING_MAX], ended
 
 
 async def test_without_memory_reads_wait_until_answers_are_sent(server: EtcdServer) -> None:
@@ -126,10 +128,10 @@ async def test_a_read_that_cannot_go_on_is_refused_in_the_end(
     reads = budget(server, bytes_max=100_000)
     answer = await done(read(server).start("slow client"))
     future = read(server, limit=2000).start("other")
-    now_s = long_reads.monotonic_s()
+    now_s = read_scheduler.monotonic_s()
     reads.expire(now_s)
     assert not future.done()
-    reads.expire(now_s + long_reads.WAIT_S_MAX + 0.001)
+    reads.expire(now_s + read_scheduler.WAIT_S_MAX + 0.001)
     with pytest.raises(LongReadRefusedError, match=r"read fewer keys at a time \(limit\)"):
         await done(future)
     assert reads.refused_total == 1
@@ -140,7 +142,7 @@ async def test_a_read_that_cannot_go_on_is_refused_in_the_end(
 async def test_when_too_many_wait_the_greediest_client_is_refused(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(long_reads, "WAITING_MAX", 3)
+    monkeypatch.setattr(read_scheduler, "WAITING_MAX", 3)
     greedy = [read(server, limit=2000 + number).start("greedy") for number in range(3)]
     with pytest.raises(LongReadRefusedError):
         read(server, limit=2500).start("greedy")
@@ -170,7 +172,7 @@ async def test_a_read_that_was_given_up_holds_no_compaction_up(server: EtcdServe
     for _ in range(20):
         await asyncio.sleep(0)
     second.cancel()
-    reads.expire(long_reads.monotonic_s())
+    reads.expire(read_scheduler.monotonic_s())
     assert not server.state.store.revisions_read
     assert len(reads) == 0
     del answer
@@ -189,7 +191,7 @@ async def test_a_read_that_nobody_waits_for_ends(server: EtcdServer) -> None:
 async def test_an_answer_longer_than_grpc_allows_is_refused(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(long_reads, "MESSAGE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(read_scheduler, "MESSAGE_BYTES_MAX", 100_000)
     with pytest.raises(StatusError, match="trying to send message larger than max"):
         await done(read(server).start("a"))
     assert server.reads.long.held_bytes == 0
@@ -237,7 +239,7 @@ async def until_idle(reads: LongReads) -> None:
 async def test_scheduler_answer_above_the_budget_leaves_the_reserve_to_reads_of_few_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(long_reads, "RESERVE_BYTES", 100)
+    monkeypatch.setattr(read_scheduler, "RESERVE_BYTES", 100)
     reads = scheduler(1000)
     huge = await done(sized_read(reads, 0, KEYS, [5000]).start("slow client"))
     few = sized_read(reads, 1, 1, [10]).start("other")
@@ -264,7 +266,7 @@ async def test_scheduler_progress_with_random_sizes_some_read_can_always_advance
     for seed in seeds(200):
         rng = random.Random(seed)
         reserve = rng.choice([1, 100, 1000])
-        monkeypatch.setattr(long_reads, "RESERVE_BYTES", reserve)
+        monkeypatch.setattr(read_scheduler, "RESERVE_BYTES", reserve)
         await run_random_reads(rng, rng.choice([100, 1000, 5000]), reserve)
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError, WireError
 from kvorum.logs.logger import Event, Level, Logger
-from kvorum.server.maintenance.compacting import (
+from kvorum.server.maintenance.compactor import (
     PERIODIC,
     REVISION,
     Compactor,

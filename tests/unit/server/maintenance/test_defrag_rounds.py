@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 from kvorum.cluster.member import Member
 from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.maintenance.databases import Databases, OwnDatabase
-from kvorum.server.maintenance.defrag_rounds import DefragRounds
+from kvorum.server.maintenance.defrag_scheduler import DefragRounds
+from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.others import Others, recording_log
 

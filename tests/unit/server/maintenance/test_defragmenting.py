@@ -13,7 +13,7 @@ from kvorum.datadir.defrag import defragment_at_start
 from kvorum.errors import StatusError, StoppedError
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.mvcc.hashing import hash_all
-from kvorum.server.maintenance.defragmenting import Defragmenter
+from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend

@@ -11,8 +11,8 @@ from kvorum.datadir.defrag import defrag
 from kvorum.mvcc.restore import build_index
 from kvorum.mvcc.saved_index import NAME
 from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
-from kvorum.server.maintenance import index_saving
-from kvorum.server.member import EtcdServer
+from kvorum.server.maintenance import index_saver
+from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import MARKS
 from tests.unit.mvcc.stores import put_op
 from tests.unit.server.members import crashed_copy, eventually, put, put_many, rows, running
@@ -20,11 +20,11 @@ from tests.unit.server.members import crashed_copy, eventually, put, put_many, r
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(index_saving, "ROWS_MIN", 100)
-    monkeypatch.setattr(index_saving, "CHANGES_MIN", 500)
-    monkeypatch.setattr(index_saving, "PAUSE_FACTOR", 0)
-    monkeypatch.setattr(index_saving, "PAUSE_S_MIN", 0)
-    monkeypatch.setattr("kvorum.server.maintenance.upkeep.INDEX_ROUND_S", 0.02)
+    monkeypatch.setattr(index_saver, "ROWS_MIN", 100)
+    monkeypatch.setattr(index_saver, "CHANGES_MIN", 500)
+    monkeypatch.setattr(index_saver, "PAUSE_FACTOR", 0)
+    monkeypatch.setattr(index_saver, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr("kvorum.server.maintenance.maintenance.INDEX_ROUND_S", 0.02)
 
 
 def saved_file(folder: Path) -> Path:

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
-from kvorum.server.member import EtcdServer
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, put_many, running
 
 

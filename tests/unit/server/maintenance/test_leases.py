@@ -12,8 +12,8 @@ import pytest
 from kvorum.errors import LeaseNotFoundError, NotLeaderError, RequestTimeoutError
 from kvorum.lease import Lessor
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
-from kvorum.server.maintenance.leases import REVOKES_PER_ROUND_MAX, LeaseKeeper
-from kvorum.server.member import EtcdServer
+from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseKeeper
+from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend
 from tests.unit.server.members import Clock, eventually, options_of, put, rows, running
 
@@ -25,11 +25,11 @@ CHECKPOINT_S = 300.0
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
     monkeypatch.setattr("kvorum.server.replication.proposals.monotonic_s", clock)
-    monkeypatch.setattr("kvorum.server.member.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.server.server.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.apply.state.monotonic_s", clock)
     monkeypatch.setattr("kvorum.lease.clock.STEP_S_MAX", float("inf"))  # a leap is no stall
     # Rounds are made by the tests alone.
-    monkeypatch.setattr("kvorum.server.member.ROUND_S", 3600.0)
+    monkeypatch.setattr("kvorum.server.server.ROUND_S", 3600.0)
     return clock
 
 
@@ -161,8 +161,8 @@ def kept(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tuple[LeaseKeeper, Lessor, Log]]:
     """The keeper of a member that leads, one of several, with lease 1."""
-    monkeypatch.setattr("kvorum.server.maintenance.leases.monotonic_s", clock)
-    monkeypatch.setattr("kvorum.server.maintenance.leases.since_boot_s", clock)
+    monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
     log = Log()
     with Backend.open(tmp_path / "db", fsync=False) as backend:
         lessor = Lessor(backend, clock, 1, checkpoint_interval_s=CHECKPOINT_S)

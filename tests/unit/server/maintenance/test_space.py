@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from kvorum.rules.defrag import Sizes
-from kvorum.server.maintenance.space import LOOKS_MIN, SpaceWatch
+from kvorum.server.maintenance.quota_forecast import LOOKS_MIN, SpaceWatch
 from tests.unit.server.others import recording_log
 
 GIB = 1 << 30

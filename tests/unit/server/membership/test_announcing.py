@@ -19,9 +19,9 @@ from kvorum.errors import (
 from kvorum.proto import entries
 from kvorum.proto.membership_pb2 import DowngradeInfoSetRequest
 from kvorum.proto.versions import Version
-from kvorum.server.member import EtcdServer
-from kvorum.server.membership.announcing import Announcer
-from kvorum.server.membership.downgrading import Downgrading
+from kvorum.server.membership.downgrade import Downgrading
+from kvorum.server.membership.publish import Announcer
+from kvorum.server.server import EtcdServer
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.members import eventually, running
 from tests.unit.server.others import Events, Others, recording_log

@@ -27,8 +27,8 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import ConfChange
 from kvorum.proto.versions import Version
 from kvorum.raft import DropReason, ProposalDroppedError
-from kvorum.server.membership.changes import Reconfiguration
 from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
+from kvorum.server.membership.reconfiguration import Reconfiguration
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import eventually
 

@@ -27,7 +27,7 @@ from kvorum.errors import (
 from kvorum.server.interfaces.clients import LeaseLife
 from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership.connectivity import Connectivity
-from kvorum.server.membership.leader_calls import LeaderCalls
+from kvorum.server.membership.leader_forwarding import LeaderCalls
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import options_of

@@ -11,9 +11,9 @@ import pytest
 
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import ConfChange, ConfChangeType
-from kvorum.server.member import EtcdServer
-from kvorum.server.opening import open_member
-from kvorum.server.replication import cutting
+from kvorum.server.bootstrap import open_member
+from kvorum.server.replication import snapshot_trigger
+from kvorum.server.server import EtcdServer
 from kvorum.wal import SnapshotFiles, Wal
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -167,8 +167,8 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
     has_learner: bool,
     is_trimmed: bool,
 ) -> None:
-    monkeypatch.setattr(cutting, "SPARE_ENTRIES", 20)
-    monkeypatch.setattr(cutting, "TRIM_ENTRIES", 5)
+    monkeypatch.setattr(snapshot_trigger, "SPARE_ENTRIES", 20)
+    monkeypatch.setattr(snapshot_trigger, "TRIM_ENTRIES", 5)
     options = {**SMALL, "snapshot_count": 500, "emulated_version": version}
     async with running(tmp_path, **options) as server:
         if has_learner:  # which has none of the entries

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvorum.proto.raftpb import Entry, HardState
-from kvorum.server.replication.disk import (
+from kvorum.server.replication.wal_thread import (
     LONE_SYNC_S,
     QUICK_SYNC_S,
     READS_BESIDE_MAX,
@@ -178,7 +178,7 @@ async def test_one_slow_write_gives_the_disk_back_to_the_thread(
 ) -> None:
     bench.writer._write_s = QUICK_SYNC_S / 2
     times = iter([0.0, 100 * QUICK_SYNC_S])
-    monkeypatch.setattr("kvorum.server.replication.disk.monotonic_s", lambda: next(times))
+    monkeypatch.setattr("kvorum.server.replication.wal_thread.monotonic_s", lambda: next(times))
     assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
     assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
     monkeypatch.undo()

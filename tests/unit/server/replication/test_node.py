@@ -17,7 +17,7 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
-from kvorum.server.opening import open_member
+from kvorum.server.bootstrap import open_member
 from kvorum.server.replication.node import ProposalLimits
 from kvorum.wal import Wal, WalSnapshot
 from tests.unit.server.members import (
@@ -101,7 +101,7 @@ async def test_a_proposal_without_an_answer_in_time_is_given_up(
     """On a virtual clock: 5 seconds and two election timeouts."""
     clock = Clock()
     monkeypatch.setattr("kvorum.server.replication.proposals.monotonic_s", clock)
-    monkeypatch.setattr("kvorum.server.member.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.server.server.monotonic_s", clock)
     async with running(tmp_path) as server:
         server.node._scheduled = True  # a loop that never comes to its turn
         future = put_nowait(server, b"a")

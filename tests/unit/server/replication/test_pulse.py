@@ -10,8 +10,8 @@ import time
 import pytest
 
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.replication import pulse
-from kvorum.server.replication.pulse import TOLD_S, UNSEEN, Pulse, work_of
+from kvorum.server.replication import heartbeat_thread
+from kvorum.server.replication.heartbeat_thread import TOLD_S, UNSEEN, Pulse, work_of
 from tests.unit.server.members import eventually
 
 INTERVAL_S = 0.02
@@ -65,7 +65,7 @@ async def test_a_member_that_can_do_nothing_is_not_spoken_for(member: Member) ->
 
 
 async def test_a_hold_without_end_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pulse, "HOLD_S_MAX", 10 * INTERVAL_S)
+    monkeypatch.setattr(heartbeat_thread, "HOLD_S_MAX", 10 * INTERVAL_S)
     member = Member()
     member.pulse.beat()
     time.sleep(1.0)  # noqa: ASYNC251

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvorum.errors import CompactedError, RequestTimeoutError, StoppedError
-from kvorum.server.member import EtcdServer
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import Clock, put, running
 
 ANSWER_S = 10.0
@@ -80,7 +80,7 @@ async def test_a_read_that_nobody_answers_is_given_up_and_counted(
     leader: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock()
-    monkeypatch.setattr("kvorum.server.replication.reads.monotonic_s", clock)
+    monkeypatch.setattr("kvorum.server.replication.read_index.monotonic_s", clock)
     async with running(tmp_path) as server:
         silence(server)
         future = ask(server, lambda _: b"")

@@ -14,9 +14,9 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.revision import row_key
 from kvorum.proto.raftpb import ConfState, Message, MessageType, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
-from kvorum.server.member import EtcdServer
-from kvorum.server.opening import OpenedMember, open_member
-from kvorum.server.snapshots.sending import SnapshotSource
+from kvorum.server.bootstrap import OpenedMember, open_member
+from kvorum.server.server import EtcdServer
+from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.storage import Backend
 from kvorum.storage.buckets import (
     AUTH,

@@ -19,8 +19,8 @@ import pytest
 from kvorum.errors import Code, StatusError, StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.snapshots import sending as snapshot_sending
-from kvorum.server.snapshots.sending import (
+from kvorum.server.snapshots import sender as snapshot_sending
+from kvorum.server.snapshots.sender import (
     CLIENTS_MAX,
     PACE_BYTES,
     PIECE_BYTES,

@@ -13,7 +13,7 @@ from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import ResponseHeader
 from kvorum.proto.wire import delimited
 from kvorum.server.concurrency.election import KV_TAG
-from kvorum.server.concurrency.port import (
+from kvorum.server.concurrency.interface import (
     ConcurrencyPort,
     first_created,
     header_field,

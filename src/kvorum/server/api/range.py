@@ -19,10 +19,10 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.long_reads import LongRead
+from kvorum.server.interfaces.read_scheduler import LongRead
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.replication.reads import Reads
+from kvorum.server.replication.read_index import Reads
 
 TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
 """Work (see `mvcc.work`) of the reads that are answered inline in one iteration of the loop."""

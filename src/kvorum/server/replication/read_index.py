@@ -15,7 +15,7 @@ from typing import Any
 from kvorum.clock import monotonic_s
 from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.interfaces.clients import ReadResponse
-from kvorum.server.interfaces.long_reads import LongRead, LongReads
+from kvorum.server.interfaces.read_scheduler import LongRead, LongReads
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals

@@ -25,10 +25,10 @@ from kvorum.cluster.members import Cluster
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
-from kvorum.server.opening import OpenedMember
+from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.disk import DiskJob
 from kvorum.server.replication.node import Node
+from kvorum.server.replication.wal_thread import DiskJob
 from kvorum.wal import WalSnapshot
 
 TRIMMED_SINCE: Final = Version(3, 6)

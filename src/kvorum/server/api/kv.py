@@ -22,7 +22,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from kvorum.server.api.access import Access
+from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE_STREAM, TXN
 from kvorum.server.api.preflight import Preflight

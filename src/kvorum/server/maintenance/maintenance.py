@@ -17,23 +17,23 @@ from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.peers import PeerQueriesPort
-from kvorum.server.maintenance.compacting import Compactor, Rule, rule_of
+from kvorum.server.maintenance.compactor import Compactor, Rule, rule_of
 from kvorum.server.maintenance.corruption import CheckRound, CorruptionChecker
-from kvorum.server.maintenance.databases import Databases, OwnDatabase
-from kvorum.server.maintenance.defrag_rounds import LOOK_S as DEFRAG_LOOK_S
-from kvorum.server.maintenance.defrag_rounds import DefragRounds
-from kvorum.server.maintenance.defragmenting import Defragmenter
-from kvorum.server.maintenance.index_saving import IndexSaver
+from kvorum.server.maintenance.defrag import Defragmenter
+from kvorum.server.maintenance.defrag_scheduler import LOOK_S as DEFRAG_LOOK_S
+from kvorum.server.maintenance.defrag_scheduler import DefragRounds
+from kvorum.server.maintenance.index_saver import IndexSaver
 from kvorum.server.maintenance.key_hashes import KeyHashes
-from kvorum.server.maintenance.leases import LeaseKeeper
+from kvorum.server.maintenance.lease_expiry import LeaseKeeper
 from kvorum.server.maintenance.nospace import LOOK_S as CURE_LOOK_S
 from kvorum.server.maintenance.nospace import NospaceCure
-from kvorum.server.maintenance.space import LOOK_S as SPACE_LOOK_S
-from kvorum.server.maintenance.space import SpaceWatch
+from kvorum.server.maintenance.quota_forecast import LOOK_S as SPACE_LOOK_S
+from kvorum.server.maintenance.quota_forecast import SpaceWatch
+from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
-from kvorum.server.replication.reads import Reads
+from kvorum.server.replication.read_index import Reads
 from kvorum.server.workers.pool import DatabaseWorkers
 
 INDEX_ROUND_S: Final = 1.0

@@ -31,8 +31,8 @@ from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import Judged
 from kvorum.server.interfaces.clients import Caller, GatePort, ReadResponse
-from kvorum.server.interfaces.long_reads import LongRead
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
+from kvorum.server.interfaces.read_scheduler import LongRead
 from kvorum.server.replication.proposals import Propose, canonical
 from kvorum.server.workers.steps import in_steps
 

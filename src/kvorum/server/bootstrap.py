@@ -44,7 +44,7 @@ from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot
 from kvorum.raft import MemoryStorage
 from kvorum.server.options import MIB, V2_KEEP_ASIDE, ServerOptions
-from kvorum.server.snapshots.receiving import (
+from kvorum.server.snapshots.receiver import (
     received_database,
     remove_unfinished,
     remove_unused,

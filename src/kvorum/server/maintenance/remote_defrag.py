@@ -21,7 +21,7 @@ from kvorum.server.interfaces.peers import (
     PeerQueriesPort,
     PeerRefusedError,
 )
-from kvorum.server.maintenance.defragmenting import Defragmenter
+from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.options import ServerOptions
 
 POLL_S_MIN: Final = 0.05

@@ -12,15 +12,15 @@ from kvorum.cluster.ids import hex_id
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.server.apply.state import State
-from kvorum.server.maintenance.leases import LeaseKeeper
+from kvorum.server.bootstrap import OpenedMember
+from kvorum.server.maintenance.lease_expiry import LeaseKeeper
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import ABSENT
 from kvorum.server.metrics.family import Labelled, Value, Values
-from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.reads import Reads
+from kvorum.server.replication.read_index import Reads
 
 
 class Figures:

@@ -16,7 +16,7 @@ from kvorum.clock import unix_ms
 from kvorum.logs.logger import Logger
 from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DefragReason, PeerError
-from kvorum.server.maintenance.databases import Databases
+from kvorum.server.maintenance.remote_defrag import Databases
 
 LOOK_S: Final = 5.0
 

@@ -16,7 +16,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.proto.wire import delimited
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchPort
-from kvorum.server.interfaces.long_reads import answered
+from kvorum.server.interfaces.read_scheduler import answered
 
 
 class ConcurrencyPort(WatchPort, Protocol):

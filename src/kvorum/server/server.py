@@ -26,34 +26,34 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex
 from kvorum.proto.raftpb import ConfChange, Snapshot
-from kvorum.server.api.access import OpenAccess
-from kvorum.server.api.callers import Callers
+from kvorum.server.api.authentication import Callers
+from kvorum.server.api.authorization import OpenAccess
 from kvorum.server.api.credentials import Credentials
-from kvorum.server.api.figures import Figures
 from kvorum.server.api.member import MemberApi
+from kvorum.server.api.metrics import Figures
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.peers import PeerApi
 from kvorum.server.api.raft import RaftApi
-from kvorum.server.api.reading import Reading
+from kvorum.server.api.range import Reading
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.long_reads import LongReads
+from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import Network, NoPeers, PeerTransportPort
-from kvorum.server.maintenance.leases import ROUND_S
-from kvorum.server.maintenance.upkeep import Upkeep
+from kvorum.server.interfaces.read_scheduler import LongReads
+from kvorum.server.maintenance.lease_expiry import ROUND_S
+from kvorum.server.maintenance.maintenance import Upkeep
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.opening import OpenedMember
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.cutting import Snapshotter
-from kvorum.server.replication.disk import DiskWriter
+from kvorum.server.replication.heartbeat_thread import Pulse
 from kvorum.server.replication.node import Node, consensus_core
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.pulse import Pulse
-from kvorum.server.replication.reads import Reads
-from kvorum.server.snapshots.receiving import SnapshotInstaller
-from kvorum.server.snapshots.sending import SnapshotSources
+from kvorum.server.replication.read_index import Reads
+from kvorum.server.replication.snapshot_trigger import Snapshotter
+from kvorum.server.replication.wal_thread import DiskWriter
+from kvorum.server.snapshots.receiver import SnapshotInstaller
+from kvorum.server.snapshots.sender import SnapshotSources
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import CommitFailedError
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.auth.simple_token import index_of
-from kvorum.server.api.access import CallerAccess
+from kvorum.server.api.authorization import CallerAccess
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.interfaces.clients import Caller
