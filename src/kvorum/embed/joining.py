@@ -34,7 +34,7 @@ from kvorum.embed.network import peer_requests
 from kvorum.embed.securing import Security
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
-from kvorum.peer.requests import PeerRequests
+from kvorum.peer.api_client import PeerRequests
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, parse_version
 from kvorum.resolving import resolve
 from kvorum.server.bootstrap import Founding

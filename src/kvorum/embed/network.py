@@ -5,8 +5,8 @@ from __future__ import annotations
 from kvorum.config.config import Config
 from kvorum.embed.securing import Security
 from kvorum.logs.logger import Logger
+from kvorum.peer.api_client import PeerRequests
 from kvorum.peer.options import PeerOptions
-from kvorum.peer.requests import PeerRequests
 from kvorum.peer.transport import PeerTransport
 from kvorum.server.interfaces.peers import RaftPort
 

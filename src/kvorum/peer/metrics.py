@@ -11,9 +11,9 @@ from collections import Counter
 
 from kvorum.cluster.ids import hex_id
 from kvorum.histogram import Histogram
-from kvorum.peer.reading import StreamKind
+from kvorum.peer.stream_reader import StreamKind
+from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.transport import PeerTransport
-from kvorum.peer.writing import StreamWriter
 from kvorum.server.metrics.families import TRANSFER_SECONDS
 from kvorum.server.metrics.family import Values
 

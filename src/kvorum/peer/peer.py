@@ -21,12 +21,12 @@ from kvorum.peer.http import PeerHttpError
 from kvorum.peer.messages import MessageEncoder
 from kvorum.peer.msgapp import MsgAppEncoder
 from kvorum.peer.options import LEGACY_BEFORE, ONE_AT_A_TIME, PeerOptions
-from kvorum.peer.posting import Pipeline
-from kvorum.peer.probing import Prober
-from kvorum.peer.reading import StreamKind, StreamReader
+from kvorum.peer.pipeline import Pipeline
+from kvorum.peer.prober import Prober
 from kvorum.peer.snapshots import send_snapshot
+from kvorum.peer.stream_reader import StreamKind, StreamReader
+from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.urls import UrlPicker
-from kvorum.peer.writing import StreamWriter
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange

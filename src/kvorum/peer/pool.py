@@ -11,7 +11,7 @@ from typing import Final
 
 from kvorum.peer.http import Answer, HeaderList, PeerConnection, PeerHttpError
 from kvorum.peer.options import PeerOptions
-from kvorum.peer.posting import connection_to
+from kvorum.peer.pipeline import connection_to
 
 IDLE_MAX: Final = 32
 """Connections that wait for a question; one more is closed."""

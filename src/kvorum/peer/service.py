@@ -15,6 +15,7 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
+from kvorum.peer.api_server import InformationService
 from kvorum.peer.bodies import (
     MESSAGE_BODY_BYTES_MAX,
     BodyReceiver,
@@ -30,12 +31,11 @@ from kvorum.peer.checks import (
     refusal,
     version_in,
 )
-from kvorum.peer.information import InformationService
 from kvorum.peer.metrics import PeerFigures
-from kvorum.peer.posting import RAFT_PATH, REMOVED
-from kvorum.peer.probing import PROBING_PATH
-from kvorum.peer.reading import StreamKind
+from kvorum.peer.pipeline import RAFT_PATH, REMOVED
+from kvorum.peer.prober import PROBING_PATH
 from kvorum.peer.snapshots import SNAPSHOT_PATH, SnapshotReceiver
+from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver

@@ -14,10 +14,10 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import DecodeError
 from kvorum.peer.buffer import PeerBuffer, block_of
+from kvorum.peer.download import IncomingFile
 from kvorum.peer.http import PeerHttpError
-from kvorum.peer.incoming import IncomingFile
 from kvorum.peer.options import PeerOptions, request_headers
-from kvorum.peer.posting import check_answer, connection_to
+from kvorum.peer.pipeline import check_answer, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import RaftPort, SnapshotBytes

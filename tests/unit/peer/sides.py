@@ -16,8 +16,8 @@ from kvorum.config.config import Config
 from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.peer.peer import Peer
-from kvorum.peer.reading import StreamKind
 from kvorum.peer.service import PeerService, not_started
+from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version

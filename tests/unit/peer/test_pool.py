@@ -12,10 +12,10 @@ import pytest
 
 from kvorum.cluster.urls import check_urls
 from kvorum.config.config import Config
+from kvorum.peer.api_client import PeerRequests
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pool import IDLE_MAX
-from kvorum.peer.requests import PeerRequests
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 from tests.unit.peer.sides import answer_head, fake_peer

@@ -14,7 +14,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvorum.peer import incoming
+from kvorum.peer import download
 from kvorum.peer.http import PeerConnection, PeerHttpError
 from kvorum.peer.messages import MessageEncoder
 from kvorum.peer.msgapp import MsgAppEncoder
@@ -584,21 +584,21 @@ async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
         time.sleep(0.002)
         return write(fd, data[: 64 * 1024])
 
-    monkeypatch.setattr(incoming.os, "write", slow)
-    take = incoming.IncomingFile.write
+    monkeypatch.setattr(download.os, "write", slow)
+    take = download.IncomingFile.write
 
-    def noted(file: incoming.IncomingFile, data: bytes) -> None:
+    def noted(file: download.IncomingFile, data: bytes) -> None:
         take(file, data)
         waiting.append(file.size_bytes - file._written_bytes)
 
-    monkeypatch.setattr(incoming.IncomingFile, "write", noted)
+    monkeypatch.setattr(download.IncomingFile, "write", noted)
     async with Side(A) as a, Side(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [bytes([number]) * 100_000 for number in range(200)]
         a.transport.send([snapshot()])
         await wait_until(lambda: a.port.snapshots == [(B, True)])
         assert b.port.received == [b"".join(a.port.database)]
-    assert incoming.UNWRITTEN_BYTES_MAX / 2 < max(waiting) < 2 * incoming.UNWRITTEN_BYTES_MAX
+    assert download.UNWRITTEN_BYTES_MAX / 2 < max(waiting) < 2 * download.UNWRITTEN_BYTES_MAX
 
 
 async def test_a_full_disk_is_told_to_the_sender_of_a_snapshot(
@@ -607,7 +607,7 @@ async def test_a_full_disk_is_told_to_the_sender_of_a_snapshot(
     def full(fd: int, data: memoryview) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(incoming.os, "write", full)
+    monkeypatch.setattr(download.os, "write", full)
     async with Side(B) as b:
         reader, writer = await begin_snapshot(b)
         answer = await asyncio.wait_for(reader.readuntil(b"device)"), WAIT_S)

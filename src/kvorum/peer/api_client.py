@@ -14,8 +14,8 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.peer.http import Answer, HeaderList, PeerHttpError
 from kvorum.peer.options import PeerOptions
+from kvorum.peer.pipeline import connection_to
 from kvorum.peer.pool import ConnectionPool
-from kvorum.peer.posting import connection_to
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,

@@ -15,7 +15,7 @@ from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import Answer, PeerHttpError
 from kvorum.peer.options import PeerOptions
-from kvorum.peer.posting import connection_to
+from kvorum.peer.pipeline import connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.server.metrics.families import ROUND_TRIP_SECONDS
 
