@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from kvorum.client import Client, TlsOptions
-from kvorum.rpc.accepting import HANDSHAKES_MAX
+from kvorum.rpc.acceptor import HANDSHAKES_MAX
 from tests.certificates import Certificates
 from tests.cluster import wait_for
 from tests.servers import Server, start_server

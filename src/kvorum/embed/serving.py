@@ -24,7 +24,7 @@ from kvorum.embed.tracing import open_tracing
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
 from kvorum.resolving import is_wildcard
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.app import ServerPort, client_services
 from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.fronts.setup import Setup, fronts_count

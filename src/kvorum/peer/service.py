@@ -62,7 +62,7 @@ async def not_started(_: HttpRequest) -> HttpResponse:
 
 
 class PeerService:
-    """Answers requests on the peer port; see `kvorum.rpc.http.front.PathService`."""
+    """Answers requests on the peer port; see `kvorum.rpc.http.router.PathService`."""
 
     def __init__(
         self, transport: PeerTransport, port: RaftPort, info: PeerInfoPort, log: Logger

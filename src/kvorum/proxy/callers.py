@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.calls.transport import Transport
-from kvorum.rpc.grpc.callers import token_of
+from kvorum.rpc.grpc.auth import token_of
 from kvorum.rpc.http2.headers import Headers
 
 if TYPE_CHECKING:

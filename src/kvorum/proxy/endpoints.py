@@ -24,9 +24,9 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proxy.cache import RangeCache
 from kvorum.proxy.watching import Figures
-from kvorum.rpc.endpoints.answers import NOT_FOUND, as_json, clean_path, error, not_allowed
-from kvorum.rpc.endpoints.insight import PPROF, Pprof
+from kvorum.rpc.endpoints.debug import PPROF, Pprof
 from kvorum.rpc.endpoints.metrics import MetricsEndpoint
+from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.metrics.calls import CallFigures
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE

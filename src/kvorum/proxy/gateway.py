@@ -16,7 +16,7 @@ from typing import Final, cast
 
 from kvorum.cluster.urls import join_host_port
 from kvorum.logs.logger import Logger
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import OF_CONNECTIONS
 
 DIAL_S_MAX: Final = 5.0

@@ -12,7 +12,7 @@ from kvorum.proxy.endpoints import ProxyEndpoints
 from kvorum.proxy.members import Members
 from kvorum.proxy.namespace import Namespace
 from kvorum.proxy.services import ProxyServices
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import Listener
 from kvorum.rpc.metrics.calls import NEVER_S, CallFigures
 from kvorum.rpc.metrics.slow_calls import SlowCalls

@@ -9,7 +9,7 @@ from weakref import WeakSet
 from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.fast_path import PLAIN
-from kvorum.rpc.grpc.callers import Callers
+from kvorum.rpc.grpc.auth import Callers
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.routing import GrpcApp, StreamMethods, UnaryMethods
 from kvorum.rpc.grpc.tracing import Tracer

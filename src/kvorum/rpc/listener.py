@@ -20,14 +20,14 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError, StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.resolving import listening_socket
-from kvorum.rpc.accepting import BACKLOG, Acceptor
+from kvorum.rpc.acceptor import BACKLOG, Acceptor
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.routing import CallsFirst, GrpcApp, refused_plain
 from kvorum.rpc.http.access import Access
-from kvorum.rpc.http.front import Front, PathService
 from kvorum.rpc.http.http1 import Http1Connection
 from kvorum.rpc.http.messages import HttpApp
 from kvorum.rpc.http.on_http2 import PlainRequest
+from kvorum.rpc.http.router import Front, PathService
 from kvorum.rpc.http2.connection import Connection
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import PREFACE, WINDOW_MAX, Limits

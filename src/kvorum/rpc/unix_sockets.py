@@ -12,7 +12,7 @@ import socket
 import stat
 
 from kvorum.errors import ConfigError
-from kvorum.rpc.accepting import BACKLOG
+from kvorum.rpc.acceptor import BACKLOG
 
 
 def bind_unix(path: str) -> socket.socket:

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.logs.logger import Event, Logger
 from kvorum.proxy.gateway import Gateway, Remote
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 
 DEADLINE_S = 10.0

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from kvorum.config.config import Config
-from kvorum.rpc import accepting as module
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc import acceptor as module
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.unit.server.members import eventually

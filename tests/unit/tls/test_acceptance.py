@@ -29,7 +29,7 @@ from kvorum.embed.discovery_v2 import KeysService
 from kvorum.embed.securing import tls_refusal
 from kvorum.errors import UnavailableError
 from kvorum.logs.logger import NO_LOG, Logger
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsClient, TlsServer

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from kvorum.logs.logger import NO_LOG
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 from kvorum.tls.connection import TlsConnection
 from kvorum.tls.contexts import TlsServer

@@ -23,7 +23,7 @@ from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.gateway import Gateway, Remote
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 
 DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]
 DEFAULT_LISTEN: Final = "127.0.0.1:23790"

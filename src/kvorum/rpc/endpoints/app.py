@@ -16,12 +16,12 @@ from typing import Final
 from kvorum.logs.logger import Level, Logger
 from kvorum.proto.versions import Version
 from kvorum.rpc.endpoints import log_level
-from kvorum.rpc.endpoints.answers import NOT_FOUND, as_json, clean_path, not_allowed
 from kvorum.rpc.endpoints.checks import Checks
+from kvorum.rpc.endpoints.debug import PPROF, Pprof, debug_vars
 from kvorum.rpc.endpoints.health import Health
-from kvorum.rpc.endpoints.insight import PPROF, Pprof, debug_vars
 from kvorum.rpc.endpoints.log_level import LogLevel
 from kvorum.rpc.endpoints.metrics import MetricsEndpoint, Source
+from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, not_allowed
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.rpc.options import RpcConfig

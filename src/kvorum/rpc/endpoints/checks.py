@@ -16,7 +16,7 @@ from typing import Final
 
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
-from kvorum.rpc.endpoints.answers import NOSNIFF, error, not_allowed
+from kvorum.rpc.endpoints.responses import NOSNIFF, error, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.server.interfaces.clients import ProbePort
 from kvorum.server.metrics.family import Labelled, Value, Values

@@ -9,7 +9,7 @@ from typing import Any
 
 from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
-from kvorum.rpc.endpoints.answers import as_json, error, not_allowed
+from kvorum.rpc.endpoints.responses import as_json, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.server.interfaces.clients import ProbePort
 from kvorum.server.metrics.family import Values

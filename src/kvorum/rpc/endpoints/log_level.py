@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvorum.logs.logger import Level, Logger
-from kvorum.rpc.endpoints.answers import as_json, not_allowed
+from kvorum.rpc.endpoints.responses import as_json, not_allowed
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 
 PATH: Final = "/config/local/log"

@@ -24,7 +24,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, TooManyRequestsError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.fast_path import plain_get, plain_put
-from kvorum.rpc.accepting import Acceptor
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.fronts.handover import (
     ALIVE,
     BEAT,

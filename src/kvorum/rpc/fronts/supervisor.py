@@ -22,7 +22,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, cast
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
-from kvorum.rpc.accepting import ACCEPTS_AT_ONCE_MAX
+from kvorum.rpc.acceptor import ACCEPTS_AT_ONCE_MAX
 from kvorum.rpc.fronts.handover import (
     ALIVE,
     BEAT,

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from kvorum.errors import Code, StatusError
 from kvorum.rpc.gateway import protojson
-from kvorum.rpc.gateway.decode import JsonError, parse_first, read_message
 from kvorum.rpc.gateway.dialect import Dialect
+from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
 from kvorum.rpc.http.exchange import Exchange
 
 BODY_BYTES_PER_MESSAGE_BYTE: Final = 2

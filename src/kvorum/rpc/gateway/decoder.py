@@ -23,8 +23,8 @@ from google.protobuf.message import Error as ProtobufError
 from kvorum.errors import Code, StatusError, UnavailableError
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.body import read_body
-from kvorum.rpc.gateway.decode import TOO_DEEP
 from kvorum.rpc.gateway.dialect import Dialect
+from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
 

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 
-from kvorum.rpc.gateway.decode import TOO_DEEP, JsonError, Number, parse_first
+from kvorum.rpc.gateway.jsonpb import TOO_DEEP, JsonError, Number, parse_first
 
 _SPACE: Final = " \t\r\n"
 _NUMBER: Final = re.compile(r"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([+-]?[0-9]{1,4}))?")

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.rpc.gateway.body import Holding, body_too_large
-from kvorum.rpc.gateway.decode import JsonError
 from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
 from kvorum.rpc.gateway.dialect import EMPTY_STREAM, GOOD_STREAM
 from kvorum.rpc.gateway.encode import to_json
+from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
 from kvorum.rpc.gateway.values import ValueReader
 from kvorum.rpc.grpc.calls import CallHandler

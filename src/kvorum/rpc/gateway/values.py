@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvorum.rpc.gateway.decode import JsonError
+from kvorum.rpc.gateway.jsonpb import JsonError
 
 SCAN_BYTES: Final = 4096
 """One call of `take` looks at no more than this."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from kvorum.errors import Code, NoLeaderError, StatusError, WireError
 from kvorum.logs.logger import Logger
-from kvorum.rpc.grpc.callers import CallersMethods, OpenStream
+from kvorum.rpc.grpc.auth import CallersMethods, OpenStream
 from kvorum.rpc.grpc.calls import (
     Call,
     CallHandler,

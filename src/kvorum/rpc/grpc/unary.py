@@ -21,7 +21,7 @@ from kvorum.errors import (
 from kvorum.proto import strict
 from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, client_of, too_much_held
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
-from kvorum.rpc.grpc.long_answers import send_long
+from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, refusal_block, send_ok, start_block
 from kvorum.rpc.http2.headers import DecodedHeaders

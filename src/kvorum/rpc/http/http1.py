@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 import h11
 
 from kvorum.rpc.http.exchange import HeaderList
-from kvorum.rpc.http.front import Front
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
+from kvorum.rpc.http.router import Front
 from kvorum.rpc.http2.streams import Receiver
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 

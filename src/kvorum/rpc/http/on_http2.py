@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.rpc.http.exchange import HeaderList
-from kvorum.rpc.http.front import Front
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
+from kvorum.rpc.http.router import Front
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.hpack import literal

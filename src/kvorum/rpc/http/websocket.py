@@ -29,8 +29,8 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 
 if TYPE_CHECKING:
-    from kvorum.rpc.http.front import Front
     from kvorum.rpc.http.http1 import Http1Connection
+    from kvorum.rpc.http.router import Front
 
 CLOSE_S_MAX: Final = 5.0
 """How long a client may take to answer that the socket is closed."""

@@ -14,7 +14,7 @@ used up, only the oldest read of each class goes on, and it waits only for memor
 free: never for another unfinished read. So reads cannot deadlock, and an answer may be larger than
 the whole budget. A client that holds half of the budget begins no further read of that class. If
 a client reads so slowly that others wait for its memory, its answer is dropped
-(`rpc.grpc.long_answers`).
+(`rpc.grpc.large_responses`).
 
 **Equal reads** share one answer. After a restart of many clients, or of a Kubernetes API server,
 most of them ask for the same lists. A read that equals a waiting one is not done again.

@@ -15,8 +15,8 @@ from kvorum.proto import auth_pb2 as auth
 from kvorum.proto import kv_pb2 as kv
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.gateway.base64 import from_base64
-from kvorum.rpc.gateway.decode import JsonError, parse_first, read_message
 from kvorum.rpc.gateway.encode import string_to_json, to_json
+from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 UINT64 = st.integers(0, 2**64 - 1)

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.proto import auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.rpc.gateway.decode import JsonError
+from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.protojson import read_message
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.rpc.gateway.decode import JsonError
+from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.values import ValueReader
 
 VALUES = st.recursive(

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.rpc.grpc import long_answers
+from kvorum.rpc.grpc import large_responses
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.server.interfaces.read_scheduler import LongAnswer
 from tests.unit.rpc.peer import LATER, H2Client, grpc_frame
@@ -63,7 +63,7 @@ async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
     asked = Asked(reads=False)
     await asked.answer()
     connection = asked.client.server.connection
-    assert 0 < connection.unsent_bytes <= long_answers.UNSENT_BYTES_MAX + PART_BYTES
+    assert 0 < connection.unsent_bytes <= large_responses.UNSENT_BYTES_MAX + PART_BYTES
     assert asked.held_bytes == SIZE
     asked.client.h2.increment_flow_control_window(SIZE * 2)
     asked.client.h2.increment_flow_control_window(SIZE * 2, asked.stream)
@@ -73,7 +73,7 @@ async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
 
 
 async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_answers, "LOOK_S", 0.01)
+    monkeypatch.setattr(large_responses, "LOOK_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
     await until(lambda: asked.held_bytes == 0)
@@ -83,7 +83,7 @@ async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPa
 
 
 async def test_a_slow_client_loses_it_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_answers, "LOOK_S", 0.01)
+    monkeypatch.setattr(large_responses, "LOOK_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
 

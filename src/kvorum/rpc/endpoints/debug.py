@@ -21,7 +21,7 @@ from collections import Counter
 from types import FrameType
 from typing import Any, Final
 
-from kvorum.rpc.endpoints.answers import HTML, NOSNIFF, as_json, error, moved, not_allowed
+from kvorum.rpc.endpoints.responses import HTML, NOSNIFF, as_json, error, moved, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, descriptor_limit, memory_values
 from kvorum.server.interfaces.clients import ProbePort
