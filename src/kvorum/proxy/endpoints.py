@@ -23,7 +23,7 @@ from kvorum.errors import UnavailableError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.watching import Figures
+from kvorum.proxy.watch_broadcast import Figures
 from kvorum.rpc.endpoints.debug import PPROF, Pprof
 from kvorum.rpc.endpoints.metrics import MetricsEndpoint
 from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, error, not_allowed

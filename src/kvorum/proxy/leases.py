@@ -17,7 +17,7 @@ from kvorum.client.lease import Leases
 from kvorum.clock import monotonic_s
 from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
-from kvorum.proxy.callers import Caller
+from kvorum.proxy.connections import Caller
 
 FRESH_PART: Final = 20
 """An answer is given again for this part of the lease's time. Clients ask every third of it."""

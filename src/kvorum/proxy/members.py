@@ -19,7 +19,7 @@ from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import Member, MemberListResponse
-from kvorum.proxy.callers import Caller
+from kvorum.proxy.connections import Caller
 
 AGAIN_S: Final = 1.0
 """Pause before a proxy that could not register tries again."""

@@ -33,7 +33,7 @@ class ProxyOptions:
     logs_calls: bool = False
     """Have each call in the log, at level debug."""
     keeps_order: bool = False
-    """See `proxy.keys.in_order`."""
+    """See `proxy.kv.in_order`."""
     connections_max: int
     rpc: RpcConfig
     """How it speaks with clients."""

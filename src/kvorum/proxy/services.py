@@ -9,14 +9,14 @@ from kvorum.client.calls.methods import LEASE_KEEP_ALIVE, LEASE_REVOKE, MEMBER_L
 from kvorum.client.calls.transport import Transport
 from kvorum.logs.logger import Logger
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.callers import Caller, EverybodyAsks, ProxyCallers
-from kvorum.proxy.keys import CachedKeys, in_order
+from kvorum.proxy.connections import Caller, EverybodyAsks, ProxyCallers
+from kvorum.proxy.forward import STREAMS, UNARY, Pass, passing, stream_passing
+from kvorum.proxy.kv import CachedKeys, in_order
 from kvorum.proxy.leases import Renewals
 from kvorum.proxy.members import Members
 from kvorum.proxy.namespace import Namespace
-from kvorum.proxy.passing import STREAMS, UNARY, Pass, passing, stream_passing
+from kvorum.proxy.watch_broadcast import Feeds, Figures
 from kvorum.proxy.watches import Watches
-from kvorum.proxy.watching import Feeds, Figures
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.metrics.calls import CallFigures
@@ -34,7 +34,7 @@ class ProxyServices:
         calls: counts them.
         config: how clients are spoken with.
         log: told of failures of our own.
-        keeps_order: see `proxy.keys.in_order`.
+        keeps_order: see `proxy.kv.in_order`.
     """
 
     def __init__(

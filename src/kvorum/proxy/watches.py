@@ -8,7 +8,7 @@ from kvorum.errors import TooManyRequestsError, WireError
 from kvorum.mvcc.watch.response import canceled, id_field, refused
 from kvorum.mvcc.watch.stream import DUPLICATE_ID_REASON
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvorum.proxy.watching import Feeds, Receiver, Topic
+from kvorum.proxy.watch_broadcast import Feeds, Receiver, Topic
 from kvorum.rpc.grpc.calls import Call
 from kvorum.rpc.grpc.frames import frame
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvorum.logs.logger import Event, Logger
-from kvorum.proxy.gateway import Gateway, Remote
+from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 

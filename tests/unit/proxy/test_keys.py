@@ -10,8 +10,8 @@ import pytest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.proxy import cache as cache_module
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.callers import Caller
-from kvorum.proxy.keys import CachedKeys
+from kvorum.proxy.connections import Caller
+from kvorum.proxy.kv import CachedKeys
 
 KV = "/etcdserverpb.KV"
 NOBODY = Caller(None, has_token=False, requires_leader=False)  # type: ignore[arg-type]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
+from kvorum.proxy.watch_broadcast import Feed, Figures, Receiver, Topic
 from kvorum.proxy.watches import Watches
-from kvorum.proxy.watching import Feed, Figures, Receiver, Topic
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 
 

@@ -22,7 +22,7 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
-from kvorum.proxy.gateway import Gateway, Remote
+from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 
 DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]

@@ -18,7 +18,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.proxy.callers import Caller
+from kvorum.proxy.connections import Caller
 from kvorum.proxy.namespace import Namespace
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.frames import frame

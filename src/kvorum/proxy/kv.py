@@ -7,8 +7,8 @@ from typing import Any
 
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.callers import Caller
-from kvorum.proxy.passing import Pass
+from kvorum.proxy.connections import Caller
+from kvorum.proxy.forward import Pass
 
 _KV = "/etcdserverpb.KV"
 

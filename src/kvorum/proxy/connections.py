@@ -15,9 +15,9 @@ from kvorum.rpc.grpc.auth import token_of
 from kvorum.rpc.http2.headers import Headers
 
 if TYPE_CHECKING:
+    from kvorum.proxy.forward import Pass
     from kvorum.proxy.leases import Renewals
-    from kvorum.proxy.passing import Pass
-    from kvorum.proxy.watching import Feeds
+    from kvorum.proxy.watch_broadcast import Feeds
     from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
 
 CALLERS_MAX: Final = 1000

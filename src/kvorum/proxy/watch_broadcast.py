@@ -28,7 +28,7 @@ from kvorum.client.watcher import Watcher
 from kvorum.errors import WireError
 from kvorum.mvcc.watch.response import id_field
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
-from kvorum.proxy.callers import Caller
+from kvorum.proxy.connections import Caller
 from kvorum.proxy.namespace import Namespace
 
 LIMITS: Final = WatchLimits(responses_max=100, events_size_bytes_max=16 * 1024 * 1024)
