@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.servers import Server
 
-from kvorum.embed.start_line import IS_COMPILED
+from kvorum.embed.startup_log import IS_COMPILED
 
 
 def cpu_model() -> str:

@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from kvorum.cli.etcd.flags import Exit, load
-from kvorum.embed.joining import initial_cluster
-from kvorum.embed.start_line import start_fields
+from kvorum.embed.bootstrap import initial_cluster
+from kvorum.embed.startup_log import start_fields
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
 from tests.servers import free_port

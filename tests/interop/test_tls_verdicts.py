@@ -19,7 +19,7 @@ from random import Random
 import pytest
 
 from kvorum.config.config import Config
-from kvorum.embed.securing import tls_refusal
+from kvorum.embed.tls import tls_refusal
 from tests import chains
 from tests.runbook.commands import wait_until
 from tests.seeds import seeds

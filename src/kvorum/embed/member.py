@@ -22,12 +22,12 @@ from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
 from kvorum.config.gates import feature_values
 from kvorum.config.options import LEAVE_ETCD
-from kvorum.embed.joining import find_founding
-from kvorum.embed.leaving import leave_directory
+from kvorum.embed.bootstrap import find_founding
+from kvorum.embed.export_on_stop import leave_directory
+from kvorum.embed.listeners import Serving, Sockets
 from kvorum.embed.network import PeerNetwork
-from kvorum.embed.securing import Security
-from kvorum.embed.serving import Serving, Sockets
-from kvorum.embed.start_line import start_fields
+from kvorum.embed.startup_log import start_fields
+from kvorum.embed.tls import Security
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.peer.metrics import peer_values
@@ -146,7 +146,7 @@ class Member:
         """Stop serving, write down what is applied, close the files. A second call does nothing.
 
         Where stock etcd is to have the directory next, it is brought into that one's format, which
-        takes about 10 s per GiB: see `kvorum.embed.leaving`.
+        takes about 10 s per GiB: see `kvorum.embed.export_on_stop`.
         """
         await self._stop(in_order=True)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.config.config import Config
-from kvorum.embed.securing import Security
+from kvorum.embed.tls import Security
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import PeerRequests
 from kvorum.peer.options import PeerOptions

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.cluster.ids import hex_id
 from kvorum.config.config import Config
-from kvorum.embed.joining import founding_cluster
+from kvorum.embed.bootstrap import founding_cluster
 from kvorum.errors import ConfigError
 
 _PEER = "http://127.0.0.1:45971"

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.embed import Config
-from kvorum.embed.joining import FOUNDERS_S, find_founding
-from kvorum.embed.securing import Security
+from kvorum.embed.bootstrap import FOUNDERS_S, find_founding
+from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection

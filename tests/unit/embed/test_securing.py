@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvorum.config.config import Config
-from kvorum.embed import securing
+from kvorum.embed import tls
 from kvorum.tls.pem import read_certs
 from tests.certificates import Certificates, Pair
 from tests.runbook.commands import wait_until
@@ -26,14 +26,14 @@ def ending(folder: Path, days: int, days_left: int) -> Pair:
     return Certificates(folder).pair("ending", days=days, valid_from=begin)
 
 
-def security_of(pair: Pair, log: SilentLog) -> securing.Security:
+def security_of(pair: Pair, log: SilentLog) -> tls.Security:
     config = Config(
         listen_client_urls=URLS,
         advertise_client_urls=URLS,
         cert_file=str(pair.cert),
         key_file=str(pair.key),
     )
-    return securing.Security(config, log)  # type: ignore[arg-type]
+    return tls.Security(config, log)  # type: ignore[arg-type]
 
 
 def warnings(log: SilentLog) -> int:
@@ -57,8 +57,8 @@ async def test_the_warning_comes_30_days_or_a_quarter_of_the_lifetime_before_the
 async def test_the_warning_is_repeated_until_the_files_are_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(securing, "LOOK_S", 0.001)
-    monkeypatch.setattr(securing, "WARNING_S", 0.0)
+    monkeypatch.setattr(tls, "LOOK_S", 0.001)
+    monkeypatch.setattr(tls, "WARNING_S", 0.0)
     log, pair = SilentLog(), ending(tmp_path, 365, 1)
     security = security_of(pair, log)
     security.watch_expiry()

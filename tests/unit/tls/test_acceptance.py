@@ -26,7 +26,7 @@ from OpenSSL import SSL
 from kvorum.client.calls.tls import TlsOptions, load_context, load_credentials
 from kvorum.config.config import Config
 from kvorum.embed.discovery_v2 import KeysService
-from kvorum.embed.securing import tls_refusal
+from kvorum.embed.tls import tls_refusal
 from kvorum.errors import UnavailableError
 from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.rpc.acceptor import Acceptor

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from kvorum.config.flag import Flag
 from kvorum.config.flags import REFUSED, SUPPORTED
-from kvorum.embed.start_line import GIT_SHA, GO_VERSION, go_platform
+from kvorum.embed.startup_log import GIT_SHA, GO_VERSION, go_platform
 from kvorum.option import Section
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 

@@ -7,7 +7,7 @@ import socket
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import split_host_port
-from kvorum.embed import init_daemon
+from kvorum.embed import sd_notify
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
 from kvorum.logs.logger import Logger
@@ -17,11 +17,11 @@ from kvorum.rpc.listener import bind
 
 def notify_init_daemon(log: Logger) -> None:
     """Tell systemd that the process serves (sd_notify), where systemd asked for it."""
-    if not init_daemon.is_listening():
+    if not sd_notify.is_listening():
         return
     log.info("notifying init daemon")
     try:
-        init_daemon.notify("READY=1")
+        sd_notify.notify("READY=1")
     except OSError as error:
         log.error("failed to notify init daemon", error=error)
         return

@@ -14,7 +14,7 @@ from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
-from kvorum.embed.securing import tls_refusal
+from kvorum.embed.tls import tls_refusal
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Level, Logger
 from kvorum.ops.command_line import flags_of

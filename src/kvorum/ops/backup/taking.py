@@ -322,7 +322,7 @@ async def _hash_when_started(data_dir: Path, revision: int) -> int:
     """The member is a process of its own: it neither holds up a service nor leaves memory in it."""
     paths = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "kvorum.embed.trial", str(revision)),
+        *(sys.executable, "-P", "-m", "kvorum.embed.offline_member", str(revision)),
         cwd=data_dir,
         env={**os.environ, "PYTHONPATH": paths},
         stdin=PIPE,  # it ends when this closes

@@ -250,7 +250,7 @@ TLS: tuple[Family, ...] = (
         "path",
     ),
 )
-"""What stock does not have: see `embed.securing`."""
+"""What stock does not have: see `embed.tls`."""
 
 LONG_READS: tuple[Family, ...] = (
     gauge("kvorum_long_reads_pending", "Reads of many keys that wait for a turn or take turns."),

@@ -18,7 +18,7 @@ from kvorum.cli.etcd.flags import (
 from kvorum.cli.etcd.help import USAGE, help_text, version_text
 from kvorum.config.config import Config
 from kvorum.config.flags import REFUSED, SUPPORTED
-from kvorum.embed.joining import founding_cluster
+from kvorum.embed.bootstrap import founding_cluster
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
 

@@ -13,7 +13,7 @@ import kvorum.raft.core
 from kvorum.cluster.urls import format_initial_cluster
 from kvorum.config.config import Config
 from kvorum.config.gates import GATES
-from kvorum.embed.joining import initial_cluster
+from kvorum.embed.bootstrap import initial_cluster
 from kvorum.golang.text import duration_text, format_duration
 from kvorum.proto.versions import Version
 from kvorum.server.options import QUOTA_BYTES_DEFAULT

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.datadir.export_etcd import give_back
 from kvorum.datadir.import_etcd import logged
-from kvorum.embed import init_daemon
+from kvorum.embed import sd_notify
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import Version
@@ -54,7 +54,7 @@ async def leave_directory(config: Config, downgrade_target: Version | None, log:
 
 def _ask_for_time(size_bytes: int) -> None:
     """Have systemd wait longer than `TimeoutStopSec` before it kills the process."""
-    if init_daemon.is_listening():
+    if sd_notify.is_listening():
         wanted_s = OTHER_WORK_S + size_bytes // SLOWEST_BYTES_PER_S
         with suppress(OSError):  # then it waits as long as it was told to
-            init_daemon.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")
+            sd_notify.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")

@@ -1,6 +1,6 @@
 """A program that starts a member on a restored backup, prints its hash, and ends.
 
-    python -m kvorum.embed.trial REVISION
+    python -m kvorum.embed.offline_member REVISION
 
 The working directory is the data directory. The member listens only on sockets in it, so no other
 user can read the keys. The program asks the member from inside, so it needs no password.

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import Url, parse_url, with_port
 from kvorum.config.config import Config
-from kvorum.embed.auditing import open_auditing
+from kvorum.embed.audit import open_auditing
 from kvorum.embed.open_files import client_connections_max
-from kvorum.embed.securing import Security
+from kvorum.embed.tls import Security
 from kvorum.embed.tracing import open_tracing
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger

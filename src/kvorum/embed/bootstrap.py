@@ -31,7 +31,7 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster
 from kvorum.config.config import Config
 from kvorum.embed.network import peer_requests
-from kvorum.embed.securing import Security
+from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import PeerRequests
