@@ -41,7 +41,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "kvorum.embed.member": ("Member",),
     "kvorum.errors": (),
     "kvorum.logs.logger": ("NO_LOG", "Event", "Level", "Logger", "Sink"),
-    "kvorum.ops.local_cluster": ("LocalCluster", "LocalClusterError", "LocalMember"),
+    "kvorum.ops.local.cluster": ("LocalCluster", "LocalClusterError", "LocalMember"),
     "kvorum.proto.kv_pb2": (),
     "kvorum.proto.rpc_pb2": (),
     "kvorum.server.log": ("NO_LOG", "Event", "Level", "Logger", "Sink"),

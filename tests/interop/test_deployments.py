@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.command_line import is_kvorum
-from kvorum.ops.processes import Process
+from kvorum.ops.upgrade.process_lookup import Process
 from tests.cluster import wait_for
 from tests.network.namespace import why_not
 from tests.servers import Server, free_port, server_command, server_environment, start_server

@@ -15,7 +15,7 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.client.calls.transport import Failure
-from kvorum.ops.local_cluster import LocalCluster
+from kvorum.ops.local.cluster import LocalCluster
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation
 from tests.servers import free_port

@@ -15,12 +15,12 @@ from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.failing import MANIFEST, StoreError
 from kvorum.ops.backup.figures import Figures
 from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.restore import Goal, assemble, choose_backups
 from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.spool import Pace, Spool
 from kvorum.ops.backup.store import FolderStore
 from kvorum.ops.backup.workplace import Workplace
-from kvorum.ops.restore import Goal, assemble, choose_backups
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.local_cluster import LocalCluster
+from kvorum.ops.local.cluster import LocalCluster
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.changing import runs_in, start_as_told
 from tests.runbook.commands import output_of

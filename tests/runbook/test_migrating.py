@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from kvorum.ops.command_line import flags_of, is_kvorum
-from kvorum.ops.processes import process_of
+from kvorum.ops.upgrade.process_lookup import process_of
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
 from tests.interop.test_v2_data import v2

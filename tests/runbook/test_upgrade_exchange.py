@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.processes import process_of
+from kvorum.ops.upgrade.process_lookup import process_of
 from tests.cluster import Cluster, command_of, start_cluster
 from tests.runbook.changing import runs_in
 from tests.runbook.commands import is_well, wait_until

@@ -19,9 +19,9 @@ from time import monotonic
 from kvorum.client import Client, DeadlineExceededError, describe, parse_endpoint
 from kvorum.errors import CompactedError, UnavailableError, WireError
 from kvorum.golang.text import format_size
-from kvorum.ops.outcome import OperationError, RefusedError, Say
-from kvorum.ops.unreachable import reason_of
-from kvorum.ops.view import ANSWER_S_MAX, ClusterView, MemberView, client_of, look
+from kvorum.ops.cluster_status import ANSWER_S_MAX, ClusterView, MemberView, client_of, look
+from kvorum.ops.connection_errors import reason_of
+from kvorum.ops.errors import OperationError, RefusedError, Say
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.proto.versions import Version

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from kvorum.client import Client
 from kvorum.errors import MemberNotFoundError, UnavailableError
-from kvorum.ops.changing import remove_member
+from kvorum.ops.members.execute import remove_member
 from kvorum.proto.rpc_pb2 import Member, MemberListResponse
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.exchanging import Swap, Wanted, prepare
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.processes import process_of
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.replace_binary import Swap, Wanted, prepare
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.versions import Version
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from kvorum.client import Client, prefix_range
+from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys import reading
 from kvorum.ops.keys.kubernetes_restore import make_lasting
 from kvorum.ops.keys.restoring import OPS_MAX, carry_out, plan_rollback, plan_undelete
-from kvorum.ops.outcome import RefusedError
 from kvorum.proto.wire import delimited
 from tests.seeds import seeds
 from tests.servers import start_server

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from kvorum.client import Client, prefix_range
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.reading import _is_punctual
 from kvorum.ops.keys.restoring import CHANGES_BYTES_MAX, carry_out, plan_rollback
-from kvorum.ops.outcome import OperationError, RefusedError
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 

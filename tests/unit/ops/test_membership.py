@@ -8,8 +8,10 @@ from dataclasses import replace
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.changing import check_outcome
-from kvorum.ops.membership import (
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.members.execute import check_outcome
+from kvorum.ops.members.plan import (
     Action,
     NewMember,
     Step,
@@ -19,8 +21,6 @@ from kvorum.ops.membership import (
     plan_replace,
     plan_scale,
 )
-from kvorum.ops.outcome import OperationError, RefusedError
-from kvorum.ops.view import ClusterView, MemberView
 from kvorum.proto.rpc_pb2 import StatusResponse
 from tests.seeds import seeds
 

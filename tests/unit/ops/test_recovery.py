@@ -13,8 +13,8 @@ from kvorum.cli.kvorum.commands.recover_quorum import most_advanced
 from kvorum.cli.kvorum.surviving import snapshot_of_newest
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.errors import ConfigError
-from kvorum.ops.recovery import Survivor, make_alone, read_survivors
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.recovery.quorum import Survivor, make_alone, read_survivors
 from kvorum.proto.rpc_pb2 import StatusResponse
 from tests.cluster import start_member
 from tests.robustness.calls import Calls

@@ -6,8 +6,8 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import Backup, Catalog, Segment, Unusable, iso
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.restore import Goal, choose_backups
+from kvorum.ops.backup.restore import Goal, choose_backups
+from kvorum.ops.errors import OperationError
 
 
 def backup(

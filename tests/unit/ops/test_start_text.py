@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.start_text import Start, client_url_beside, inherited_flags
+from kvorum.ops.deploy.member import Start, client_url_beside, inherited_flags
 
 START = Start(
     name="m 4",

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 import pytest
 
 from kvorum.config.deprecated import DEPRECATED
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.upgrade import check_upgrade, members_to_move, next_version
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.errors import OperationError
+from kvorum.ops.upgrade.preflight import check_upgrade, members_to_move, next_version
 from kvorum.proto.rpc_pb2 import DowngradeInfo, StatusResponse
 from kvorum.proto.versions import parse_version
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.view import client_of, look
+from kvorum.ops.cluster_status import client_of, look
 from tests.cluster import start_cluster
 from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
 from tests.servers import free_port, start_server

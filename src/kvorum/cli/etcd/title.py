@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvorum.ops.processes import ORIGINAL_COMMAND_LINE
+from kvorum.ops.upgrade.process_lookup import ORIGINAL_COMMAND_LINE
 
 _SELF: Final = Path("/proc/self")
 _ARG_START: Final = 45

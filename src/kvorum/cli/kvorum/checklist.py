@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from kvorum.cli.shared.stdio import write_error
-from kvorum.ops.outcome import OperationError
+from kvorum.ops.errors import OperationError
 
 _RESTORE: Final = (
     "This command makes the data directories, with a revision that no client has seen."

@@ -13,6 +13,7 @@ from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
 from kvorum.errors import ConfigError
 from kvorum.ops.deploy.pods import as_yaml
+from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.history import History
 from kvorum.ops.keys.kubernetes import (
     Hidden,
@@ -24,7 +25,6 @@ from kvorum.ops.keys.kubernetes import (
     shown_document,
 )
 from kvorum.ops.keys.reading import Difference
-from kvorum.ops.outcome import OperationError
 from kvorum.proto.kv_pb2 import KeyValue
 
 VALUE_CHARS: Final = 200

@@ -47,8 +47,8 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.golang.quote import to_bytes
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.unreachable import explain
+from kvorum.ops.connection_errors import explain
+from kvorum.ops.errors import RefusedError
 
 FORMS = ("text", "json")
 

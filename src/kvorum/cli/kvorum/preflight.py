@@ -17,14 +17,14 @@ from kvorum.datadir.v2data import check_no_marker
 from kvorum.embed.tls import tls_refusal
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Level, Logger
+from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of
-from kvorum.ops.exchanging import COMMAND_S_MAX, OWN_FLAGS, arguments_for
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.migration import Directories, check_room
-from kvorum.ops.processes import Process
-from kvorum.ops.upgrade import V2_DATA_CURE, Finding
-from kvorum.ops.upgrading import Target
-from kvorum.ops.view import MemberView
+from kvorum.ops.upgrade.migration import Directories, check_room
+from kvorum.ops.upgrade.preflight import V2_DATA_CURE, Finding
+from kvorum.ops.upgrade.process_lookup import Process
+from kvorum.ops.upgrade.replace_binary import COMMAND_S_MAX, OWN_FLAGS, arguments_for
+from kvorum.ops.upgrade.rolling import Target
 from kvorum.option import Section
 from kvorum.proto.versions import Version
 from kvorum.server.options import V2_KEEP_ASIDE

@@ -14,8 +14,8 @@ from kvorum.datadir.restore import RestoreOptions
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog import Backup
+from kvorum.ops.errors import Say
 from kvorum.ops.implementation import STOCK
-from kvorum.ops.outcome import Say
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
     NEWEST_STOCK,

@@ -15,11 +15,11 @@ from kvorum.cli.shared.stdio import STDERR
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError
 from kvorum.golang.text import format_duration
-from kvorum.ops.exchanging import MANIFEST, Swap, Wanted, prepare
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.processes import process_of
-from kvorum.ops.upgrading import Target
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.errors import OperationError
+from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.replace_binary import MANIFEST, Swap, Wanted, prepare
+from kvorum.ops.upgrade.rolling import Target
 
 NS = 1_000_000_000
 WAIT_NS = 600 * NS

@@ -27,8 +27,8 @@ from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import choose_members, names_as_corrupt
 from kvorum.ops.backup.spool import Spool
 from kvorum.ops.backup.tasks import Backoff, first_of
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.view import client_of, look
+from kvorum.ops.cluster_status import client_of, look
+from kvorum.ops.errors import OperationError
 from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 

@@ -25,8 +25,8 @@ from kvorum.ops.backup.packing import Packer, Unpacker
 from kvorum.ops.backup.sources import choose_members, hash_of, matches
 from kvorum.ops.backup.spool import Spooled
 from kvorum.ops.backup.store import Store
-from kvorum.ops.outcome import Say
-from kvorum.ops.view import look
+from kvorum.ops.cluster_status import look
+from kvorum.ops.errors import Say
 
 
 class Chain:

@@ -20,7 +20,7 @@ from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.failing import StoreError, failures_told
 from kvorum.ops.backup.sftp import SftpStore
 from kvorum.ops.backup.store import FolderStore, RemoteStore, Store
-from kvorum.ops.outcome import RefusedError, Say
+from kvorum.ops.errors import RefusedError, Say
 from kvorum.storage.dirlock import FileLock
 
 NAME: Final = "owner"

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.ops.outcome import Say
+from kvorum.ops.errors import Say
 
 _TEXTS: Final = {
     "covered_revision": "Newest revision of the cluster that can be restored.",

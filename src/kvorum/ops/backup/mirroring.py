@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 from kvorum.clock import monotonic_s
 from kvorum.ops.backup.failing import StoreError
 from kvorum.ops.backup.store import Store, digest_of
-from kvorum.ops.outcome import Say
+from kvorum.ops.errors import Say
 
 GRACE_S: Final = 10.0
 """When one store has done it, so long for the others."""

@@ -27,8 +27,8 @@ from kvorum.ops.backup.fetching import check_files
 from kvorum.ops.backup.lineage import Lineage, lineages_of
 from kvorum.ops.backup.sources import is_corrupt
 from kvorum.ops.backup.store import Store
-from kvorum.ops.outcome import Say
-from kvorum.ops.view import look
+from kvorum.ops.cluster_status import look
+from kvorum.ops.errors import Say
 
 ALWAYS_KEPT: Final = 3
 """`thin` keeps so many of the newest, even if the clock leaps ahead."""

@@ -11,8 +11,8 @@ from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.incremental import Continued
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.view import ClusterView, MemberView, client_of
+from kvorum.ops.cluster_status import ClusterView, MemberView, client_of
+from kvorum.ops.errors import OperationError
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
 from kvorum.proto.versions import Version
 

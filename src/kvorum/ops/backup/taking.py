@@ -45,9 +45,9 @@ from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import choose_members, hash_of, matches, member_hash
 from kvorum.ops.backup.store import Store
+from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, client_of, look
+from kvorum.ops.errors import OperationError, Say
 from kvorum.ops.implementation import implementation_of
-from kvorum.ops.outcome import OperationError, Say
-from kvorum.ops.view import NO_QUORUM, ClusterView, MemberView, client_of, look
 from kvorum.proto.rpc_pb2 import HashKVResponse
 
 SILENCE_S_MAX: Final = 900.0

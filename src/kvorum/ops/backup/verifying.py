@@ -11,7 +11,7 @@ from kvorum.ops.backup.failing import StoreError
 from kvorum.ops.backup.fetching import download, fetch_full, fetch_segments
 from kvorum.ops.backup.packing import Unpacker
 from kvorum.ops.backup.store import Store
-from kvorum.ops.outcome import Say
+from kvorum.ops.errors import Say
 
 
 @dataclass(frozen=True, slots=True)

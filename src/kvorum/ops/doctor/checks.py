@@ -12,12 +12,12 @@ from enum import StrEnum
 from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
+from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.plain import Plain, days_until, quantile_s
-from kvorum.ops.membership import remove_command, replace_command
-from kvorum.ops.upgrade import check_upgrade, next_version
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.members.plan import remove_command, replace_command
+from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 

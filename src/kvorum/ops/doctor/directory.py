@@ -10,9 +10,9 @@ from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
+from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.checks import Finding, Findings, Weight, alarm_findings
-from kvorum.ops.upgrade import V2_DATA_CURE
-from kvorum.ops.view import ClusterView
+from kvorum.ops.upgrade.preflight import V2_DATA_CURE
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
 from kvorum.wal.segments import SEGMENT_BYTES

@@ -9,11 +9,11 @@ from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
+from kvorum.ops.cluster_status import ClusterView, MemberView, client_of, look
 from kvorum.ops.consistency import Hashes, compare_members
 from kvorum.ops.doctor.plain import Plain, ask_plainly, peer_certificate_until
+from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.busy import Busiest, find_busiest
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.view import ClusterView, MemberView, client_of, look
 
 PINGS_COUNT = 5
 BUSY_LATE_S_MAX = 15.0

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.view import client_of, look
+from kvorum.ops.cluster_status import client_of, look
+from kvorum.ops.errors import RefusedError
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.proto.ranges import prefix_range
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kvorum.client import Client
 from kvorum.golang.quote import quote
+from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
     has_unknown_fields,
@@ -30,7 +31,6 @@ from kvorum.ops.keys.kubernetes import (
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.ops.keys.reading import Difference, changes, oldest_revision, read
 from kvorum.ops.keys.restoring import Plan
-from kvorum.ops.outcome import RefusedError
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

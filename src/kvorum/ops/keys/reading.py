@@ -10,8 +10,8 @@ from time import monotonic
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.view import look
+from kvorum.ops.cluster_status import look
+from kvorum.ops.errors import OperationError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
 

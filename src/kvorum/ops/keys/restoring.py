@@ -18,6 +18,7 @@ from kvorum.errors import (
     TooManyOpsError,
 )
 from kvorum.golang.quote import quote
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.reading import (
     Difference,
     Range,
@@ -26,7 +27,6 @@ from kvorum.ops.keys.reading import (
     is_in,
     oldest_revision,
 )
-from kvorum.ops.outcome import OperationError, RefusedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 

@@ -40,8 +40,8 @@ from kvorum.ops.backup.store import Store, open_store
 from kvorum.ops.backup.taking import take_backup
 from kvorum.ops.backup.verifying import verify_store
 from kvorum.ops.backup.workplace import Workplace
-from kvorum.ops.outcome import OperationError, RefusedError
-from kvorum.ops.view import ClusterView, look
+from kvorum.ops.cluster_status import ClusterView, look
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.rules.schedule import Schedule
 
 SECOND_NS: Final = 10**9

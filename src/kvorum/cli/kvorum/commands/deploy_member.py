@@ -22,8 +22,8 @@ from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.containerfile import containerfile_text, image_name, version_of_image
+from kvorum.ops.deploy.member import Start, client_url_beside, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
-from kvorum.ops.start_text import Start, client_url_beside, tls_flags
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
 
 EXAMPLE = ("m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")

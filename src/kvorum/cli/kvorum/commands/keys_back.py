@@ -17,6 +17,7 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
+from kvorum.ops.cluster_status import look
 from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import make_lasting
 from kvorum.ops.keys.restoring import (
@@ -27,7 +28,6 @@ from kvorum.ops.keys.restoring import (
     plan_rollback,
     plan_undelete,
 )
-from kvorum.ops.view import look
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.versions import Version
 

@@ -20,7 +20,7 @@ from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
 from kvorum.golang.text import read_digits
 
 if TYPE_CHECKING:
-    from kvorum.ops.local_cluster import LocalCluster
+    from kvorum.ops.local.cluster import LocalCluster
 
 DEFAULT_FOLDER = ".kvorum"
 POLL_S = 0.2
@@ -56,7 +56,7 @@ To begin anew, stop the cluster and remove its folder.
 @flag("peer-ports", STRINGS, [], "likewise, for members among each other  [default: one higher]")
 @flag("tls", BOOL, False, "with TLS: only who has a certificate gets in")
 def local_cluster(call: Call) -> None:
-    from kvorum.ops.local_member import LocalClusterError  # noqa: PLC0415 - help needs none of it
+    from kvorum.ops.local.member import LocalClusterError  # noqa: PLC0415 - help needs none of it
 
     at_dash = call.flag_set.arguments_count_at_dash
     words = call.words if at_dash is None else call.words[:at_dash]
@@ -76,7 +76,7 @@ def local_cluster(call: Call) -> None:
 
 
 def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
-    from kvorum.ops.local_cluster import LocalCluster  # noqa: PLC0415
+    from kvorum.ops.local.cluster import LocalCluster  # noqa: PLC0415
 
     if rest:
         raise bad_args("start starts all members; `restart N` starts one of a running cluster")
@@ -170,7 +170,7 @@ def _ports(call: Call, name: str) -> list[int]:
 
 
 def _opened(call: Call) -> LocalCluster:
-    from kvorum.ops.local_cluster import LocalCluster  # noqa: PLC0415
+    from kvorum.ops.local.cluster import LocalCluster  # noqa: PLC0415
 
     return LocalCluster.opened(Path(call.text("folder")))
 

@@ -6,7 +6,7 @@ from kvorum.cli.kvorum.operation import Operation, Outcome, connection_flags, ru
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.stdio import escape
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
 
 
 @command(

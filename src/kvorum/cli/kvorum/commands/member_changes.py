@@ -20,11 +20,13 @@ from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.ops.changing import Changer
+from kvorum.ops.cluster_status import ClusterView, look
 from kvorum.ops.command_line import command_line_of, flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
+from kvorum.ops.deploy.member import FORMS, Start, client_url_beside, inherited_flags
 from kvorum.ops.deploy.systemd import BIN
-from kvorum.ops.membership import (
+from kvorum.ops.members.execute import Changer
+from kvorum.ops.members.plan import (
     NewMember,
     Step,
     plan_add,
@@ -32,9 +34,7 @@ from kvorum.ops.membership import (
     plan_replace,
     plan_scale,
 )
-from kvorum.ops.removals import was_removed
-from kvorum.ops.start_text import FORMS, Start, client_url_beside, inherited_flags
-from kvorum.ops.view import ClusterView, look
+from kvorum.ops.members.removals import was_removed
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
 

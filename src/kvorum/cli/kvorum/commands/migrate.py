@@ -15,15 +15,20 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.interrupts import cleaning_up
 from kvorum.cli.shared.pflag import STRING
 from kvorum.errors import Code, WireError, status_of
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
 from kvorum.ops.command_line import command_line_of
-from kvorum.ops.exchanging import Swap
+from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
-from kvorum.ops.migration import check_cluster, check_v2_keys, export_when_stopped, verify_data
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.processes import process_of
-from kvorum.ops.upgrade import Finding
-from kvorum.ops.upgrading import RollingRestart, Target, pending_members
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.upgrade.migration import (
+    check_cluster,
+    check_v2_keys,
+    export_when_stopped,
+    verify_data,
+)
+from kvorum.ops.upgrade.preflight import Finding
+from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.replace_binary import Swap
+from kvorum.ops.upgrade.rolling import RollingRestart, Target, pending_members
 
 
 @command(

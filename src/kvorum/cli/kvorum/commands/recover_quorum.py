@@ -14,10 +14,16 @@ from kvorum.cli.kvorum.operation import (
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRINGS
 from kvorum.errors import ConfigError
-from kvorum.ops.membership import add_command
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.recovery import check_all_gone, check_format, make_alone, newest, read_survivors
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.errors import OperationError
+from kvorum.ops.members.plan import add_command
+from kvorum.ops.recovery.quorum import (
+    check_all_gone,
+    check_format,
+    make_alone,
+    newest,
+    read_survivors,
+)
 
 
 @command(

@@ -6,9 +6,15 @@ from kvorum.cli.kvorum.operation import Operation, Outcome, connection_flags, ru
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
+from kvorum.ops.cluster_status import ClusterView, look
 from kvorum.ops.command_line import command_line_of
-from kvorum.ops.upgrade import Finding, check_upgrade, check_v2_data, members_to_move, next_version
-from kvorum.ops.view import ClusterView, look
+from kvorum.ops.upgrade.preflight import (
+    Finding,
+    check_upgrade,
+    check_v2_data,
+    members_to_move,
+    next_version,
+)
 from kvorum.proto.versions import Version, parse_version
 
 to_flag = flag("to", STRING, "", "the version to go to, such as 3.6  [default: the next one]")

@@ -10,11 +10,11 @@ from kvorum.cli.kvorum.commands.upgrade import findings_of, to_flag
 from kvorum.cli.kvorum.operation import Operation, connection_flags, dry_run_flag, run_operation
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
 from kvorum.ops.command_line import command_line_of, is_kvorum
-from kvorum.ops.exchanging import Swap
-from kvorum.ops.upgrade import members_to_move
-from kvorum.ops.upgrading import RollingRestart, Target
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.upgrade.preflight import members_to_move
+from kvorum.ops.upgrade.replace_binary import Swap
+from kvorum.ops.upgrade.rolling import RollingRestart, Target
 
 
 @command(

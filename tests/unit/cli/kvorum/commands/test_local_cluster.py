@@ -10,9 +10,9 @@ import pytest
 
 import kvorum
 from kvorum.cli.kvorum.program import run
-from kvorum.ops import local_member
-from kvorum.ops.local_cluster import LocalCluster
-from kvorum.ops.local_member import LocalClusterError
+from kvorum.ops.local import member as local_member
+from kvorum.ops.local.cluster import LocalCluster
+from kvorum.ops.local.member import LocalClusterError
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 from tests.servers import free_port
 

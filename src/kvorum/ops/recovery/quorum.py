@@ -35,7 +35,7 @@ from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.ops.outcome import OperationError, RefusedError, Say
+from kvorum.ops.errors import OperationError, RefusedError, Say
 from kvorum.proto.versions import NEWEST_STOCK, parse_version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.wal import read_wal, valid_snapshot_entries

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import StatusError, UnavailableError, WireError
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.unreachable import reason_of
+from kvorum.ops.connection_errors import reason_of
+from kvorum.ops.errors import RefusedError
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import (
     AlarmMember,

@@ -21,7 +21,7 @@ from kvorum.ops.backup.fetching import fetch_full, fetch_segments, revisions_of
 from kvorum.ops.backup.lineage import Lineage, lineages_of, spans_text
 from kvorum.ops.backup.packing import Unpacker
 from kvorum.ops.backup.store import Store
-from kvorum.ops.outcome import OperationError, Say
+from kvorum.ops.errors import OperationError, Say
 from kvorum.storage.snapshot_stream import SnapshotStream
 
 _MODE: Final = 0o600

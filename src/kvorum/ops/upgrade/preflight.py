@@ -12,11 +12,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from kvorum.datadir.stock_membership import read_v2_data
+from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
-from kvorum.ops.membership import add_command, remove_command
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.processes import process_of
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.errors import OperationError
+from kvorum.ops.members.plan import add_command, remove_command
+from kvorum.ops.upgrade.process_lookup import process_of
 from kvorum.proto.flag_versions import FLAG_VALUES, GONE_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
 

@@ -3,7 +3,7 @@
     steps = plan_replace(await look(client), "m3", NewMember("m4", ("http://10.0.0.4:2380",)))
 
 A plan has only the steps that are left. So a change that was interrupted, at any point, is asked
-for again and goes on. `kvorum.ops.changing` takes the steps.
+for again and goes on. `kvorum.ops.members.execute` takes the steps.
 
 What guides the order: a member that is gone is removed before another joins, for it counts in every
 majority; one that runs stays until its successor votes. A new member joins as a learner, which
@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from kvorum.errors import ConfigError
-from kvorum.ops.outcome import RefusedError
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.errors import RefusedError
 
 
 @dataclass(frozen=True)

@@ -25,14 +25,14 @@ from typing import Final
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.ops import successor
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.deploy.systemd import command_line
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
-from kvorum.ops.outcome import OperationError, RefusedError
-from kvorum.ops.processes import Process
-from kvorum.ops.successor import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
+from kvorum.ops.upgrade import reexec
+from kvorum.ops.upgrade.process_lookup import Process
+from kvorum.ops.upgrade.reexec import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
 from kvorum.proto.versions import Version
 
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
@@ -210,8 +210,8 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
     def restart(words: list[str]) -> None:
         order = json.dumps({"words": words, "pidfds": pidfds, **same, **owner})
         started = subprocess.Popen(
-            [sys.executable, "-I", successor.__file__],
-            env={**os.environ, successor.ORDER: order},
+            [sys.executable, "-I", reexec.__file__],
+            env={**os.environ, reexec.ORDER: order},
             pass_fds=[cwd, *pidfds],
             stdin=subprocess.DEVNULL,
             stdout=stdout,
@@ -293,8 +293,8 @@ def _runs_as(process: Process, program: str) -> bool:
     order = {"words": [program, "--version"], "pidfds": [], "folder": root, "variables": {}}
     try:
         done = subprocess.run(
-            [sys.executable, "-I", successor.__file__],
-            env={**os.environ, successor.ORDER: json.dumps(order | _owner(process))},
+            [sys.executable, "-I", reexec.__file__],
+            env={**os.environ, reexec.ORDER: json.dumps(order | _owner(process))},
             pass_fds=[root],
             capture_output=True,
             timeout=COMMAND_S_MAX,

@@ -1,4 +1,4 @@
-"""Taking the steps of a change of members (`kvorum.ops.membership`) on a running cluster.
+"""Taking the steps of a change of members (`kvorum.ops.members.plan`) on a running cluster.
 
 Each step can be taken twice: what it finds done already is well.
 """
@@ -22,10 +22,10 @@ from kvorum.errors import (
     UnhealthyClusterError,
     WireError,
 )
-from kvorum.ops.membership import Action, NewMember, Step, check_can_lose
-from kvorum.ops.outcome import OperationError, RefusedError, Say
-from kvorum.ops.removals import record_removal
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.errors import OperationError, RefusedError, Say
+from kvorum.ops.members.plan import Action, NewMember, Step, check_can_lose
+from kvorum.ops.members.removals import record_removal
 
 RETRY_S = 0.2
 LOOK_S = 0.5

@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from kvorum.ops.certificates import Certificates
+from kvorum.ops.local.pki import Certificates
 
 HOST = "127.0.0.1"
 REMOVED_TEXT = "permanently removed from the cluster"

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvorum.durable import replace_file
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView
 
 
 def record_removal(view: ClusterView, member: MemberView) -> None:

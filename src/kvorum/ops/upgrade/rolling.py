@@ -13,13 +13,13 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.changing import hand_over
-from kvorum.ops.exchanging import Swap
+from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.connection_errors import reason_of
+from kvorum.ops.errors import OperationError, Say
 from kvorum.ops.implementation import NAMES, implementation_of
-from kvorum.ops.outcome import OperationError, Say
-from kvorum.ops.unreachable import reason_of
-from kvorum.ops.upgrade import minor_of
-from kvorum.ops.view import ClusterView, MemberView, look
+from kvorum.ops.members.execute import hand_over
+from kvorum.ops.upgrade.preflight import minor_of
+from kvorum.ops.upgrade.replace_binary import Swap
 from kvorum.proto.versions import Version
 
 LOOK_S = 0.5

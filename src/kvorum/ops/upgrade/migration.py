@@ -18,10 +18,10 @@ from kvorum.datadir.migrate import migrate
 from kvorum.errors import ConfigError, KvorumError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Level, Logger
+from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.consistency import compare_members
-from kvorum.ops.outcome import OperationError
-from kvorum.ops.upgrade import V2_DATA_CURE, Finding, check_health, minor_of
-from kvorum.ops.view import ClusterView, MemberView
+from kvorum.ops.errors import OperationError
+from kvorum.ops.upgrade.preflight import V2_DATA_CURE, Finding, check_health, minor_of
 from kvorum.storage.bbolt import is_bolt
 
 HASH_S_MAX: Final = 600.0

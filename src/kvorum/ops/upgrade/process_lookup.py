@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kvorum.ops.outcome import OperationError
+from kvorum.ops.errors import OperationError
 from kvorum.proto.etcdserver_pb2 import Metadata
 
 HEAD_BYTES: Final = 128

@@ -1,0 +1,1 @@
+"""Membership changes: add, remove, replace and scale."""

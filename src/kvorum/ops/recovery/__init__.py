@@ -1,0 +1,1 @@
+"""Disaster recovery after the loss of quorum."""

@@ -1,0 +1,1 @@
+"""Rolling upgrades, and migrations between stock etcd and Kvorum."""
