@@ -209,7 +209,7 @@ def _commands(name: str, command: Any) -> Entries:
 def list_metrics() -> Entries:
     for family in import_module("kvorum.rpc.metrics.families").FAMILIES:
         yield f"metric {family.name}", [family.kind.value, *family.labels]
-    for line in import_module("kvorum.ops.backup.figures").Figures(0).metrics().splitlines():
+    for line in import_module("kvorum.ops.backup.metrics").Figures(0).metrics().splitlines():
         if line.startswith("# TYPE "):
             name, kind = line.split()[2:]
             yield f"metric {name}", [kind]

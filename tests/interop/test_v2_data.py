@@ -10,7 +10,7 @@ import pytest
 
 from kvorum.datadir.export_etcd import give_back
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.taking import QUIET
+from kvorum.ops.backup.full import QUIET
 from tests.cluster import start_cluster, wait_for
 from tests.random_requests import Connection
 from tests.stock import require_stock

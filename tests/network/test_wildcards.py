@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.metrics import Figures
 from kvorum.rpc.listener import bind
 from tests.certificates import Certificates
 from tests.cluster import wait_for

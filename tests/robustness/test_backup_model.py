@@ -26,11 +26,11 @@ from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
 from kvorum.ops.backup.catalog import read_catalog
+from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.lineage import lineages_of
-from kvorum.ops.backup.packing import Unpacker
 from kvorum.ops.backup.restore import Goal, assemble, choose_backups
 from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.verifying import verify_store
+from kvorum.ops.backup.verification import verify_store
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member, wait_for
 from tests.random_requests import Connection

@@ -20,18 +20,18 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
+from kvorum.ops.backup import full
 from kvorum.ops.backup import service as service_module
-from kvorum.ops.backup import taking
-from kvorum.ops.backup.fetching import revisions_of
-from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.codec import Packer
+from kvorum.ops.backup.fetch import revisions_of
+from kvorum.ops.backup.full import UnprovedError, take_backup
+from kvorum.ops.backup.incremental import Pace
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.sources import matches, member_hash
-from kvorum.ops.backup.spool import Pace
 from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.taking import UnprovedError, take_backup
-from kvorum.ops.backup.workplace import Workplace
+from kvorum.ops.backup.workdir import Workplace
 from kvorum.rules.schedule import Schedule
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
@@ -169,7 +169,7 @@ async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_pa
             taken = await take_backup(client, stores, Packer(), place, lambda _: None)
             newest = history.newest
             assert taken.backup.revision == newest
-            await taking.receive(client, place / "copy")
+            await full.receive(client, place / "copy")
             for revision in (*range(newest - 40, newest - 20), newest - 1):
                 await client.kv.compact(revision, physical=revision % 2 == 0)
                 assert await has_hash_of(client, place / "copy")
@@ -213,7 +213,7 @@ async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
 async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    receive, compactions = taking.receive, list(range(taking.ATTEMPTS_MAX + 1))
+    receive, compactions = full.receive, list(range(full.ATTEMPTS_MAX + 1))
 
     async def overtaken(source: Client, path: Path) -> int:
         time_ms = await receive(source, path)
@@ -223,7 +223,7 @@ async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
             await source.kv.put(b"key", b"later")
         return time_ms
 
-    monkeypatch.setattr(taking, "receive", overtaken)
+    monkeypatch.setattr(full, "receive", overtaken)
     store = FolderStore(tmp_path)
     with start_server() as server, Workplace() as place:
         async with Client([server.target]) as client:
@@ -240,13 +240,13 @@ async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Pat
         with start_server() as server:
             async with Client([server.target]) as client:
                 await client.kv.put(b"key", snapshot.name.encode())
-                await taking.receive(client, snapshot)
-    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), taking.QUIET)
+                await full.receive(client, snapshot)
+    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), full.QUIET)
     with pytest.raises(UnprovedError, match="has other keys at revision 2"):
-        await taking.prove_start(right, data_dir)
+        await full.prove_start(right, data_dir)
     (data_dir / "member" / "snap" / "db").unlink()
     with pytest.raises(UnprovedError, match=r"no member starts .*snap/db"):
-        await taking.prove_start(wrong, data_dir)
+        await full.prove_start(wrong, data_dir)
 
 
 async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) -> None:
@@ -255,7 +255,7 @@ async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) 
             with Calls(server.target) as calls:
                 calls.put(b"key", value)
         async with Client([one.target]) as client:
-            await taking.receive(client, tmp_path / "copy")
+            await full.receive(client, tmp_path / "copy")
             assert await has_hash_of(client, tmp_path / "copy") is True
         async with Client([other.target]) as client:
             assert await has_hash_of(client, tmp_path / "copy") is False
@@ -327,7 +327,7 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
 def test_a_program_ends_though_its_store_hangs() -> None:
     code = (
         "import asyncio, time\n"
-        "from kvorum.ops.backup.apart import apart\n"
+        "from kvorum.ops.backup.threads import apart\n"
         "asyncio.run(asyncio.wait_for(apart(time.sleep, 1000), 0.1))\n"
     )
     done = subprocess.run(

@@ -12,15 +12,15 @@ from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError
 from kvorum.ops.backup import recording
 from kvorum.ops.backup.catalog import read_catalog
-from kvorum.ops.backup.failing import MANIFEST, StoreError
-from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.codec import Packer, Unpacker
+from kvorum.ops.backup.errors import MANIFEST, StoreError
+from kvorum.ops.backup.incremental import Pace, Spool
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.restore import Goal, assemble, choose_backups
 from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Plan, Service
-from kvorum.ops.backup.spool import Pace, Spool
 from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.workplace import Workplace
+from kvorum.ops.backup.workdir import Workplace
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster
@@ -136,7 +136,7 @@ async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkey
     async with serving(FolderStore(tmp_path)) as (client, figures):
         known = await stored(client, figures)
         # As if the next revision came a minute after the last poll.
-        monkeypatch.setattr("kvorum.ops.backup.spool.unix_ms", lambda: unix_ms() + 60_000)
+        monkeypatch.setattr("kvorum.ops.backup.incremental.unix_ms", lambda: unix_ms() + 60_000)
         await stored(client, figures, b"missed")
     catalog = read_catalog(FolderStore(tmp_path))
     seen, late = catalog.backups[0].segments

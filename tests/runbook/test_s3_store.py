@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvorum.ops.backup import remote
-from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of, open_store
 from tests.interop.packages import needs
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.backup import ssh
-from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.runbook import remote_stores

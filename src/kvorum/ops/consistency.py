@@ -13,7 +13,7 @@ from typing import Final
 from kvorum.client import Client, describe
 from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.ops.cluster_status import MemberView, client_of
-from kvorum.ops.keys.reading import read
+from kvorum.ops.keys.reader import read
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
 ATTEMPTS: Final = 4

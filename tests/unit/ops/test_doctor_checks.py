@@ -11,7 +11,7 @@ from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import Weight, judge
 from kvorum.ops.doctor.evidence import Evidence, Hashes
-from kvorum.ops.doctor.plain import Plain, quantile_s, values_of
+from kvorum.ops.doctor.http_probes import Plain, quantile_s, values_of
 from kvorum.proto.rpc_pb2 import ResponseHeader, StatusResponse
 
 GB = 1_000_000_000

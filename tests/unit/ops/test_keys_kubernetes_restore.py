@@ -12,9 +12,9 @@ import pytest
 
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.keys import reading
+from kvorum.ops.keys import reader
 from kvorum.ops.keys.kubernetes_restore import make_lasting
-from kvorum.ops.keys.restoring import OPS_MAX, carry_out, plan_rollback, plan_undelete
+from kvorum.ops.keys.rollback import OPS_MAX, carry_out, plan_rollback, plan_undelete
 from kvorum.proto.wire import delimited
 from tests.seeds import seeds
 from tests.servers import start_server
@@ -25,7 +25,7 @@ SECRETS = b"/registry/secrets/shop/"
 
 @pytest.fixture
 async def client(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Client]:
-    monkeypatch.setattr(reading, "PROGRESS_S", 0.01)
+    monkeypatch.setattr(reader, "PROGRESS_S", 0.01)
     with start_server(extra_flags=["--unsafe-no-fsync"]) as server:
         async with Client([server.client_url]) as connected:
             yield connected

@@ -10,8 +10,8 @@ import pytest
 
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.keys.reading import _is_punctual
-from kvorum.ops.keys.restoring import CHANGES_BYTES_MAX, carry_out, plan_rollback
+from kvorum.ops.keys.reader import _is_punctual
+from kvorum.ops.keys.rollback import CHANGES_BYTES_MAX, carry_out, plan_rollback
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 

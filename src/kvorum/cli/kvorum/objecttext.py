@@ -24,7 +24,7 @@ from kvorum.ops.keys.kubernetes import (
     parse_object,
     shown_document,
 )
-from kvorum.ops.keys.reading import Difference
+from kvorum.ops.keys.reader import Difference
 from kvorum.proto.kv_pb2 import KeyValue
 
 VALUE_CHARS: Final = 200

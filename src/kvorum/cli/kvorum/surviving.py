@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.embed import Config, Member
-from kvorum.ops.backup.taking import QUIET
+from kvorum.ops.backup.full import QUIET
 from kvorum.ops.errors import Say
 from kvorum.ops.recovery.quorum import newest, read_survivors
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version

@@ -22,10 +22,10 @@ from kvorum.client.calls.stream import Stream
 from kvorum.client.watcher import cancel_error
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CompactedError, KvorumError, WireError
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.incremental import Spool
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import choose_members, names_as_corrupt
-from kvorum.ops.backup.spool import Spool
 from kvorum.ops.backup.tasks import Backoff, first_of
 from kvorum.ops.cluster_status import client_of, look
 from kvorum.ops.errors import OperationError

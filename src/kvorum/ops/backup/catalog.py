@@ -21,7 +21,7 @@ from dataclasses import MISSING, asdict, dataclass, field, fields, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from kvorum.ops.backup.failing import MANIFEST, StoreError, failures_told
+from kvorum.ops.backup.errors import MANIFEST, StoreError, failures_told
 from kvorum.ops.backup.store import Store
 
 FORMAT: Final = 2

@@ -10,7 +10,6 @@ from tempfile import TemporaryDirectory
 from kvorum.client import Client
 from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError
-from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.catalog import (
     PREDECESSOR_DIGITS,
     REFUTED,
@@ -18,13 +17,14 @@ from kvorum.ops.backup.catalog import (
     read_catalog,
     segment_name,
 )
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.fetching import check_files, fetch_full, fetch_segments
-from kvorum.ops.backup.mirroring import in_any, put_proved
-from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.codec import Packer, Unpacker
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fanout import in_any, put_proved
+from kvorum.ops.backup.fetch import check_files, fetch_full, fetch_segments
+from kvorum.ops.backup.incremental import Spooled
 from kvorum.ops.backup.sources import choose_members, hash_of, matches
-from kvorum.ops.backup.spool import Spooled
 from kvorum.ops.backup.store import Store
+from kvorum.ops.backup.threads import apart
 from kvorum.ops.cluster_status import look
 from kvorum.ops.errors import Say
 

@@ -12,7 +12,7 @@ from kvorum.client import Client
 from kvorum.datadir.incremental import GRANT_KIND, encode
 from kvorum.errors import WireError
 from kvorum.lease.lease import Lease
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.storage.buckets import lease_key
 

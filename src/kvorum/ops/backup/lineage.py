@@ -20,7 +20,7 @@ from kvorum.datadir.hashkv import live_rows
 from kvorum.mvcc.keyvalue import without_value
 from kvorum.mvcc.revision import TOMBSTONE_MARK, main_of, row_key
 from kvorum.ops.backup.catalog import FORMAT, Backup
-from kvorum.ops.backup.packing import ENCRYPTED
+from kvorum.ops.backup.codec import ENCRYPTED
 from kvorum.ops.backup.position import Position
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile

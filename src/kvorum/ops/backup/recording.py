@@ -19,12 +19,12 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.chain import Chain
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.codec import Packer
+from kvorum.ops.backup.full import Taken
+from kvorum.ops.backup.incremental import Pace, Spool
 from kvorum.ops.backup.lease_ttls import LeaseTtls
-from kvorum.ops.backup.packing import Packer
-from kvorum.ops.backup.spool import Pace, Spool
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.taking import Taken
 from kvorum.ops.backup.tasks import Backoff, first_of
 
 OPEN_S_MAX: Final = 10.0

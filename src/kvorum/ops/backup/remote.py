@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import PART, StoreError, failures_told, install_hint, part_of
+from kvorum.ops.backup.errors import PART, StoreError, failures_told, install_hint, part_of
 
 S3: Final = ("s3", "s3a")
 GCS: Final = ("gs", "gcs")

@@ -16,10 +16,10 @@ from kvorum.datadir.incremental import LEASE_TTL_S, Continued, revision_at, unob
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog import Backup, Catalog, Segment, iso, number_of
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.fetching import fetch_full, fetch_segments, revisions_of
+from kvorum.ops.backup.codec import Unpacker
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fetch import fetch_full, fetch_segments, revisions_of
 from kvorum.ops.backup.lineage import Lineage, lineages_of, spans_text
-from kvorum.ops.backup.packing import Unpacker
 from kvorum.ops.backup.store import Store
 from kvorum.ops.errors import OperationError, Say
 from kvorum.storage.snapshot_stream import SnapshotStream

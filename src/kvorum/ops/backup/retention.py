@@ -13,7 +13,6 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.clock import unix_ms
-from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.catalog import (
     Backup,
     folders_of,
@@ -22,11 +21,12 @@ from kvorum.ops.backup.catalog import (
     segments_of,
     time_of,
 )
-from kvorum.ops.backup.failing import MANIFEST
-from kvorum.ops.backup.fetching import check_files
+from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.fetch import check_files
 from kvorum.ops.backup.lineage import Lineage, lineages_of
 from kvorum.ops.backup.sources import is_corrupt
 from kvorum.ops.backup.store import Store
+from kvorum.ops.backup.threads import apart
 from kvorum.ops.cluster_status import look
 from kvorum.ops.errors import Say
 

@@ -13,19 +13,19 @@ from typing import Any, Final
 from kvorum.client import Client
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import KvorumError
-from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.capture import DivergedError
-from kvorum.ops.backup.claim import Claim
-from kvorum.ops.backup.copying import level
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.figures import Figures
-from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.codec import Packer
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.full import Taken, take_backup
+from kvorum.ops.backup.incremental import Pace
+from kvorum.ops.backup.lock import Claim
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.recording import Recording
 from kvorum.ops.backup.retention import Retention, prune
-from kvorum.ops.backup.spool import Pace
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.taking import Taken, take_backup
+from kvorum.ops.backup.sync_stores import level
 from kvorum.ops.backup.tasks import Backoff, first_of
+from kvorum.ops.backup.threads import apart
 from kvorum.rules.schedule import Schedule
 
 POLL_S: Final = 0.1

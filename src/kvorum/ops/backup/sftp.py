@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, Final, cast
 from urllib.parse import unquote, urlsplit
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import (
+from kvorum.ops.backup.errors import (
     MANIFEST,
     PART,
     StoreError,

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 from urllib.parse import SplitResult, unquote
 
-from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.errors import StoreError
 
 TIMEOUT_S: Final = 30.0
 """A server that is silent for so long is given up."""

@@ -15,7 +15,7 @@ from typing import BinaryIO, Final, Protocol
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import MANIFEST, PART, StoreError, failures_told, part_of
+from kvorum.ops.backup.errors import MANIFEST, PART, StoreError, failures_told, part_of
 from kvorum.ops.backup.remote import RemoteStore
 from kvorum.ops.backup.sftp import SftpStore
 

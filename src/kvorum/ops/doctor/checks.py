@@ -15,7 +15,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
-from kvorum.ops.doctor.plain import Plain, days_until, quantile_s
+from kvorum.ops.doctor.http_probes import Plain, days_until, quantile_s
 from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse

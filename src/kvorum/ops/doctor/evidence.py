@@ -11,7 +11,7 @@ from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, client_of, look
 from kvorum.ops.consistency import Hashes, compare_members
-from kvorum.ops.doctor.plain import Plain, ask_plainly, peer_certificate_until
+from kvorum.ops.doctor.http_probes import Plain, ask_plainly, peer_certificate_until
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.busy import Busiest, find_busiest
 

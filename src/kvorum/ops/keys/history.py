@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, ConfigError, FutureRevisionError
-from kvorum.ops.keys.reading import changes, oldest_revision
+from kvorum.ops.keys.reader import changes, oldest_revision
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 

@@ -29,8 +29,8 @@ from kvorum.ops.keys.kubernetes import (
     remove_deletion_mark,
 )
 from kvorum.ops.keys.kubernetes_schema import to_json
-from kvorum.ops.keys.reading import Difference, changes, oldest_revision, read
-from kvorum.ops.keys.restoring import Plan
+from kvorum.ops.keys.reader import Difference, changes, oldest_revision, read
+from kvorum.ops.keys.rollback import Plan
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError
-from kvorum.ops.keys.reading import Range, changes, oldest_revision, read
+from kvorum.ops.keys.reader import Range, changes, oldest_revision, read
 
 FOLDERS_MAX = 100_000
 

@@ -5,8 +5,8 @@ from threading import Event
 
 import pytest
 
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.mirroring import in_any
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fanout import in_any
 from kvorum.ops.backup.store import FolderStore, Store
 
 

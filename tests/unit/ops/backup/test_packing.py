@@ -9,7 +9,7 @@ import pyrage
 import pytest
 
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.codec import Packer, Unpacker
 
 CONTENT = b"some rows, " * 100_000
 

@@ -6,7 +6,7 @@ import fsspec
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.failing import StoreError, failures_told
+from kvorum.ops.backup.errors import StoreError, failures_told
 from kvorum.ops.backup.remote import library_options
 from kvorum.ops.backup.store import open_store
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment, segment_name
-from kvorum.ops.backup.failing import MANIFEST
+from kvorum.ops.backup.errors import MANIFEST
 from kvorum.ops.backup.retention import ALWAYS_KEPT, Retention, remove_surplus, surplus
 from kvorum.ops.backup.store import FolderStore
 

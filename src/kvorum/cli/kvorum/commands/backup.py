@@ -25,21 +25,21 @@ from kvorum.cli.shared.interrupts import cleaning_up, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.catalog import FORMAT, Backup, new_folder, read_catalog
-from kvorum.ops.backup.claim import Claim
-from kvorum.ops.backup.copying import level
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.codec import Packer, Unpacker
+from kvorum.ops.backup.full import take_backup
+from kvorum.ops.backup.incremental import Pace
 from kvorum.ops.backup.lineage import Lineage, lineages_of
-from kvorum.ops.backup.packing import Packer, Unpacker
+from kvorum.ops.backup.lock import Claim
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.retention import Retention, prune, surplus_of
 from kvorum.ops.backup.service import Plan, Service
 from kvorum.ops.backup.sources import choose_members, is_corrupt
-from kvorum.ops.backup.spool import Pace
 from kvorum.ops.backup.store import Store, open_store
-from kvorum.ops.backup.taking import take_backup
-from kvorum.ops.backup.verifying import verify_store
-from kvorum.ops.backup.workplace import Workplace
+from kvorum.ops.backup.sync_stores import level
+from kvorum.ops.backup.threads import apart
+from kvorum.ops.backup.verification import verify_store
+from kvorum.ops.backup.workdir import Workplace
 from kvorum.ops.cluster_status import ClusterView, look
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.rules.schedule import Schedule

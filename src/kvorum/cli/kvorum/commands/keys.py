@@ -30,7 +30,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.history import history_of
 from kvorum.ops.keys.kubernetes import object_folder
-from kvorum.ops.keys.reading import FIRST_REVISION, Difference, differences
+from kvorum.ops.keys.reader import FIRST_REVISION, Difference, differences
 from kvorum.ops.keys.sizes import Folder, Usage, folder_of, tree_of, usage_by_folder
 from kvorum.proto.kv_pb2 import KeyValue
 

@@ -20,7 +20,7 @@ from kvorum.golang.quote import to_bytes
 from kvorum.ops.cluster_status import look
 from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import make_lasting
-from kvorum.ops.keys.restoring import (
+from kvorum.ops.keys.rollback import (
     OPS_MAX,
     Plan,
     carry_out,

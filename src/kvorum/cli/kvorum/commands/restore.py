@@ -27,13 +27,13 @@ from kvorum.datadir.status import snapshot_status
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import EPOCH, Backup, read_catalog
-from kvorum.ops.backup.failing import PART
+from kvorum.ops.backup.codec import Unpacker
+from kvorum.ops.backup.errors import PART
+from kvorum.ops.backup.full import QUIET
 from kvorum.ops.backup.lineage import lineages_of
-from kvorum.ops.backup.packing import Unpacker
 from kvorum.ops.backup.restore import Goal, assemble, choose_backups, cut, private
 from kvorum.ops.backup.store import READ_BYTES, open_store
-from kvorum.ops.backup.taking import QUIET
-from kvorum.ops.backup.workplace import Workplace
+from kvorum.ops.backup.workdir import Workplace
 from kvorum.ops.errors import Say
 from kvorum.proto.versions import Version
 

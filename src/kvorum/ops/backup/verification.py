@@ -7,9 +7,9 @@ from pathlib import Path
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Catalog, Unusable, read_catalog
-from kvorum.ops.backup.failing import StoreError
-from kvorum.ops.backup.fetching import download, fetch_full, fetch_segments
-from kvorum.ops.backup.packing import Unpacker
+from kvorum.ops.backup.codec import Unpacker
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fetch import download, fetch_full, fetch_segments
 from kvorum.ops.backup.store import Store
 from kvorum.ops.errors import Say
 

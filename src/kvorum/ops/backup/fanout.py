@@ -15,7 +15,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from kvorum.clock import monotonic_s
-from kvorum.ops.backup.failing import StoreError
+from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of
 from kvorum.ops.errors import Say
 

@@ -9,9 +9,9 @@ from tempfile import NamedTemporaryFile
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import REFUTED, folders_of, read_catalog, segments_of
-from kvorum.ops.backup.failing import MANIFEST
-from kvorum.ops.backup.fetching import download
-from kvorum.ops.backup.mirroring import put_proved
+from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.fanout import put_proved
+from kvorum.ops.backup.fetch import download
 from kvorum.ops.backup.store import Store
 
 

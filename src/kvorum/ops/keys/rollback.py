@@ -19,7 +19,7 @@ from kvorum.errors import (
 )
 from kvorum.golang.quote import quote
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.keys.reading import (
+from kvorum.ops.keys.reader import (
     Difference,
     Range,
     changes,

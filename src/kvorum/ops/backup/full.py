@@ -29,7 +29,6 @@ from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.logs.logger import Level, Logger
-from kvorum.ops.backup.apart import apart
 from kvorum.ops.backup.catalog import (
     FORMAT,
     Backup,
@@ -37,14 +36,15 @@ from kvorum.ops.backup.catalog import (
     number_of,
     read_catalog,
 )
-from kvorum.ops.backup.failing import MANIFEST
-from kvorum.ops.backup.fetching import revisions_of
+from kvorum.ops.backup.codec import Packer
+from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.fanout import in_any, put_proved, sha256_of
+from kvorum.ops.backup.fetch import revisions_of
 from kvorum.ops.backup.lineage import Lineage, divergence, lineages_of, witnesses_of
-from kvorum.ops.backup.mirroring import in_any, put_proved, sha256_of
-from kvorum.ops.backup.packing import Packer
 from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import choose_members, hash_of, matches, member_hash
 from kvorum.ops.backup.store import Store
+from kvorum.ops.backup.threads import apart
 from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, client_of, look
 from kvorum.ops.errors import OperationError, Say
 from kvorum.ops.implementation import implementation_of

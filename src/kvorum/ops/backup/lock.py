@@ -16,10 +16,10 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.apart import apart
-from kvorum.ops.backup.failing import StoreError, failures_told
+from kvorum.ops.backup.errors import StoreError, failures_told
 from kvorum.ops.backup.sftp import SftpStore
 from kvorum.ops.backup.store import FolderStore, RemoteStore, Store
+from kvorum.ops.backup.threads import apart
 from kvorum.ops.errors import RefusedError, Say
 from kvorum.storage.dirlock import FileLock
 

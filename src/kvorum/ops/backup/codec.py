@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.backup.failing import install_hint
+from kvorum.ops.backup.errors import install_hint
 
 LEVEL: Final = 3
 """zstd's own default: 300 MB/s and more on one core."""

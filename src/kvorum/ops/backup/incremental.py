@@ -19,10 +19,10 @@ from kvorum.datadir.incremental import KEY_KIND, LATE_KIND, encode, encode_time
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
 from kvorum.ops.backup.catalog import SHA_DIGITS, Segment
-from kvorum.ops.backup.figures import Figures
+from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.lease_ttls import LeaseTtls
 from kvorum.ops.backup.lineage import witness_of
-from kvorum.ops.backup.packing import Packer
+from kvorum.ops.backup.metrics import Figures
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.proto.kv_pb2 import Event
 from kvorum.storage.buckets import encode_u64

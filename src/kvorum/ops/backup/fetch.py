@@ -13,8 +13,8 @@ from kvorum.datadir.incremental import last_contiguous
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment
-from kvorum.ops.backup.failing import failures_told
-from kvorum.ops.backup.packing import Unpacker
+from kvorum.ops.backup.codec import Unpacker
+from kvorum.ops.backup.errors import failures_told
 from kvorum.ops.backup.store import READ_BYTES, Store
 
 
