@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.cli.kvorum.commands.deploy_watching import JOBS
+from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
 from tests.cluster import start_cluster, start_member

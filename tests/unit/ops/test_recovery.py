@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.kvorum.commands.recover_quorum import most_advanced
-from kvorum.cli.kvorum.surviving import snapshot_of_newest
+from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kvorum.cli.etcdutl.file_work import describe
-from kvorum.cli.kvorum.operation import Outcome
+from kvorum.cli.kvorum.runner import Outcome
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleaning_up
 from kvorum.errors import ConfigError, KvorumError

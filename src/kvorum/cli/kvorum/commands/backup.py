@@ -11,7 +11,7 @@ from typing import Final
 
 from kvorum.cli.kvorum.backup_listing import backup_document, catalog_document, catalog_text
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
     connection_flags,

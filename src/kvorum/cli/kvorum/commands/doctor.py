@@ -6,7 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
     connection_flags,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvorum.cli.kvorum.commands.member import document_of, text_of
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,

@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 from kvorum.cli.etcdutl.commands.snapshot import restore as restore_command
 from kvorum.cli.kvorum import checklist, restore_plan
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import FORMS, dry_run_flag, say, show_result
-from kvorum.cli.kvorum.surviving import snapshot_of_newest
+from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
+from kvorum.cli.kvorum.runner import FORMS, dry_run_flag, say, show_result
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
 from kvorum.clock import unix_ms

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.cli.kvorum.operation import Outcome
 from kvorum.cli.kvorum.program import run
+from kvorum.cli.kvorum.runner import Outcome
 
 URL = "--peer-url=http://127.0.0.1:2380"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from kvorum.cli.kvorum.keytext import (
+from kvorum.cli.kvorum.commands.keys.key_format import (
     columns,
     document_of,
     line_changes,
@@ -14,14 +14,14 @@ from kvorum.cli.kvorum.keytext import (
     shortened,
     shown,
 )
-from kvorum.cli.kvorum.objecttext import (
+from kvorum.cli.kvorum.commands.keys.object_format import (
     ObjectText,
     connection_flags_with_yaml,
     kubernetes_flag,
     show_secrets_flag,
     wants_yaml,
 )
-from kvorum.cli.kvorum.operation import Operation, connection_flags, run_operation
+from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import CompactedError, ConfigError

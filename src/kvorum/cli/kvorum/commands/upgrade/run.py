@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from kvorum.cli.kvorum import rolling
-from kvorum.cli.kvorum.commands.member import document_of, text_of
-from kvorum.cli.kvorum.commands.upgrade import findings_of, to_flag
-from kvorum.cli.kvorum.operation import Operation, connection_flags, dry_run_flag, run_operation
+from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.commands.upgrade import rolling
+from kvorum.cli.kvorum.commands.upgrade.check import findings_of, to_flag
+from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.interrupts import cleaning_up
 from kvorum.ops.cluster_status import ClusterView, MemberView, look

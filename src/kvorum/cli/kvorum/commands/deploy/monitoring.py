@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvorum.cli.kvorum.deploying import file_flags, hand_out
+from kvorum.cli.kvorum.commands.deploy.flags import file_flags, hand_out
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.deploy.alerts import alerts_text

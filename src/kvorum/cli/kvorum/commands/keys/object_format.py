@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kvorum.cli.kvorum.keytext import line_changes, shown
-from kvorum.cli.kvorum.operation import FORMS, OwnerT, connection_flags, say
+from kvorum.cli.kvorum.commands.keys.key_format import line_changes, shown
+from kvorum.cli.kvorum.runner import FORMS, OwnerT, connection_flags, say
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvorum.cli.kvorum.deploying import (
+from kvorum.cli.kvorum.commands.deploy.flags import (
     check_absolute_paths,
     file_flags,
     hand_out,
@@ -10,7 +10,7 @@ from kvorum.cli.kvorum.deploying import (
     unit_flags,
     usage_errors,
 )
-from kvorum.cli.kvorum.operation import Outcome, OwnerT
+from kvorum.cli.kvorum.runner import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Call, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import INT64, PATH, STRING, FlagError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kvorum.cli.kvorum.pki import (
+from kvorum.cli.kvorum.commands.pki.flags import (
     days_left,
     errors_told,
     output_flag,

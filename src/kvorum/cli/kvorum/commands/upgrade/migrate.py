@@ -7,10 +7,10 @@ from dataclasses import replace
 from functools import partial
 from shutil import which
 
-from kvorum.cli.kvorum import rolling
-from kvorum.cli.kvorum.commands.member import document_of, text_of
-from kvorum.cli.kvorum.operation import Operation, connection_flags, dry_run_flag, run_operation
-from kvorum.cli.kvorum.preflight import check_member, directories_of
+from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.commands.upgrade import rolling
+from kvorum.cli.kvorum.commands.upgrade.preflight import check_member, directories_of
+from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.interrupts import cleaning_up
 from kvorum.cli.shared.pflag import STRING

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from kvorum.cli.kvorum.commands.member import document_of, text_of
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
     OwnerT,

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum.cli.kvorum.pki import errors_told, folder_flag, opened, output_flag, show_files
+from kvorum.cli.kvorum.commands.pki.flags import (
+    errors_told,
+    folder_flag,
+    opened,
+    output_flag,
+    show_files,
+)
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64

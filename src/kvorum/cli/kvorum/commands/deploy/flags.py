@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.operation import FORMS, Outcome, OwnerT, show_result
+from kvorum.cli.kvorum.runner import FORMS, Outcome, OwnerT, show_result
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING

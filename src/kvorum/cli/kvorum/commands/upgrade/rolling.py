@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
-from kvorum.cli.kvorum.operation import Operation, OwnerT
+from kvorum.cli.kvorum.runner import Operation, OwnerT
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.cli.shared.stdio import STDERR

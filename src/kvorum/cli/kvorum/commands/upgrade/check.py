@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvorum.cli.kvorum.operation import Operation, Outcome, connection_flags, run_operation
+from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-from kvorum.cli.kvorum.pki import (
+from kvorum.cli.kvorum.commands.pki.flags import (
     days_left,
     errors_told,
     folder_flag,

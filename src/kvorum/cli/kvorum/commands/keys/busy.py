@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvorum.cli.kvorum.keytext import columns, shown
-from kvorum.cli.kvorum.operation import Operation, connection_flags, run_operation
+from kvorum.cli.kvorum.commands.keys.key_format import columns, shown
+from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import INT64
 from kvorum.errors import ConfigError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from kvorum.cli.kvorum.deploying import (
+from kvorum.cli.kvorum.commands.deploy.flags import (
     IMAGE,
     check_absolute_paths,
     file_flags,
@@ -13,7 +13,7 @@ from kvorum.cli.kvorum.deploying import (
     unit_flags,
     usage_errors,
 )
-from kvorum.cli.kvorum.operation import Outcome, OwnerT
+from kvorum.cli.kvorum.runner import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING

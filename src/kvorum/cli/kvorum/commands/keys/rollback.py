@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import os
 
-from kvorum.cli.kvorum.commands.keys import text_of
-from kvorum.cli.kvorum.keytext import document_of, only_word, prefix_of, shown
-from kvorum.cli.kvorum.objecttext import ObjectText, kubernetes_flag, show_secrets_flag
-from kvorum.cli.kvorum.operation import (
+from kvorum.cli.kvorum.commands.keys.inspect import text_of
+from kvorum.cli.kvorum.commands.keys.key_format import document_of, only_word, prefix_of, shown
+from kvorum.cli.kvorum.commands.keys.object_format import (
+    ObjectText,
+    kubernetes_flag,
+    show_secrets_flag,
+)
+from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,

@@ -9,7 +9,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvorum.cli.kvorum.operation import show
+from kvorum.cli.kvorum.runner import show
 from kvorum.cli.shared.cobra import Call, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import PATH, STRING

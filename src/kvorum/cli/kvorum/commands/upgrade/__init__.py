@@ -1,0 +1,1 @@
+"""`kvorum upgrade` and `kvorum migrate`."""
