@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.etcd.betweens import run
+from kvorum.cli.etcd.proxy_commands import run
 from tests.runbook.commands import wait_until
 from tests.servers import STOP_DEADLINE_S, free_port, server_command, server_environment
 

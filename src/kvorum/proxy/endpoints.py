@@ -15,8 +15,8 @@ import asyncio
 from http.client import HTTPException
 from typing import Any, Final
 
+from kvorum.client.calls.http import plain_connection
 from kvorum.client.calls.methods import RANGE
-from kvorum.client.calls.plain import plain_connection
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Transport
 from kvorum.errors import UnavailableError, WireError

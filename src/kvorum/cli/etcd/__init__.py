@@ -15,7 +15,7 @@ def main() -> None:
 
     set_title("etcd", sys.argv[1:])
     if sys.argv[1:2] and sys.argv[1] in BETWEENS:
-        from kvorum.cli.etcd.betweens import main as run  # noqa: PLC0415 - see above
+        from kvorum.cli.etcd.proxy_commands import main as run  # noqa: PLC0415 - see above
     else:
         from kvorum.cli.etcd.main import main as run  # noqa: PLC0415
 

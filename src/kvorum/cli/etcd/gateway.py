@@ -11,7 +11,7 @@ from typing import Final
 
 import uvloop
 
-from kvorum.cli.etcd.serving import bind_to, cannot_start, notify_init_daemon
+from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING, STRINGS
 from kvorum.client.calls.endpoint import parse_endpoint

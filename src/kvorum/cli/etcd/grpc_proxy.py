@@ -12,8 +12,8 @@ from pathlib import Path
 import uvloop
 
 from kvorum.cli.etcd.gateway import NS_PER_S
+from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.etcd.proxy_flags import add_flags
-from kvorum.cli.etcd.serving import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.client import Client

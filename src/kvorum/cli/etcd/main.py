@@ -15,7 +15,7 @@ import uvloop
 
 from kvorum.cli import die_of_interrupts
 from kvorum.cli.etcd.prepare import EXIT_ERROR, EXIT_OK, log_start_failure, prepare
-from kvorum.cli.etcd.serving import notify_init_daemon
+from kvorum.cli.etcd.process import notify_init_daemon
 from kvorum.embed.member import Member
 from kvorum.embed.open_files import raise_file_limit
 from kvorum.errors import KvorumError

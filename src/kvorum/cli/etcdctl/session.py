@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from kvorum.cli.etcdctl.connection_errors import describe_attempt
 from kvorum.cli.etcdctl.display import Display, display_of
-from kvorum.cli.etcdctl.display.newforms import is_new
+from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.shared.cobra import Call
-from kvorum.cli.shared.connecting import (
+from kvorum.cli.shared.connection import (
     ask_password,
     new_client,
     start_transport_log,
@@ -46,7 +46,7 @@ class Session:
     async def is_new(self) -> bool:
         """Whether the member in use came with an etcdctl of 3.6 or later.
 
-        For where it matters and no answer tells; see `kvorum.cli.etcdctl.display.newforms`.
+        For where it matters and no answer tells; see `kvorum.cli.etcdctl.display.output_version`.
         """
         try:
             status = await self.client.maintenance.status(timeout_s=self.timeout_s)

@@ -26,7 +26,7 @@ from typing import Any, NoReturn, TypeVar
 
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.shared.cobra import Call, flag
-from kvorum.cli.shared.connecting import (
+from kvorum.cli.shared.connection import (
     ask_password,
     http_get,
     new_client,

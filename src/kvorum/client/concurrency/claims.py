@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from kvorum.client.background import stop
-from kvorum.client.concurrency.queueing import (
+from kvorum.client.concurrency.queue import (
     first_operation,
     key_of,
     wait_deleted,

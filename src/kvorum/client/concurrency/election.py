@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvorum.client.concurrency.callers import Callers, calling_task
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
-from kvorum.client.concurrency.queueing import first_in, folder_of, key_of
+from kvorum.client.concurrency.queue import first_in, folder_of, key_of
 from kvorum.client.errors import DeadlineExceededError
 from kvorum.client.txn import compare_create, op_put
 from kvorum.errors import NotElectionLeaderError

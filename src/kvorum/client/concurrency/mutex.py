@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from kvorum.client.concurrency.callers import Callers, calling_task
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
-from kvorum.client.concurrency.queueing import key_of
+from kvorum.client.concurrency.queue import key_of
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client

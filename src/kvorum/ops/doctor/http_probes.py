@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 from kvorum.client import TlsOptions, parse_endpoint
-from kvorum.client.calls.plain import plain_connection
+from kvorum.client.calls.http import plain_connection
 from kvorum.clock import unix_ms
 from kvorum.ops.command_line import command_line_of
 from kvorum.tls.der import Cert

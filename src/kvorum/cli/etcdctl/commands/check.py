@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from kvorum.cli.etcdctl.commands.check_load import VALUE, Bar, Results, clients, put_all
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Call, command, flag
-from kvorum.cli.shared.connecting import http_get
+from kvorum.cli.shared.connection import http_get
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import write_text

@@ -15,7 +15,7 @@ from kvorum.cli.etcdctl.session import (
     settings_of,
 )
 from kvorum.cli.shared.cobra import Call, command, flag
-from kvorum.cli.shared.connecting import ask_password, start_transport_log
+from kvorum.cli.shared.connection import ask_password, start_transport_log
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import Stamp
 from kvorum.cli.shared.pflag import BOOL, INT64

@@ -53,7 +53,7 @@ def get(call: Call) -> None:
         return
     left_s = settings.command_timeout_s - (monotonic() - started_s)
     # It imports the client library, which does not count as time of the command.
-    from kvorum.cli.etcdctl.commands.get_reading import read  # noqa: PLC0415
+    from kvorum.cli.etcdctl.commands.get_client import read  # noqa: PLC0415
 
     read(call, settings.but(command_timeout_s=left_s), fields)
 

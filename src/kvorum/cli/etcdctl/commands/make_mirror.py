@@ -11,7 +11,7 @@ from typing import Final
 
 from kvorum.cli.etcdctl.session import Session, log_in, make_client, run_with
 from kvorum.cli.shared.cobra import Call, command, flag
-from kvorum.cli.shared.connecting import ask_password
+from kvorum.cli.shared.connection import ask_password
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRING, UINT64
 from kvorum.cli.shared.settings import Settings, load_settings

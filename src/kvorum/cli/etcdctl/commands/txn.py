@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from kvorum.cli.etcdctl.commands.delete import delete, delete_request
 from kvorum.cli.etcdctl.commands.get import get, range_fields
-from kvorum.cli.etcdctl.commands.get_reading import request_of
+from kvorum.cli.etcdctl.commands.get_client import request_of
 from kvorum.cli.etcdctl.commands.put import put, put_request
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
 from kvorum.cli.etcdctl.commands.typed_words import typed_words

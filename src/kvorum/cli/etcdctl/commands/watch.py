@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.commands.watch_arguments import WATCH_VARIABLES, watch_arguments
-from kvorum.cli.etcdctl.commands.watch_following import WatchEndedError, begin, follow
+from kvorum.cli.etcdctl.commands.watch_events import WatchEndedError, begin, follow
 from kvorum.cli.etcdctl.commands.watch_shell import WatchShell
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Call, command, flag

@@ -21,7 +21,7 @@ from kvorum.cli.etcdctl.commands.watch_arguments import (
     WatchArguments,
     watch_arguments,
 )
-from kvorum.cli.etcdctl.commands.watch_following import WatchEndedError, begin, follow
+from kvorum.cli.etcdctl.commands.watch_events import WatchEndedError, begin, follow
 from kvorum.cli.etcdctl.session import Session
 from kvorum.cli.shared.cobra import flag_set_of
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args

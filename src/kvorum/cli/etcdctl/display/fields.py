@@ -13,7 +13,7 @@ from kvorum.cli.etcdctl.display.base import (
     EndpointHealth,
     EndpointStatus,
 )
-from kvorum.cli.etcdctl.display.newforms import is_new
+from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.etcdctl.display.rows import truth
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import quote

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
-from kvorum.cli.etcdctl.display.newforms import is_new
+from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.golang.text import format_size
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import NONE, AlarmMember, Member, StatusResponse

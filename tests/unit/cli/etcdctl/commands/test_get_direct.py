@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from kvorum.cli.etcdctl.commands.get_reading import request_of
+from kvorum.cli.etcdctl.commands.get_client import request_of
 from kvorum.cli.etcdctl.commands.get_wire import BY_HAND_BYTES_MAX, encode_request, keys_and_values
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.program import main_of, run_program
 
-_HERE = "kvorum.cli.etcd.betweens"
+_HERE = "kvorum.cli.etcd.proxy_commands"
 
 ROOT = Group(
     "etcd",

@@ -105,7 +105,7 @@ def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
     Raises:
         OSError, http.client.HTTPException
     """
-    from kvorum.client.calls.plain import plain_connection  # noqa: PLC0415 - rarely needed
+    from kvorum.client.calls.http import plain_connection  # noqa: PLC0415 - rarely needed
 
     verify = not settings.insecure_skip_tls_verify
     connection = plain_connection(
