@@ -22,7 +22,7 @@ from tests.robustness.calls import Calls
 from tests.servers import Server, free_port, start_server
 
 DEADLINE_S = 20.0
-FRONT = "kvorum.rpc.fronts.front"
+FRONT = "kvorum.rpc.frontend.front"
 
 
 def fronts_of(pid: int) -> list[int]:

@@ -27,7 +27,7 @@ from kvorum.resolving import is_wildcard
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.app import ServerPort, client_services
 from kvorum.rpc.endpoints.app import Endpoints
-from kvorum.rpc.fronts.setup import Setup, fronts_count
+from kvorum.rpc.frontend.setup import Setup, fronts_count
 from kvorum.rpc.gateway.gateway import Gateway
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.listener import Listener, bind
@@ -38,7 +38,7 @@ from kvorum.server.interfaces.clients import CallersPort, ProbePort
 from kvorum.tls.handshakes import Secured
 
 if TYPE_CHECKING:
-    from kvorum.rpc.fronts.supervisor import Fronts
+    from kvorum.rpc.frontend.supervisor import Fronts
 
 UNHEARD_MS_MAX: Final = 5_000
 """A connection from another member, on which that acknowledges nothing for so long, breaks. It has
@@ -238,7 +238,7 @@ class Serving:
 
     def _fronts(self, count: int, config: Config, api: MemberPort, listener: Listener) -> Fronts:
         """The processes that accept clients in place of `listener`."""
-        from kvorum.rpc.fronts.supervisor import Fronts  # noqa: PLC0415 - few members have them
+        from kvorum.rpc.frontend.supervisor import Fronts  # noqa: PLC0415 - few members have them
 
         sockets = self._sockets
         secured = list(map(sockets.secured.get, sockets.client))

@@ -10,8 +10,8 @@ from typing import Any
 
 from kvorum.errors import Code
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.rpc.fronts.member_side import FrontCalls
-from kvorum.rpc.fronts.records import ANSWER, ASK, CANCEL, DEFINE, EXPIRE, FIRST_KIND, Kind
+from kvorum.rpc.frontend.member_side import FrontCalls
+from kvorum.rpc.frontend.records import ANSWER, ASK, CANCEL, DEFINE, EXPIRE, FIRST_KIND, Kind
 from kvorum.rpc.http2.headers import DecodedHeaders
 from tests.unit.rpc.peer import BUG, ECHO, FAIL, LATER, Methods
 

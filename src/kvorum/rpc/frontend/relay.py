@@ -13,7 +13,7 @@ import asyncio
 import socket
 from typing import Final, cast
 
-from kvorum.rpc.fronts.handover import Came
+from kvorum.rpc.frontend.handover import Came
 from kvorum.rpc.http.http1 import LINGER_S
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import (

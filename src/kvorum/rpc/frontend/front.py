@@ -1,4 +1,4 @@
-"""A front process: `python -m kvorum.rpc.fronts.front LINK CONTROL`, with two inherited sockets.
+"""A front process: `python -m kvorum.rpc.frontend.front LINK CONTROL`, with two inherited sockets.
 
 It lives as long as its member: when that has gone, so has the front, with what it was doing.
 """
@@ -25,7 +25,7 @@ from kvorum.errors import StatusError, TooManyRequestsError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.fast_path import plain_get, plain_put
 from kvorum.rpc.acceptor import Acceptor
-from kvorum.rpc.fronts.handover import (
+from kvorum.rpc.frontend.handover import (
     ALIVE,
     BEAT,
     BEAT_S,
@@ -37,7 +37,7 @@ from kvorum.rpc.fronts.handover import (
     Came,
     encode_event,
 )
-from kvorum.rpc.fronts.records import (
+from kvorum.rpc.frontend.records import (
     ANSWER,
     ASK,
     ASK_AS_STREAM,
@@ -53,8 +53,8 @@ from kvorum.rpc.fronts.records import (
     Kind,
     Link,
 )
-from kvorum.rpc.fronts.relay import Http1Relay, StreamRelay
-from kvorum.rpc.fronts.setup import Setup
+from kvorum.rpc.frontend.relay import Http1Relay, StreamRelay
+from kvorum.rpc.frontend.setup import Setup
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.metadata import CallHead

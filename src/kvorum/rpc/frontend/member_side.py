@@ -22,7 +22,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
-from kvorum.rpc.fronts.records import (
+from kvorum.rpc.frontend.records import (
     ANSWER,
     ASK,
     ASK_AS_STREAM,

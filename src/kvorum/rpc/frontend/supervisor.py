@@ -23,7 +23,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.acceptor import ACCEPTS_AT_ONCE_MAX
-from kvorum.rpc.fronts.handover import (
+from kvorum.rpc.frontend.handover import (
     ALIVE,
     BEAT,
     BEAT_S,
@@ -36,8 +36,8 @@ from kvorum.rpc.fronts.handover import (
     Came,
     decode_event,
 )
-from kvorum.rpc.fronts.member_side import FrontCalls
-from kvorum.rpc.fronts.setup import Setup
+from kvorum.rpc.frontend.member_side import FrontCalls
+from kvorum.rpc.frontend.setup import Setup
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
 from kvorum.rpc.unix_sockets import remove_file
@@ -47,7 +47,7 @@ from kvorum.tls.info import TlsInfo
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
 
-FRONT: Final = "kvorum.rpc.fronts.front"
+FRONT: Final = "kvorum.rpc.frontend.front"
 SHARED_MEMORY: Final = "/dev/shm"
 AGAIN_S: Final = 1.0
 """Time between two starts of a front that dies again and again."""
