@@ -22,7 +22,7 @@ from tests.robustness.calls import Calls
 from tests.servers import Server, free_port, start_server
 
 DEADLINE_S = 20.0
-FRONT = "kvorum.rpc.frontend.front"
+FRONT = "kvorum.rpc.frontend.worker"
 
 
 def fronts_of(pid: int) -> list[int]:

@@ -47,7 +47,7 @@ from kvorum.tls.info import TlsInfo
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
 
-FRONT: Final = "kvorum.rpc.frontend.front"
+FRONT: Final = "kvorum.rpc.frontend.worker"
 SHARED_MEMORY: Final = "/dev/shm"
 AGAIN_S: Final = 1.0
 """Time between two starts of a front that dies again and again."""

@@ -1,4 +1,4 @@
-"""A front process: `python -m kvorum.rpc.frontend.front LINK CONTROL`, with two inherited sockets.
+"""A front process: `python -m kvorum.rpc.frontend.worker LINK CONTROL`, with two inherited sockets.
 
 It lives as long as its member: when that has gone, so has the front, with what it was doing.
 """
