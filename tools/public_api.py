@@ -41,7 +41,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "kvorum.embed.member": ("Member",),
     "kvorum.errors": (),
     "kvorum.logs.logger": ("NO_LOG", "Event", "Level", "Logger", "Sink"),
-    "kvorum.ops.local.cluster": ("LocalCluster", "LocalClusterError", "LocalMember"),
+    "kvorum.ops.local_cluster": ("LocalCluster", "LocalClusterError", "LocalMember"),
     "kvorum.proto.kv_pb2": (),
     "kvorum.proto.rpc_pb2": (),
     "kvorum.server.log": ("NO_LOG", "Event", "Level", "Logger", "Sink"),
@@ -194,7 +194,7 @@ def list_flags() -> Entries:
         yield f"flag --{name}", []
     for name in import_module("kvorum.config.gates").GATES:
         yield f"gate {name}", []
-    for module in ("etcd.betweens", "etcdctl.root", "etcdutl.root", "kvorum.root"):
+    for module in ("etcd.proxy_commands", "etcdctl.root", "etcdutl.root", "kvorum.root"):
         root = import_module(f"kvorum.cli.{module}").ROOT
         yield from _commands(f"command {root.name}", root)
 

@@ -19,7 +19,8 @@ lowered on the spot. In a larger one the other members would still go by the hig
 be lowered through the log; this is refused unless forced. Where a downgrade is allowed, that is
 under way: version and permission stay as they are, and etcd from 3.5 on starts by the permission.
 
-`etcdutl migrate` does it by command, a member that is stopped by itself (`kvorum.embed.export_on_stop`).
+`etcdutl migrate` does it by command, a member that is stopped by itself
+(`kvorum.embed.export_on_stop`).
 
 Source: docs/facts/disk.md, "Reading the log", "Version-2 store", "Buckets" and "Versions of a
 directory"; refusals of stock tried with 3.4.23 and 3.5.1.

@@ -1,7 +1,8 @@
 """Takes a stopped member's directory to another version, or to and from stock etcd's format.
 
     migrate(…, target_version=V)      the row `storageVersion`, as stock's `etcdutl migrate` does
-    migrate(…, format="kvorum")       adopts a directory of stock etcd (`kvorum.datadir.import_etcd`)
+    migrate(…, format="kvorum")       adopts a directory of stock etcd
+    (`kvorum.datadir.import_etcd`)
     migrate(…, format="stock")        gives one of ours back (`kvorum.datadir.export_etcd`)
 
 A bbolt file is never changed in place: it is written anew beside and renamed. So a crash leaves the

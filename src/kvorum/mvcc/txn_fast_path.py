@@ -1,7 +1,8 @@
 """The transaction that kube-apiserver writes with: if a key is as expected, put it, else get it.
 
 Any transaction can be run by `txn`, which walks it when it is checked and again when it is applied.
-This one is recognised by its bytes (`proto/fast_path.py`). Then nothing is left to check, and its parts
+This one is recognised by its bytes (`proto/fast_path.py`). Then nothing is left to check, and its
+parts
 are at hand. Members that find it in the log run it by `txn`; `tests/unit/mvcc/test_compare_put.py`
 holds the two against each other.
 """

@@ -190,7 +190,7 @@ class Applier:
         return self._headers.at(self._store.revision) + body if awaited else b""
 
     def enveloped_txn(self, request: TxnRequest) -> bytes:
-        """As `txn` for an envelope (`mvcc.txn_envelope`), with the response to what is inside it."""
+        """Apply the transaction inside an envelope (`mvcc.txn_envelope`)."""
         self._check_txn_alarms(request)
         return self.txn(enveloped(request))
 
