@@ -125,7 +125,7 @@ class Security:
     def values(self) -> Values:
         """Until when the certificates are valid, as metrics."""
         return {
-            "kvorum_certificate_valid_until_seconds": {
+            "kvorum_certificate_expiration_timestamp_seconds": {
                 (cert.common_name, cert.source): cert.valid_until.timestamp()
                 for cert in self._certificates()
             }

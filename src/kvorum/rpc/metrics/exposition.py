@@ -26,7 +26,7 @@ def render(families: Iterable[Family], values: Values) -> bytes:
     """The families that have values, in the order given."""
     lines: list[str] = []
     for family in families:
-        value = values.get(family.name)
+        value = values.get(family.alias_of or family.name)
         if value is None:
             continue
         rows: Labelled = value if isinstance(value, Mapping) else {(): value}

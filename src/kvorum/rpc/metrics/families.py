@@ -9,56 +9,68 @@ Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.5.1.
 from __future__ import annotations
 
 from kvorum.server.metrics.families import MEMBER_FAMILIES
-from kvorum.server.metrics.family import Family, Kind, counter, gauge, histogram
+from kvorum.server.metrics.family import Family, Kind, alias, counter, gauge, histogram
 
 HANDLING_SECONDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 _METHOD = ("grpc_method", "grpc_service", "grpc_type")
 
 GRPC: tuple[Family, ...] = (
-    counter("grpc_server_started_total", "Calls begun.", *_METHOD),
-    counter("grpc_server_handled_total", "Calls ended, by status.", "grpc_code", *_METHOD),
-    counter("grpc_server_msg_received_total", "Messages of clients.", *_METHOD),
-    counter("grpc_server_msg_sent_total", "Messages to clients.", *_METHOD),
-    histogram("grpc_server_handling_seconds", HANDLING_SECONDS, "How long calls took.", *_METHOD),
+    counter("grpc_server_started_total", "RPCs started.", *_METHOD),
+    counter("grpc_server_handled_total", "RPCs completed, by status code.", "grpc_code", *_METHOD),
+    counter("grpc_server_msg_received_total", "Messages received.", *_METHOD),
+    counter("grpc_server_msg_sent_total", "Messages sent.", *_METHOD),
+    histogram("grpc_server_handling_seconds", HANDLING_SECONDS, "Latency of RPCs.", *_METHOD),
 )
 
 PROCESS: tuple[Family, ...] = (
-    counter("process_cpu_seconds_total", "Processor time, user and system."),
-    gauge("process_max_fds", "File descriptors that may be open."),
-    gauge("process_open_fds", "File descriptors that are open."),
+    counter("process_cpu_seconds_total", "User and system CPU time."),
+    gauge("process_max_fds", "File descriptor limit."),
+    gauge("process_open_fds", "Open file descriptors."),
     gauge("process_resident_memory_bytes", "Resident memory, mapped files included."),
-    gauge("process_start_time_seconds", "Unix time of the start."),
-    gauge("process_virtual_memory_bytes", "Address space in use."),
-    gauge("process_virtual_memory_max_bytes", "Address space that may be used."),
-    gauge("os_fd_limit", "File descriptors that may be open."),
-    gauge("os_fd_used", "File descriptors that are open."),
+    gauge("process_start_time_seconds", "Unix time at which the process started."),
+    gauge("process_virtual_memory_bytes", "Virtual memory size."),
+    gauge("process_virtual_memory_max_bytes", "Virtual memory limit."),
+    gauge("os_fd_limit", "File descriptor limit."),
+    gauge("os_fd_used", "Open file descriptors."),
 )
 
 INTERPRETER: tuple[Family, ...] = (
-    Family("go_gc_duration_seconds", Kind.SUMMARY, "Pauses by Python's garbage collector."),
-    gauge("go_goroutines", "Tasks and threads."),
-    gauge("go_info", "1, labelled with the version of Python.", "version"),
+    Family("go_gc_duration_seconds", Kind.SUMMARY, "Pauses of Python's garbage collector."),
+    gauge("go_goroutines", "asyncio tasks plus threads."),
+    gauge("go_info", "Always 1; the label is the Python version.", "version"),
     gauge("go_threads", "Threads of the process."),
-    gauge("go_memstats_alloc_bytes", "Resident memory that belongs to no file."),
-    gauge("go_memstats_gc_cpu_fraction", "Part of the time that went to garbage collection."),
-    gauge("go_memstats_heap_alloc_bytes", "Resident memory that belongs to no file."),
-    gauge("go_memstats_heap_inuse_bytes", "Resident memory that belongs to no file."),
-    gauge("go_memstats_heap_objects", "Blocks that Python's allocator has given out."),
-    gauge("go_memstats_heap_sys_bytes", "Address space of data."),
-    gauge("go_memstats_last_gc_time_seconds", "Unix time of the newest garbage collection."),
+    gauge("go_memstats_alloc_bytes", "Anonymous resident memory."),
+    gauge("go_memstats_gc_cpu_fraction", "Fraction of time spent in garbage collection."),
+    gauge("go_memstats_heap_alloc_bytes", "Anonymous resident memory."),
+    gauge("go_memstats_heap_inuse_bytes", "Anonymous resident memory."),
+    gauge("go_memstats_heap_objects", "Blocks allocated by Python."),
+    gauge("go_memstats_heap_sys_bytes", "Size of the data segment."),
+    gauge("go_memstats_last_gc_time_seconds", "Unix time of the last garbage collection."),
     gauge("go_memstats_stack_inuse_bytes", "Stack of the main thread."),
     gauge("go_memstats_stack_sys_bytes", "Stack of the main thread."),
-    gauge("go_memstats_sys_bytes", "Address space of data."),
+    gauge("go_memstats_sys_bytes", "Size of the data segment."),
 )
 
 SCRAPES: tuple[Family, ...] = (
-    gauge("promhttp_metric_handler_requests_in_flight", "Requests for metrics under way."),
-    counter("promhttp_metric_handler_requests_total", "Answers to them, by status.", "code"),
+    gauge("promhttp_metric_handler_requests_in_flight", "Scrapes in flight."),
+    counter("promhttp_metric_handler_requests_total", "Scrapes, by HTTP status.", "code"),
+)
+
+_FORMER_NAMES = {
+    "kvorum_event_loop_stall_seconds": "kvorum_event_loop_held_seconds",
+    "kvorum_long_reads_buffered_bytes": "kvorum_long_reads_held_bytes",
+    "kvorum_long_reads_rejected_total": "kvorum_long_reads_refused_total",
+    "kvorum_certificate_expiration_timestamp_seconds": "kvorum_certificate_valid_until_seconds",
+}
+ALIASES: tuple[Family, ...] = tuple(
+    alias(_FORMER_NAMES[family.name], family)
+    for family in MEMBER_FAMILIES
+    if family.name in _FORMER_NAMES
 )
 
 FAMILIES: tuple[Family, ...] = tuple(
     sorted(
-        (*MEMBER_FAMILIES, *GRPC, *PROCESS, *INTERPRETER, *SCRAPES),
+        (*MEMBER_FAMILIES, *ALIASES, *GRPC, *PROCESS, *INTERPRETER, *SCRAPES),
         key=lambda family: family.name,
     )
 )

@@ -115,14 +115,14 @@ class Figures:
                 (success,): times for success, times in ranges if any(times.counts)
             },
             "etcd_server_slow_apply_total": counters.slow_applies,
-            "kvorum_event_loop_held_seconds": {
+            "kvorum_event_loop_stall_seconds": {
                 (by,): times for by, times in counters.loop_held_s.items()
             },
             "etcd_server_slow_read_indexes_total": counters.slow_reads,
             "etcd_server_read_indexes_failed_total": counters.reads_failed,
             "kvorum_long_reads_pending": len(long_reads),
-            "kvorum_long_reads_held_bytes": long_reads.held_bytes,
-            "kvorum_long_reads_refused_total": long_reads.refused_total,
+            "kvorum_long_reads_buffered_bytes": long_reads.held_bytes,
+            "kvorum_long_reads_rejected_total": long_reads.refused_total,
         }
 
     def _of_leases(self) -> Values:

@@ -14,9 +14,9 @@ from typing import Any
 from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram
 from kvorum.server.metrics.families import (
     HASH_SECONDS,
-    HOLD_SECONDS,
     LONG_SECONDS,
     SNAPSHOT_SECONDS,
+    STALL_SECONDS,
     TRANSFER_SECONDS,
 )
 from kvorum.server.metrics.family import Values
@@ -88,7 +88,7 @@ class MemberCounters:
         self.snap_db_fsync_s = Histogram(SECONDS)
         self.snap_db_save_s = Histogram(TRANSFER_SECONDS)
         self.loop_held_s: defaultdict[str, Histogram] = defaultdict(
-            partial(Histogram, HOLD_SECONDS)
+            partial(Histogram, STALL_SECONDS)
         )
         """How long the event loop was held, by what; see `server.replication.heartbeat_thread`."""
         self.sources: list[Callable[[], Values]] = []

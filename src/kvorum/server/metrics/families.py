@@ -17,71 +17,79 @@ LONG_SECONDS = doubling(0.1, 13)
 SNAPSHOT_SECONDS = doubling(0.01, 17)
 HASH_SECONDS = doubling(0.01, 15)
 TRANSFER_SECONDS = doubling(0.1, 10)
-HOLD_SECONDS = doubling(0.1, 10)
+STALL_SECONDS = doubling(0.1, 10)
 TTL_SECONDS = doubling(1.0, 24)
 COMPACTION_PAUSE_MS = doubling(1.0, 13)
 COMPACTION_TOTAL_MS = doubling(100.0, 14)
 INDEX_PAUSE_MS = doubling(0.5, 14)
 
 SERVER: tuple[Family, ...] = (
-    gauge("etcd_cluster_version", "1, labelled with the cluster's version.", "cluster_version"),
-    gauge("etcd_server_version", "1, labelled with the version presented.", "server_version"),
+    gauge("etcd_cluster_version", "Always 1; the label is the cluster version.", "cluster_version"),
+    gauge(
+        "etcd_server_version", "Always 1; the label is the emulated etcd version.", "server_version"
+    ),
     gauge(
         "etcd_server_go_version",
-        "1, labelled with the version of the language it runs on.",
+        "Always 1; the label is the Python version.",
         "server_go_version",
     ),
-    gauge("etcd_server_id", "1, labelled with the member's id in hex.", "server_id"),
+    gauge("etcd_server_id", "Always 1; the label is the member ID in hex.", "server_id"),
     gauge(
-        "etcd_server_feature_enabled", "1: the feature gate is on; 0: it is off.", "name", "stage"
+        "etcd_server_feature_enabled", "1 if the feature gate is enabled, else 0.", "name", "stage"
     ),
-    gauge("etcd_server_has_leader", "1: a leader is known; 0: there is none."),
-    gauge("etcd_server_is_leader", "1: this member leads; 0: it does not."),
-    gauge("etcd_server_is_learner", "1: this member is a learner; 0: it votes."),
-    counter("etcd_server_leader_changes_seen_total", "Leaders seen that were not the last one."),
-    gauge("etcd_server_proposals_committed_total", "Index up to which the log is committed."),
-    gauge("etcd_server_proposals_applied_total", "Index up to which the log is applied."),
-    gauge("etcd_server_proposals_pending", "Proposals of this member that wait for the log."),
-    counter("etcd_server_proposals_failed_total", "Proposals refused by raft or given up."),
-    counter("etcd_server_slow_apply_total", "Requests whose apply or read took too long."),
-    counter("etcd_server_slow_read_indexes_total", "Reads that got no index in time."),
-    counter("etcd_server_read_indexes_failed_total", "Reads that found no leader to ask."),
+    gauge("etcd_server_has_leader", "1 if the cluster has a leader, else 0."),
+    gauge("etcd_server_is_leader", "1 if this member is the leader, else 0."),
+    gauge("etcd_server_is_learner", "1 if this member is a learner, else 0."),
+    counter("etcd_server_leader_changes_seen_total", "Leader changes seen."),
+    gauge("etcd_server_proposals_committed_total", "Raft commit index."),
+    gauge("etcd_server_proposals_applied_total", "Raft applied index."),
+    gauge("etcd_server_proposals_pending", "Proposals of this member not yet applied."),
+    counter("etcd_server_proposals_failed_total", "Proposals dropped by Raft or timed out."),
+    counter("etcd_server_slow_apply_total", "Applies and reads over --warning-apply-duration."),
+    counter("etcd_server_slow_read_indexes_total", "ReadIndex requests that timed out."),
+    counter("etcd_server_read_indexes_failed_total", "ReadIndex requests that found no leader."),
     counter("etcd_server_heartbeat_send_failures_total", "Heartbeats sent too late."),
-    counter("etcd_server_health_success", "Answers of /health that were good."),
-    counter("etcd_server_health_failures", "Answers of /health that were bad."),
-    gauge("etcd_server_healthcheck", "Last result of each check: 1 good, 0 bad.", "name", "type"),
-    counter("etcd_server_healthchecks_total", "Results of each check.", "name", "status", "type"),
-    counter("etcd_server_learner_promote_successes", "Learners made voters while leading."),
-    counter("etcd_server_learner_promote_failures", "Learners not made voters.", "Reason"),
-    gauge("etcd_server_snapshot_apply_in_progress_total", "1: a leader's snapshot is loaded."),
-    gauge("etcd_server_quota_backend_bytes", "Size of the database at which writes are refused."),
+    counter("etcd_server_health_success", "Successful /health checks."),
+    counter("etcd_server_health_failures", "Failed /health checks."),
+    gauge("etcd_server_healthcheck", "1 if the health check last passed, else 0.", "name", "type"),
+    counter(
+        "etcd_server_healthchecks_total", "Health checks, by result.", "name", "status", "type"
+    ),
+    counter(
+        "etcd_server_learner_promote_successes", "Successful learner promotions, on the leader."
+    ),
+    counter("etcd_server_learner_promote_failures", "Failed learner promotions.", "Reason"),
+    gauge(
+        "etcd_server_snapshot_apply_in_progress_total", "1 while a leader's snapshot is applied."
+    ),
+    gauge("etcd_server_quota_backend_bytes", "Backend quota in bytes."),
     histogram(
         "etcd_server_apply_duration_seconds",
         SHORT_SECONDS,
-        "How long entries of the log took to be applied.",
+        "Latency of applying Raft entries.",
         "op",
         "success",
         "version",
     ),
     histogram(
-        "kvorum_event_loop_held_seconds",
-        HOLD_SECONDS,
-        "How long one piece of work held up all others.",
+        "kvorum_event_loop_stall_seconds",
+        STALL_SECONDS,
+        "Duration of event loop stalls, by the code that blocked it.",
         "by",
     ),
     histogram(
         "etcd_server_range_duration_seconds",
         SHORT_SECONDS,
-        "How long ranges took to be read.",
+        "Latency of range reads.",
         "success",
     ),
     counter(
         "etcd_server_client_requests_total",
-        "Requests by the API version that the client names.",
+        "Client requests, by the client's API version.",
         "client_api_version",
         "type",
     ),
-    gauge("etcd_debugging_auth_revision", "Revision of users and roles."),
+    gauge("etcd_debugging_auth_revision", "Auth store revision."),
     gauge(
         "etcd_debugging_server_alarms",
         "1 for each active alarm.",
@@ -94,133 +102,139 @@ LEASES: tuple[Family, ...] = (
     counter("etcd_debugging_lease_granted_total", "Leases granted."),
     counter("etcd_debugging_lease_renewed_total", "Leases renewed, on the leader."),
     counter("etcd_debugging_lease_revoked_total", "Leases revoked."),
-    histogram("etcd_debugging_lease_ttl_total", TTL_SECONDS, "TTLs of leases granted."),
-    counter("etcd_debugging_server_lease_expired_total", "Leases that ran out and were revoked."),
+    histogram("etcd_debugging_lease_ttl_total", TTL_SECONDS, "TTLs of granted leases."),
+    counter("etcd_debugging_server_lease_expired_total", "Leases expired."),
 )
 
 _KEYS_COUNTED = (
     ("put", "Puts."),
-    ("delete", "Deletions asked for."),
-    ("range", "Ranges read."),
+    ("delete", "Deletes."),
+    ("range", "Range reads."),
     ("txn", "Transactions of more than one operation."),
 )
 
 MVCC: tuple[Family, ...] = (
     *(counter(f"etcd_mvcc_{name}_total", text) for name, text in _KEYS_COUNTED),
     *(counter(f"etcd_debugging_mvcc_{name}_total", text) for name, text in _KEYS_COUNTED),
-    gauge("etcd_debugging_mvcc_keys_total", "Keys alive."),
+    gauge("etcd_debugging_mvcc_keys_total", "Live keys."),
     gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "Bytes of keys and values put."),
-    gauge("etcd_debugging_mvcc_current_revision", "Newest revision."),
+    gauge("etcd_debugging_mvcc_current_revision", "Current revision."),
     gauge("etcd_debugging_mvcc_compact_revision", "Compaction revision; -1: never compacted."),
-    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Rows removed by compactions."),
-    gauge("etcd_debugging_mvcc_db_compaction_last", "Unix time when a compaction last ended."),
+    counter("etcd_debugging_mvcc_db_compaction_keys_total", "Key revisions removed by compaction."),
+    gauge("etcd_debugging_mvcc_db_compaction_last", "Unix time of the last compaction."),
     histogram(
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
         COMPACTION_PAUSE_MS,
-        "How long each step of a compaction held up everything else.",
+        "Event loop pause of each compaction step.",
     ),
     histogram(
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         COMPACTION_TOTAL_MS,
-        "How long compactions took from their request to their last row.",
+        "Total duration of compactions.",
     ),
     histogram(
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
         INDEX_PAUSE_MS,
-        "How long taking up a compaction held up everything else.",
+        "Event loop pause at the start of a compaction.",
     ),
     counter("etcd_debugging_mvcc_events_total", "Events sent, once for each watcher."),
-    gauge("etcd_debugging_mvcc_pending_events_total", "Revisions that late watchers have to get."),
-    gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are behind."),
+    gauge("etcd_debugging_mvcc_pending_events_total", "Revisions pending for slow watchers."),
+    gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow (unsynced or stalled) watchers."),
     gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams."),
     gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
-    gauge("etcd_mvcc_db_open_read_transactions", "Read transactions open on the database."),
-    gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the database file."),
-    gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Bytes of the database file."),
-    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of it that hold something."),
-    histogram("etcd_mvcc_hash_duration_seconds", HASH_SECONDS, "How long a Hash took."),
-    histogram("etcd_mvcc_hash_rev_duration_seconds", HASH_SECONDS, "How long a HashKV took."),
+    gauge("etcd_mvcc_db_open_read_transactions", "Open backend read transactions."),
+    gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database file."),
+    gauge("etcd_debugging_mvcc_db_total_size_in_bytes", "Size of the database file."),
+    gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the database pages in use."),
+    histogram("etcd_mvcc_hash_duration_seconds", HASH_SECONDS, "Latency of Hash."),
+    histogram("etcd_mvcc_hash_rev_duration_seconds", HASH_SECONDS, "Latency of HashKV."),
 )
 
 DISK: tuple[Family, ...] = (
-    histogram("etcd_disk_wal_fsync_duration_seconds", SECONDS, "Flushes of the log."),
-    histogram("etcd_disk_wal_write_duration_seconds", SECONDS, "Writes to the log."),
-    gauge("etcd_disk_wal_write_bytes_total", "Bytes of records written to the log."),
-    histogram("etcd_disk_backend_commit_duration_seconds", SECONDS, "Commits of the database."),
+    histogram("etcd_disk_wal_fsync_duration_seconds", SECONDS, "Latency of WAL fsync."),
+    histogram("etcd_disk_wal_write_duration_seconds", SECONDS, "Latency of WAL writes."),
+    gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL."),
+    histogram("etcd_disk_backend_commit_duration_seconds", SECONDS, "Latency of backend commits."),
     histogram(
         "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
         SECONDS,
-        "No samples: the database has no such phase.",
+        "Always empty: LMDB commits have no rebalance phase.",
     ),
     histogram(
         "etcd_debugging_disk_backend_commit_spill_duration_seconds",
         SECONDS,
-        "Part of a commit: rows put into pages.",
+        "Latency of the commit phase that puts rows into pages.",
     ),
     histogram(
         "etcd_debugging_disk_backend_commit_write_duration_seconds",
         SECONDS,
-        "Part of a commit: pages written and flushed.",
+        "Latency of the commit phase that writes and fsyncs pages.",
     ),
-    histogram("etcd_disk_backend_defrag_duration_seconds", LONG_SECONDS, "Defragmentations."),
-    gauge("etcd_disk_defrag_inflight", "1: a defragmentation is under way."),
+    histogram(
+        "etcd_disk_backend_defrag_duration_seconds", LONG_SECONDS, "Duration of defragmentations."
+    ),
+    gauge("etcd_disk_defrag_inflight", "1 while a defragmentation runs."),
     histogram(
         "etcd_disk_backend_snapshot_duration_seconds",
         SNAPSHOT_SECONDS,
-        "Snapshots of the database sent.",
+        "Duration of backend snapshots.",
     ),
     histogram(
         "etcd_debugging_snap_save_marshalling_duration_seconds",
         SECONDS,
-        "Encoding of raft snapshots.",
+        "Latency of encoding Raft snapshots.",
     ),
     histogram(
-        "etcd_debugging_snap_save_total_duration_seconds", SECONDS, "Saving of raft snapshots."
+        "etcd_debugging_snap_save_total_duration_seconds",
+        SECONDS,
+        "Latency of saving Raft snapshots.",
     ),
-    histogram("etcd_snap_fsync_duration_seconds", SECONDS, "Flushes of raft snapshots."),
+    histogram("etcd_snap_fsync_duration_seconds", SECONDS, "Latency of Raft snapshot fsync."),
     histogram(
-        "etcd_snap_db_fsync_duration_seconds", SECONDS, "Flushes of databases got from a leader."
+        "etcd_snap_db_fsync_duration_seconds",
+        SECONDS,
+        "Latency of fsync of databases received from the leader.",
     ),
     histogram(
         "etcd_snap_db_save_total_duration_seconds",
         TRANSFER_SECONDS,
-        "Saving of databases got from a leader.",
+        "Latency of saving databases received from the leader.",
     ),
 )
 
 NETWORK: tuple[Family, ...] = (
-    counter("etcd_network_client_grpc_received_bytes_total", "Bytes of messages of clients."),
-    counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages to clients."),
-    gauge("etcd_network_active_peers", "1: the connection is up.", "Local", "Remote"),
-    gauge("etcd_network_known_peers", "1 for each other member known.", "Local", "Remote"),
-    counter("etcd_network_disconnected_peers_total", "Connections lost.", "Local", "Remote"),
-    counter("etcd_network_peer_received_bytes_total", "Bytes from a member.", "From"),
-    counter("etcd_network_peer_received_failures_total", "Failures to receive.", "From"),
-    counter("etcd_network_peer_sent_bytes_total", "Bytes to a member.", "To"),
-    counter("etcd_network_peer_sent_failures_total", "Failures to send.", "To"),
+    counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients."),
+    counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients."),
+    gauge("etcd_network_active_peers", "1 if the peer connection is active.", "Local", "Remote"),
+    gauge("etcd_network_known_peers", "1 for each known peer.", "Local", "Remote"),
+    counter("etcd_network_disconnected_peers_total", "Peer disconnections.", "Local", "Remote"),
+    counter("etcd_network_peer_received_bytes_total", "Bytes received from a peer.", "From"),
+    counter("etcd_network_peer_received_failures_total", "Receive failures, by peer.", "From"),
+    counter("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", "To"),
+    counter("etcd_network_peer_sent_failures_total", "Send failures, by peer.", "To"),
     histogram(
         "etcd_network_peer_round_trip_time_seconds",
         ROUND_TRIP_SECONDS,
-        "Round trips to a member.",
+        "Round-trip time to a peer.",
         "To",
     ),
-    counter("etcd_network_server_stream_failures_total", "Streams that failed.", "API", "Type"),
-    counter("etcd_network_snapshot_receive_failures", "Snapshots not got.", "From"),
-    gauge("etcd_network_snapshot_receive_inflights_total", "Snapshots on their way here.", "From"),
-    counter("etcd_network_snapshot_receive_success", "Snapshots got.", "From"),
+    counter("etcd_network_server_stream_failures_total", "Failed gRPC streams.", "API", "Type"),
+    counter("etcd_network_snapshot_receive_failures", "Failed snapshot receives.", "From"),
+    gauge("etcd_network_snapshot_receive_inflights_total", "Snapshot receives in flight.", "From"),
+    counter("etcd_network_snapshot_receive_success", "Snapshots received.", "From"),
     histogram(
         "etcd_network_snapshot_receive_total_duration_seconds",
         TRANSFER_SECONDS,
-        "How long snapshots took to get.",
+        "Duration of snapshot receives.",
         "From",
     ),
-    counter("etcd_network_snapshot_send_failures", "Snapshots not sent.", "To"),
-    gauge("etcd_network_snapshot_send_inflights_total", "Snapshots on their way there.", "To"),
+    counter("etcd_network_snapshot_send_failures", "Failed snapshot sends.", "To"),
+    gauge("etcd_network_snapshot_send_inflights_total", "Snapshot sends in flight.", "To"),
     counter("etcd_network_snapshot_send_success", "Snapshots sent.", "To"),
     histogram(
         "etcd_network_snapshot_send_total_duration_seconds",
         TRANSFER_SECONDS,
-        "How long snapshots took to send.",
+        "Duration of snapshot sends.",
         "To",
     ),
 )
@@ -233,19 +247,19 @@ ABSENT: tuple[Family, ...] = (
     counter("etcd_debugging_store_writes_failed_total", "There is no v2 store.", "action"),
     counter("etcd_debugging_store_watch_requests_total", "Always 0: there is no v2 store."),
     gauge("etcd_debugging_store_watchers", "Always 0: there is no v2 store."),
-    gauge("etcd_grpc_proxy_cache_hits_total", "Quick reads that a grpc-proxy answered itself."),
-    gauge("etcd_grpc_proxy_cache_keys_total", "Answers that it keeps for them."),
-    gauge("etcd_grpc_proxy_cache_misses_total", "Quick reads that it passed on."),
-    counter("etcd_grpc_proxy_events_coalescing_total", "Events that it sent again."),
-    gauge("etcd_grpc_proxy_watchers_coalescing_total", "Watches that it spares the members."),
+    gauge("etcd_grpc_proxy_cache_hits_total", "Cache hits of a grpc-proxy."),
+    gauge("etcd_grpc_proxy_cache_keys_total", "Responses cached by a grpc-proxy."),
+    gauge("etcd_grpc_proxy_cache_misses_total", "Cache misses of a grpc-proxy."),
+    counter("etcd_grpc_proxy_events_coalescing_total", "Events coalesced by a grpc-proxy."),
+    gauge("etcd_grpc_proxy_watchers_coalescing_total", "Watchers coalesced by a grpc-proxy."),
 )
 """Of parts of etcd that a member does not have: always 0. Known, because stock shows them. Those of
 a grpc-proxy are shown by `etcd grpc-proxy` as well, with what they are."""
 
 TLS: tuple[Family, ...] = (
     gauge(
-        "kvorum_certificate_valid_until_seconds",
-        "Unix time at which a certificate in use ends.",
+        "kvorum_certificate_expiration_timestamp_seconds",
+        "Unix time at which a certificate in use expires.",
         "common_name",
         "path",
     ),
@@ -253,16 +267,16 @@ TLS: tuple[Family, ...] = (
 """What stock does not have: see `embed.tls`."""
 
 LONG_READS: tuple[Family, ...] = (
-    gauge("kvorum_long_reads_pending", "Reads of many keys that wait for a turn or take turns."),
-    gauge("kvorum_long_reads_held_bytes", "Bytes of their answers that are not sent yet."),
-    counter("kvorum_long_reads_refused_total", "Reads of many keys that were refused."),
+    gauge("kvorum_long_reads_pending", "Large reads queued or running."),
+    gauge("kvorum_long_reads_buffered_bytes", "Unsent response bytes of large reads."),
+    counter("kvorum_long_reads_rejected_total", "Large reads rejected."),
 )
 """What stock does not have: see `server.interfaces.read_scheduler`."""
 
 SPACE: tuple[Family, ...] = (
     gauge(
         "kvorum_db_hours_until_full",
-        "Hours until the database reaches its quota if it goes on growing; +Inf: it does not.",
+        "Forecast of the hours until the database reaches its quota; +Inf if it is not growing.",
     ),
 )
 """What stock does not have: see `server.maintenance.quota_forecast`."""
