@@ -1,4 +1,4 @@
-"""Write the tables of docs/configuration.md from the options that `Config` has.
+"""Generate the tables in docs/configuration.md from the fields of `Config`.
 
 python tools/gen_config.py            write them
 python tools/gen_config.py --check    exit 1 if the page differs from what would be written
@@ -26,16 +26,16 @@ BEGIN, END = "<!-- tables: tools/gen_config.py -->", "<!-- end of the tables -->
 
 
 def tables() -> str:
-    """Everything between the two marks."""
+    """Return the generated text between the two markers."""
     shown = [*SUPPORTED, *(flag for flag in REFUSED if flag.help)]
     parts = [_section(section, shown) for section in Section]
     later = ", ".join(f"`--{flag.name}`" for flag in REFUSED if not flag.help)
-    parts.append(f"## Not supported yet\n\nTaken with their defaults alone: {later}.\n")
+    parts.append(f"## Not supported yet\n\nOnly the default value is accepted: {later}.\n")
     parts.append(_old_names())
     parts.append(_retired())
     parts.append(_gates())
     old = ", ".join(f"`--{name}`" for name in IGNORED)
-    parts.append(f"## Flags of long ago\n\nAccepted without effect, as in etcd: {old}.\n")
+    parts.append(f"## Ignored legacy flags\n\nAccepted and ignored, as in etcd: {old}.\n")
     return "\n".join(filter(None, parts))
 
 
@@ -43,7 +43,7 @@ def _section(section: Section, flags: Iterable[Flag]) -> str:
     rows = [_row(flag) for flag in flags if flag.section is section]
     if not rows:
         return ""
-    head = f"## {section.value}\n\n| flag | default | meaning |\n| --- | --- | --- |\n"
+    head = f"## {section.value}\n\n| Flag | Default | Description |\n| --- | --- | --- |\n"
     return head + "".join(rows)
 
 
@@ -63,7 +63,7 @@ def _old_names() -> str:
         + " |\n"
         for flag in names
     )
-    return f"## Older names\n\n| older name | stands for |\n| --- | --- |\n{rows}"
+    return f"## Flag aliases\n\n| Old name | Current name |\n| --- | --- |\n{rows}"
 
 
 def _retired() -> str:
@@ -74,34 +74,34 @@ def _retired() -> str:
             effect = f"Sets `--{flag.replaced_by}`."
         elif flag.refusal:
             taken = f"`{flag.default}`" if flag.default else "empty"
-            effect = f"Refused unless {taken}: {flag.refusal.partition(': ')[2]}."
+            effect = f"Rejected unless {taken}: {flag.refusal.partition(': ')[2]}."
         rows.append(f"| `--{flag.name}` | {removed_in(flag.name).short} | {effect} |\n")
     for name, (value, reason) in RETIRED_VALUES.items():
         removed = min(version for version, flags in FLAG_VALUES.items() if name in flags)
         rows.append(f"| `--{name}={value}` | {removed.short} | No effect: {reason}. |\n")
     return (
         "## Flags of older versions\n\n"
-        "Accepted with an `--emulated-version` below the one that removed them.\n\n"
-        f"| flag | removed in | in Kvorum |\n| --- | --- | --- |\n{''.join(rows)}"
+        "Accepted with an `--emulated-version` lower than the version that removed them.\n\n"
+        f"| Flag | Removed in | Behavior in Kvorum |\n| --- | --- | --- |\n{''.join(rows)}"
     )
 
 
 def _gates() -> str:
     rows = "".join(
         f"| `{name}` | {str(gate.default).lower()} | {gate.stage.lower()} | {gate.since.short} | "
-        f"{gate.help if gate.field else f'Stays so: {gate.help}.'} |\n"
+        f"{gate.help if gate.field else f'Cannot be changed: {gate.help}.'} |\n"
         for name, gate in GATES.items()
     )
     every = " and ".join(f"`{name}`" for name in ALL_OF_STAGE)
     return (
-        "## Feature gates\n\n| gate | default | stage | since | meaning |\n"
+        "## Feature gates\n\n| Gate | Default | Stage | Since | Description |\n"
         f"| --- | --- | --- | --- | --- |\n{rows}\n"
-        f"{every} set all gates of a stage that are not named themselves.\n"
+        f"{every} set all gates of a stage that are not set explicitly.\n"
     )
 
 
 def page() -> str:
-    """The page as it should be."""
+    """Return the page with regenerated tables."""
     text = PAGE.read_text(encoding="utf-8")
     head, _, rest = text.partition(BEGIN)
     _, _, tail = rest.partition(END)

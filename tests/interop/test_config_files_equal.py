@@ -26,7 +26,7 @@ SETTINGS = [
     flag
     for flag in FLAGS.values()
     if flag.section is not Section.KVORUM
-    and flag.name != "front-processes"
+    and flag.current_name != "frontend-workers"
     and flag.kind is not Kind.URLS  # an empty one is port 2379 or 2380, which is not ours to use
 ]
 ZERO_IS_DEFAULT = {"snapshot-count", "snapshot-catchup-entries", "max-concurrent-streams"}

@@ -376,7 +376,7 @@ async def test_a_lease_that_is_kept_alive_never_ends_while_leaders_die(either: C
         put_at = await client.kv.put(b"kept", b"v", lease=granted.ID)
         watcher = client.watch(b"kept", start_revision=put_at.header.revision + 1)
         async with gathering(watcher) as revisions, client.leases.keep_alive(granted.ID) as kept:
-            over = asyncio.create_task(kept.wait_over())
+            over = asyncio.create_task(kept.wait_done())
             for _ in range(2):
                 leader = await asyncio.to_thread(either.wait_leader)
                 either.kill(leader)

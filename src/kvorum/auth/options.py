@@ -19,13 +19,13 @@ class AuthOptions(Options):
 
     auth_token: str = option(
         SIMPLE,
-        "Tokens of users: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'.",
+        "Auth token type: 'simple', or 'jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m'.",
         Section.AUTH,
         zero=SIMPLE,
     )
     bcrypt_cost: int = option(
         10,
-        "Each step more doubles the time that a password takes: 4 to 31.",
+        "bcrypt cost for hashing passwords, from 4 to 31. Each increment doubles the time.",
         Section.AUTH,
         kind=Kind.UINT,
         zero=10,
@@ -33,7 +33,7 @@ class AuthOptions(Options):
     )
     auth_token_ttl: int = option(
         300,
-        "Seconds that an unused simple token is good.",
+        "Seconds after which an unused simple token expires.",
         Section.AUTH,
         kind=Kind.UINT,
         zero=300,

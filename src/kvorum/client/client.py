@@ -81,7 +81,7 @@ class Client:
 
         self._new_at = new_at
         self._transport = Transport(
-            EndpointRing(endpoints, spread=options.spread),
+            EndpointRing(endpoints, round_robin=options.round_robin),
             options,
             tls=tls,
             user=user,

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Self
 
+from kvorum.aliases import Alias
 from kvorum.client.background import spawn, stop
 from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
 from kvorum.client.calls.stream import Stream
@@ -47,7 +48,7 @@ _SendTimes = dict[int, deque[float]]
 class KeepAlive:
     """A lease that is being kept alive; iterates over the member's answers.
 
-    Reading them is not necessary: only the newest are kept. `wait_over` tells when it ends.
+    Reading them is not necessary: only the newest are kept. `wait_done` tells when it ends.
     """
 
     __slots__ = (
@@ -109,19 +110,22 @@ class KeepAlive:
         return self._responses.popleft()
 
     @property
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether it has ended. Reads the clock: after a pause the timer has not fired yet."""
         if not self._first_answer_s and monotonic() >= self.ends_s:
             self.failed(LeaseNotFoundError())
         return self._error is not None
 
-    async def wait_over(self) -> WireError:
+    async def wait_done(self) -> WireError:
         """Return the reason when the lease is not kept alive any more."""
         while self._error is None:
             self._responses.clear()
             self._arrived.clear()
             await self._arrived.wait()
         return self._error
+
+    is_over = Alias("is_done")
+    wait_over = Alias("wait_done")
 
     def cancel(self) -> None:
         """Stop keeping it alive. The lease itself lives until its time is over."""

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from kvorum.aliases import Alias, accept_aliases
+
 MIB = 1024 * 1024
 SEND_BYTES_MAX = 2 * MIB
 RECEIVE_BYTES_MAX = 2**31 - 1
 
 
+@accept_aliases
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientOptions:
     """How a client connects, waits and retries. Times are in seconds."""
@@ -29,8 +32,9 @@ class ClientOptions:
     """A larger request is refused before it is sent. Source: etcd client/v3 options.go."""
     receive_bytes_max: int = RECEIVE_BYTES_MAX
     """A larger response is an error. The default is the most that gRPC can take."""
-    spread: bool = True
+    round_robin: bool = True
     """Requests take turns over the endpoints. Off: they stay with one until it fails."""
+    spread = Alias("round_robin")
     read_attempt_s: float = 2.0
     """A read that has no answer for so long is made again on another endpoint, if there is one: a
     member that hangs does not take all of the time. Each further attempt may take twice as long as

@@ -140,7 +140,7 @@ class WatchStream:
 
     def _recreate_all(self) -> None:
         """The stream is gone: every watch that was on it has to be made again."""
-        watchers = [w for w in (*self._running.values(), *self._pending) if not w.over]
+        watchers = [w for w in (*self._running.values(), *self._pending) if not w.is_done]
         self._running.clear()
         self._pending.clear()
         self._outbox.clear()
@@ -227,7 +227,7 @@ class WatchStream:
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
         watcher.begun(response)
-        if watcher.over:
+        if watcher.is_done:
             self._stop_running(watcher)
 
     def _pause_if_slow(self, watcher: Watcher) -> None:

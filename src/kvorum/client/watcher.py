@@ -16,6 +16,7 @@ import re
 from collections import deque
 from typing import TYPE_CHECKING, Self
 
+from kvorum.aliases import Alias
 from kvorum.errors import (
     Code,
     CompactedError,
@@ -152,9 +153,11 @@ class Watcher:
         return len(self._responses), self._size_bytes
 
     @property
-    def over(self) -> bool:
+    def is_done(self) -> bool:
         """No response will be taken any more."""
         return self.closed or self._error is not None
+
+    over = Alias("is_done")
 
     @property
     def keys(self) -> tuple[bytes, bytes]:

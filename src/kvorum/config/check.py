@@ -144,9 +144,9 @@ def _check_defragmenting(config: Config) -> None:
 
 
 def _check_leaving(config: Config) -> None:
-    if config.leave_format not in LEAVE_FORMATS:
+    if config.format_on_stop not in LEAVE_FORMATS:
         known = ", ".join(LEAVE_FORMATS)
-        raise ConfigError(f'unknown --leave-format "{config.leave_format}" (known: {known})')
+        raise ConfigError(f'unknown --format-on-stop "{config.format_on_stop}" (known: {known})')
 
 
 def _check_sampling(rate: int) -> None:

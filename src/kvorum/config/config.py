@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from kvorum.aliases import accept_aliases
 from kvorum.auth.options import AuthOptions
 from kvorum.cluster.urls import check_urls
 from kvorum.config.check import check
@@ -40,6 +41,7 @@ from kvorum.server.options import (
 )
 
 
+@accept_aliases
 @dataclass(frozen=True, kw_only=True)
 class Config(
     # What the parts see of it. The options themselves follow, for the order of --help.

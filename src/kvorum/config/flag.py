@@ -44,6 +44,8 @@ class Flag(Option):
     """Of `Config`; empty: not supported."""
     replaced_by: str = ""
     """The flag that this old name stands for."""
+    is_alias: bool = False
+    """Whether this is Kvorum's old name for `replaced_by`, with which it may be combined."""
     gate: str = ""
     """The feature gate that this old flag stands for."""
 
@@ -51,6 +53,11 @@ class Flag(Option):
     def variable(self) -> str:
         """The environment variable of the flag."""
         return "ETCD_" + self.name.upper().replace("-", "_")
+
+    @property
+    def current_name(self) -> str:
+        """The name of the flag that replaced this one, or its own."""
+        return self.replaced_by or self.name
 
     @property
     def is_old_name(self) -> bool:

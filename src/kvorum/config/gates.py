@@ -40,14 +40,12 @@ ALL_OF_STAGE: Mapping[str, str] = {"AllAlpha": ALPHA, "AllBeta": BETA}
 
 _FIXED: Mapping[str, Gate] = {
     "FastLeaseKeepAlive": Gate(
-        True, "a lease is always renewed at once", stage=BETA, since=Version(3, 7)
+        True, "lease renewals always take the fast path", stage=BETA, since=Version(3, 7)
     ),
-    "PriorityRequest": Gate(
-        False, "requests are applied in the order of the log", since=Version(3, 7)
-    ),
+    "PriorityRequest": Gate(False, "requests are applied in Raft log order", since=Version(3, 7)),
     "TxnModeWriteWithSharedBuffer": Gate(
         True,
-        "a transaction has no buffer that could be shared or not",
+        "transactions have no read buffer to share",
         flag="experimental-txn-mode-write-with-shared-buffer",
         stage=BETA,
     ),

@@ -5,6 +5,7 @@ Source: docs/facts/flags.md, "Flags".
 
 from __future__ import annotations
 
+from kvorum.aliases import Alias
 from kvorum.option import Kind, Options, Section, option, part, refused
 
 LEAVE_KVORUM, LEAVE_ETCD = LEAVE_FORMATS = ("kvorum", "etcd")
@@ -15,56 +16,62 @@ class DiscoveryOptions(Options):
     """How the members of a new cluster find each other, if they are not named one by one."""
 
     discovery: str = option(
-        "", "URL of a token at a discovery service of version 2.", Section.CLUSTERING
+        "",
+        "v2 discovery URL, including the token, for bootstrapping the cluster.",
+        Section.CLUSTERING,
     )
     discovery_proxy: str = option(
-        "", "HTTP proxy by which that service is reached.", Section.CLUSTERING, secret=True
+        "", "HTTP proxy for requests to the v2 discovery service.", Section.CLUSTERING, secret=True
     )
     discovery_srv: str = option(
-        "", "Domain whose DNS SRV records name the founding members.", Section.CLUSTERING
+        "", "Domain whose DNS SRV records list the initial members.", Section.CLUSTERING
     )
     discovery_srv_name: str = option(
-        "", "Suffix of the service's name in those records.", Section.CLUSTERING
+        "", "Suffix of the service name in DNS SRV queries.", Section.CLUSTERING
     )
     discovery_endpoints: tuple[str, ...] = option(
         (),
-        "Comma-separated endpoints of the etcd by which founding members find each other.",
+        "Comma-separated endpoints of the etcd cluster used for v3 discovery.",
         Section.CLUSTERING,
         kind=Kind.ENDPOINTS,
     )
     discovery_token: str = option(
-        "", "Which of the clusters that meet there this is.", Section.CLUSTERING
+        "", "v3 discovery token, which identifies the cluster to bootstrap.", Section.CLUSTERING
     )
     discovery_dial_timeout_s: float = option(
-        2.0, "Time for a connection to the discovery service.", Section.CLUSTERING
+        2.0, "Dial timeout for the discovery service.", Section.CLUSTERING
     )
     discovery_request_timeout_s: float = option(
-        5.0, "Time for a request to it.", Section.CLUSTERING
+        5.0, "Request timeout for the discovery service.", Section.CLUSTERING
     )
     discovery_keepalive_time_s: float = option(
-        2.0, "Quiet time after which it is pinged.", Section.CLUSTERING
+        2.0, "Idle time after which the discovery service is pinged.", Section.CLUSTERING
     )
     discovery_keepalive_timeout_s: float = option(
-        6.0, "Time in which it must answer.", Section.CLUSTERING
+        6.0, "Time to wait for a ping response from the discovery service.", Section.CLUSTERING
     )
     discovery_insecure_transport: bool = option(
         True,
-        "Speak to endpoints without a scheme without TLS, unless TLS files are named.",
+        "Connect without TLS to discovery endpoints that have no scheme, unless TLS files are "
+        "given.",
         Section.CLUSTERING,
     )
     discovery_cert: str = option(
-        "", "Certificate to show to the discovery service.", Section.CLUSTERING
+        "", "Client certificate for the discovery service.", Section.CLUSTERING
     )
-    discovery_key: str = option("", "Key of that certificate.", Section.CLUSTERING)
+    discovery_key: str = option("", "Private key for 'discovery-cert'.", Section.CLUSTERING)
     discovery_cacert: str = option(
-        "", "CA that its certificate is checked with.", Section.CLUSTERING
+        "", "CA bundle for verifying the discovery service.", Section.CLUSTERING
     )
     discovery_user: str = option(
-        "", "'name', or 'name:password', of a user of it.", Section.CLUSTERING, secret=True
+        "",
+        "User for the discovery service, as 'name' or 'name:password'.",
+        Section.CLUSTERING,
+        secret=True,
     )
     discovery_password: str = option(
         "",
-        "Password of that user, if not given with the name.",
+        "Password for 'discovery-user', if not given there.",
         Section.CLUSTERING,
         secret=True,
     )
@@ -90,25 +97,26 @@ class ListenOptions(Options):
 
     listen_peer_urls: tuple[str, ...] = option(
         ("http://localhost:2380",),
-        "Comma-separated URLs to listen on for other members.",
+        "Comma-separated URLs to listen on for peer traffic.",
         Section.MEMBER,
         kind=Kind.URLS,
     )
     listen_client_urls: tuple[str, ...] = option(
         ("http://localhost:2379",),
-        "Comma-separated URLs to listen on for clients.",
+        "Comma-separated URLs to listen on for client traffic.",
         Section.MEMBER,
         kind=Kind.URLS,
     )
     listen_client_http_urls: tuple[str, ...] = option(
         (),
-        "Comma-separated URLs for plain HTTP; 'listen-client-urls' then has gRPC alone.",
+        "Comma-separated URLs to listen on for non-gRPC HTTP requests. If set, "
+        "'listen-client-urls' serves only gRPC.",
         Section.MEMBER,
         kind=Kind.OPTIONAL_URLS,
     )
     listen_metrics_urls: tuple[str, ...] = option(
         (),
-        "Comma-separated URLs to serve probes and metrics on.",
+        "Comma-separated additional URLs that serve metrics and health checks.",
         Section.PROFILING,
         kind=Kind.OPTIONAL_URLS,
     )
@@ -120,29 +128,30 @@ class ProcessOptions(Options):
 
     memory_mlock: bool = option(
         False,
-        "Keep the process, pages of the database included, in RAM once they are there.",
+        "Lock the process's resident memory, including database pages, in RAM (mlock).",
         Section.MEMBER,
         experimental=True,
     )
     socket_reuse_port: bool = option(
         False,
-        "Let other processes listen on the same ports (SO_REUSEPORT).",
+        "Set SO_REUSEPORT on listeners, so that other processes can bind the same ports.",
         Section.MEMBER,
     )
     socket_reuse_address = refused(
         "false",
         Section.MEMBER,
-        "SO_REUSEADDR is always set, here as in etcd on Linux.",
+        "No effect: SO_REUSEADDR is always set, as in etcd on Linux.",
         kind=Kind.BOOL,
         inert=("true",),
     )
-    leave_format: str = option(
+    format_on_stop: str = option(
         LEAVE_KVORUM,
-        "Whose data directory a member leaves when it is stopped: 'kvorum' or 'etcd', on which "
-        "stock etcd starts. It is always 'etcd' while a downgrade is under way.",
+        "Format of the data directory after a graceful stop: 'kvorum', or 'etcd' so that stock "
+        "etcd can start from it. During a downgrade it is always 'etcd'.",
         Section.KVORUM,
         choices=LEAVE_FORMATS,
     )
+    leave_format = Alias("format_on_stop")
 
 
 @part
@@ -151,31 +160,31 @@ class TracingOptions(Options):
 
     enable_distributed_tracing: bool = option(
         False,
-        "Tell an OpenTelemetry collector of gRPC calls. Needs the extra `tracing`.",
+        "Export OpenTelemetry traces of gRPC requests. Requires the 'tracing' extra.",
         Section.TRACING,
         experimental=True,
     )
     distributed_tracing_address: str = option(
         "localhost:4317",
-        "Where the collector takes OTLP by gRPC, without TLS.",
+        "Address of the OpenTelemetry collector (OTLP over gRPC, without TLS).",
         Section.TRACING,
         experimental=True,
     )
     distributed_tracing_service_name: str = option(
         "etcd",
-        "Name of the service; the same for all members.",
+        "Service name in traces. Use the same name on all members.",
         Section.TRACING,
         experimental=True,
     )
     distributed_tracing_instance_id: str = option(
         "",
-        "Id of this member there, of its own; none when empty.",
+        "Service instance ID in traces, unique per member (omitted if empty).",
         Section.TRACING,
         experimental=True,
     )
     distributed_tracing_sampling_rate: int = option(
         0,
-        "Calls in a million to tell of, besides those of a caller that is traced.",
+        "Spans sampled per million requests. Requests with a sampled parent are always traced.",
         Section.TRACING,
         kind=Kind.INT,
         experimental=True,

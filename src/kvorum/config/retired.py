@@ -49,7 +49,7 @@ RETIRED: Final[Mapping[str, Flag]] = {
         _flag("peer-ca-file", replaced_by="peer-trusted-ca-file"),
         _flag("debug", "false", Kind.BOOL, replaced_by="log-level"),
         _flag("log-output", "default", Kind.STRINGS, replaced_by="log-outputs"),
-        _flag("log-package-levels", help="the log has one level, --log-level"),
+        _flag("log-package-levels", help="--log-level applies to all packages"),
         _flag("experimental-backend-bbolt-freelist-type", "array", help="the database is LMDB"),
         _asks_for_v2("enable-v2", "false", Kind.BOOL, _MOVE),
         _asks_for_v2("experimental-enable-v2v3", "", Kind.STRING, _MOVE),
@@ -65,7 +65,7 @@ RETIRED: Final[Mapping[str, Flag]] = {
 """By name. Each has a successor, a `refusal`, or in `help` the reason why it has no effect."""
 
 RETIRED_VALUES: Final[Mapping[str, tuple[str, str]]] = {
-    "logger": ("capnslog", "the log has the format of --logger=zap"),
+    "logger": ("capnslog", "logs always have the format of --logger=zap"),
     "discovery-fallback": ("proxy", "there is no v2 proxy, so the member exits if discovery fails"),
 }
 """By flag: a default of older versions, and why it has no effect."""

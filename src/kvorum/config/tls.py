@@ -24,86 +24,101 @@ class TlsOptions(Options):
 
     cert_file: str = option(
         "",
-        "Certificate that clients are shown (PEM, with those of CAs between behind it).",
+        "TLS server certificate for client connections (PEM, followed by any intermediate CAs).",
         Section.SECURITY,
     )
-    key_file: str = option("", "Key of that certificate.", Section.SECURITY)
+    key_file: str = option("", "Private key for 'cert-file'.", Section.SECURITY)
     client_cert_file: str = option(
         "",
-        "Checked and not needed: no part of this member is a client of another part.",
+        "Validated but unused: the member makes no client connections to itself.",
         Section.SECURITY,
     )
-    client_key_file: str = option("", "Key of that certificate.", Section.SECURITY)
+    client_key_file: str = option("", "Private key for 'client-cert-file'.", Section.SECURITY)
     client_cert_auth: bool = option(
-        False, "Let nobody in without a certificate of a CA in 'trusted-ca-file'.", Section.SECURITY
+        False,
+        "Require client certificates signed by a CA in 'trusted-ca-file' (mTLS).",
+        Section.SECURITY,
     )
     client_crl_file: str = option(
-        "", "List of revoked certificates that clients may not use.", Section.SECURITY
+        "", "Certificate revocation list (CRL) for client certificates.", Section.SECURITY
     )
     client_cert_allowed_hostname: tuple[str, ...] = option(
         (),
-        "Comma-separated hosts, for one of which a client's certificate must be good.",
+        "Comma-separated hostnames. A client certificate must be valid for one of them.",
         Section.SECURITY,
     )
     trusted_ca_file: str = option(
-        "", "CAs of clients; with this nobody gets in without a certificate.", Section.SECURITY
+        "",
+        "CA bundle for verifying clients. Setting it makes client certificates mandatory.",
+        Section.SECURITY,
     )
     auto_tls: bool = option(
         False,
-        "Make a certificate for clients that nobody can check, if none is given.",
+        "Generate a self-signed certificate for client connections if none is given. Clients "
+        "cannot verify it.",
         Section.SECURITY,
     )
     peer_cert_file: str = option(
         "",
-        "Certificate that other members are shown, by listening and connecting.",
+        "TLS certificate for incoming and outgoing peer connections.",
         Section.SECURITY,
     )
-    peer_key_file: str = option("", "Key of that certificate.", Section.SECURITY)
+    peer_key_file: str = option("", "Private key for 'peer-cert-file'.", Section.SECURITY)
     peer_client_cert_file: str = option(
-        "", "Another certificate to connect to other members with.", Section.SECURITY
+        "", "Separate certificate for outgoing peer connections.", Section.SECURITY
     )
-    peer_client_key_file: str = option("", "Key of that certificate.", Section.SECURITY)
+    peer_client_key_file: str = option(
+        "", "Private key for 'peer-client-cert-file'.", Section.SECURITY
+    )
     peer_client_cert_auth: bool = option(
         False,
-        "Let no member in without a certificate of a CA in 'peer-trusted-ca-file'.",
+        "Require peer certificates signed by a CA in 'peer-trusted-ca-file' (mTLS).",
         Section.SECURITY,
     )
     peer_trusted_ca_file: str = option(
-        "", "CAs of other members; with this none gets in without a certificate.", Section.SECURITY
+        "",
+        "CA bundle for verifying peers. Setting it makes peer certificates mandatory.",
+        Section.SECURITY,
     )
     peer_cert_allowed_cn: tuple[str, ...] = option(
-        (), "Comma-separated common names, one of which other members must have.", Section.SECURITY
+        (),
+        "Comma-separated common names (CN). A peer certificate must have one of them.",
+        Section.SECURITY,
     )
     peer_cert_allowed_hostname: tuple[str, ...] = option(
         (),
-        "Comma-separated hosts, for one of which a member's certificate must be good.",
+        "Comma-separated hostnames. A peer certificate must be valid for one of them.",
         Section.SECURITY,
     )
     peer_auto_tls: bool = option(
         False,
-        "Make a certificate for other members that nobody can check, if none is given.",
+        "Generate a self-signed certificate for peer connections if none is given. Peers cannot "
+        "verify it.",
         Section.SECURITY,
     )
     peer_crl_file: str = option(
-        "", "List of revoked certificates that other members may not use.", Section.SECURITY
+        "", "Certificate revocation list (CRL) for peer certificates.", Section.SECURITY
     )
     peer_skip_client_san_verification: bool = option(
         False,
-        "Let members in whose certificates are for other addresses.",
+        "Do not check a connecting peer's address against the SANs of its certificate.",
         Section.SECURITY,
         experimental=True,
     )
     cipher_suites: tuple[str, ...] = option(
-        (), f"Comma-separated names of cipher suites to speak. {_IDLE}", Section.SECURITY
+        (), f"Comma-separated TLS cipher suites to allow. {_IDLE}", Section.SECURITY
     )
     tls_min_version: str = option(
-        "TLS1.2", f"Lowest version: TLS1.2 or TLS1.3. {_IDLE}", Section.SECURITY
+        "TLS1.2", f"Minimum TLS version: TLS1.2 or TLS1.3. {_IDLE}", Section.SECURITY
     )
     tls_max_version: str = option(
-        "", f"Highest version; empty: the highest there is. {_IDLE}", Section.SECURITY
+        "", f"Maximum TLS version (the highest supported if empty). {_IDLE}", Section.SECURITY
     )
     self_signed_cert_validity: int = option(
-        1, f"Years that made certificates are valid. {_IDLE}", Section.SECURITY, zero=1
+        1,
+        f"Validity of generated self-signed certificates, in years. {_IDLE}",
+        Section.SECURITY,
+        zero=1,
     )
 
 

@@ -1,7 +1,7 @@
 """Whose directory a member leaves behind when it is stopped: Kvorum's, or stock etcd's.
 
 Stock's while a downgrade is under way, for the program that comes next is an older one, when
-`kvorum migrate` has asked for it, and at every stop with `--leave-format=etcd`.
+`kvorum migrate` has asked for it, and at every stop with `--format-on-stop=etcd`.
  `datadir.export_etcd` does it: the database is written beside
 ours and takes its name at the very end. So whoever loses patience and kills the member finds
 Kvorum's directory, whole, and may stop a member on it once more.

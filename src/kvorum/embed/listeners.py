@@ -71,7 +71,7 @@ class Sockets:
         self.client_tls = security.client_info
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
-        self._wait_s = FRONTS_END_S_MAX if fronts_count(config.front_processes) else 0.0
+        self._wait_s = FRONTS_END_S_MAX if fronts_count(config.frontend_workers) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
         """How TLS is spoken on those that have it."""
         try:
@@ -207,7 +207,7 @@ class Serving:
         access = Access(config.cors, config.host_whitelist)
         apart = bool(sockets.http)
         acceptor = Acceptor(log, sockets.clients_max)
-        fronts = fronts_count(config.front_processes)
+        fronts = fronts_count(config.frontend_workers)
         first = Listener(
             () if fronts else sockets.client,
             None if apart else app,

@@ -170,7 +170,7 @@ class Member:
                 server.state.cluster.downgrade_target,
                 server.upkeep.exports_on_shutdown,
             )
-            if target or is_asked or self.config.leave_format == LEAVE_ETCD:
+            if target or is_asked or self.config.format_on_stop == LEAVE_ETCD:
                 await leave_directory(self.config, target, self.log)
         self.log.info("closed etcd server", name=self.config.name)
 

@@ -15,46 +15,48 @@ class LogOptions(Options):
 
     log_outputs: tuple[str, ...] = option(
         ("default",),
-        "Comma-separated: 'stdout', 'stderr' or paths of files, or 'systemd/journal' alone; "
-        "'default' is stderr.",
+        "Comma-separated log targets: 'stdout', 'stderr' or file paths, or 'systemd/journal' on "
+        "its own. 'default' means stderr.",
         Section.LOGGING,
     )
     log_level: str = option(
         "info",
-        "Least important lines to write: debug, info, warn, error, panic or fatal.",
+        "Minimum log level: debug, info, warn, error, panic or fatal.",
         Section.LOGGING,
     )
-    log_format: str = option("json", "'json' or 'console'.", Section.LOGGING, zero="json")
+    log_format: str = option(
+        "json", "Log format: 'json' or 'console'.", Section.LOGGING, zero="json"
+    )
     enable_log_rotation: bool = option(
         False,
-        "Begin a new log file now and then; one of 'log-outputs' must be a file.",
+        "Enable log rotation. One of 'log-outputs' must be a file.",
         Section.LOGGING,
     )
     log_rotation_config_json: str = option(
         LOG_ROTATION,
-        "When: 'maxsize' in MB (0: 100); which old files stay: 'maxage' in days, 'maxbackups' "
-        "(0: all); 'localtime' in their names, else UTC; 'compress' them with gzip.",
+        "Log rotation settings: 'maxsize' in MB (0 means 100), 'maxage' in days and 'maxbackups' "
+        "(0 is unlimited), 'localtime' (instead of UTC in file names), 'compress' (gzip).",
         Section.LOGGING,
     )
     audit_log: str = option(
         "",
-        "File that tells who did what, a line of JSON for each call; rotated as "
-        "'log-rotation-config-json' says.",
+        "Path to the audit log, which has one JSON line per request. It is rotated according to "
+        "'log-rotation-config-json'.",
         Section.KVORUM,
     )
     audit_log_reads: int = option(
         0,
-        "Of the calls that only read, tell one in so many; 1: all, 0: those alone that are refused "
-        "for lack of permission.",
+        "Audit one in this many read-only requests (1 audits all; 0 only those that are denied "
+        "permission).",
         Section.KVORUM,
     )
     audit_log_prefixes: tuple[str, ...] = option(
-        (), "Comma-separated: tell only of keys that begin so; empty: of all.", Section.KVORUM
+        (), "Comma-separated key prefixes to audit (all keys if empty).", Section.KVORUM
     )
     logger = refused(
         "zap",
         Section.LOGGING,
-        "Only 'zap': structured lines.",
+        "Only 'zap' (structured logging) is accepted.",
         refusal='unknown logger option "{}"',
         refusals=(("capnslog", "--logger=capnslog is removed in v3.5"),),
     )

@@ -29,18 +29,18 @@ class TransportOptions(Options):
 
     set_member_local_addr: bool = gate(
         "SetMemberLocalAddr",
-        "Connect to other members from the first address of `--initial-advertise-peer-urls` that "
-        "is neither a name nor of the loopback.",
+        "Use the first non-loopback IP address in `--initial-advertise-peer-urls` as the source "
+        "address of peer connections.",
     )
     raft_read_timeout_s: float = option(
         5.0,
-        "Silence after which a connection to another member is given up; 5s at least.",
+        "Read timeout for peer connections (minimum 5s).",
         Section.MEMBER,
         raised_to=RAFT_TIMEOUT_S_MIN,
     )
     raft_write_timeout_s: float = option(
         5.0,
-        "Time without room for more after which it is given up too; 5s at least.",
+        "Write timeout for peer connections (minimum 5s).",
         Section.MEMBER,
         raised_to=RAFT_TIMEOUT_S_MIN,
     )

@@ -74,7 +74,7 @@ class Members:
                     self._log.info(
                         "registered session with lease", addr=self._address, lease_ttl=self._ttl_s
                     )
-                    await session.wait_over()
+                    await session.wait_done()
                 self._log.warn("session expired; possible network partition or server restart")
             except WireError as error:
                 self._log.warn("failed to register; trying again", error=error)

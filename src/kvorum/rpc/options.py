@@ -5,6 +5,7 @@ Source: docs/facts/flags.md, "Flags".
 
 from __future__ import annotations
 
+from kvorum.aliases import Alias
 from kvorum.option import Kind, Options, Section, option, part
 from kvorum.server.options import ServerOptions
 
@@ -15,18 +16,18 @@ class CallOptions(Options):
 
     enable_pprof: bool = option(
         False,
-        "Serve stacks and sampled profiles under '/debug/pprof/' of the client URLs.",
+        "Serve stack dumps and sampled profiles at '/debug/pprof/' on the client URLs.",
         Section.PROFILING,
     )
     metrics: str = option(
         "basic",
-        "'basic', or 'extensive' to show how long each gRPC call took.",
+        "Level of detail of the metrics: 'basic', or 'extensive' to add gRPC latency histograms.",
         Section.PROFILING,
         zero="basic",
     )
     warning_unary_request_duration_s: float = option(
         0.3,
-        "Unary calls that take longer are told in the log.",
+        "Log a warning for unary requests that take longer than this.",
         Section.LOGGING,
         zero=0.3,
         least=0,
@@ -38,16 +39,18 @@ class CallOptions(Options):
 class ConnectionOptions(Options):
     """How connections of clients behave, and what may be asked on them."""
 
-    front_processes: int = option(
+    frontend_workers: int = option(
         0,
-        "Processes that speak TLS and HTTP/2 with clients for the member; -1: by the number of "
-        "cores, none on one or two.",
+        "Number of frontend worker processes, which handle TLS and HTTP/2 for clients (0 disables "
+        "them; -1 chooses by CPU count, and uses none with one or two CPUs).",
         Section.MEMBER,
+        kind=Kind.INT,
         least=-1,
     )
+    front_processes = Alias("frontend_workers")
     max_concurrent_streams: int = option(
         2**32 - 1,
-        "Most calls at the same time on one connection.",
+        "Maximum number of concurrent streams per client connection.",
         Section.MEMBER,
         kind=Kind.UINT32,
         zero=2**32 - 1,
@@ -55,34 +58,36 @@ class ConnectionOptions(Options):
     )
     grpc_keepalive_min_time_s: float = option(
         5.0,
-        "A client that pings more often than this is disconnected.",
+        "Minimum interval between a client's keepalive pings. Clients that ping more often are "
+        "disconnected.",
         Section.MEMBER,
         least=0,
     )
     grpc_keepalive_interval_s: float = option(
         7_200.0,
-        "Quiet time after which a client is pinged; 0: never.",
+        "Idle time after which the server pings a client (0 disables pings).",
         Section.MEMBER,
         least=0,
     )
     grpc_keepalive_timeout_s: float = option(
         20.0,
-        "Time in which a pinged client must answer; 0: for ever.",
+        "Time to wait for a ping response before closing the connection (0 waits forever).",
         Section.MEMBER,
         least=0,
     )
     enable_grpc_gateway: bool = option(
-        True, "Serve the methods as JSON by plain HTTP too.", Section.MEMBER
+        True, "Enable the gRPC gateway, which serves the API as JSON over HTTP.", Section.MEMBER
     )
     cors: tuple[str, ...] = option(
         ("*",),
-        "Comma-separated origins of web pages that may read answers (CORS); '*': all.",
+        "Comma-separated origins allowed by CORS ('*' allows all).",
         Section.SECURITY,
         kind=Kind.ORIGINS,
     )
     host_whitelist: tuple[str, ...] = option(
         ("*",),
-        "Comma-separated names that plain HTTP requests without TLS may come to; '*': all.",
+        "Comma-separated Host header values accepted in HTTP requests without TLS ('*' allows "
+        "all).",
         Section.SECURITY,
         kind=Kind.HOSTS,
     )

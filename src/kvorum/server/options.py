@@ -12,6 +12,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
+from kvorum.aliases import Alias
 from kvorum.auth.options import AuthOptions
 from kvorum.mvcc.retention import PERIODIC, Retention, parse_retention
 from kvorum.option import Kind, Options, Section, gate, option, part, refused
@@ -46,43 +47,43 @@ class ClusterOptions(Options):
 
     strict_reconfig_check: bool = option(
         True,
-        "Refuse changes of the members that could cost the cluster its quorum.",
+        "Reject membership changes that would cause quorum loss.",
         Section.CLUSTERING,
     )
     max_learners: int = option(
         1,
-        "Learners that the cluster may have at the same time.",
+        "Maximum number of learners in the cluster.",
         Section.CLUSTERING,
         kind=Kind.INT,
         least=0,
     )
     initial_corrupt_check: bool = gate(
         "InitialCorruptCheck",
-        "Compare all keys with the other members' before clients are served.",
+        "Check for data corruption before serving clients, by comparing KV hashes with the peers.",
         flag="experimental-initial-corrupt-check",
     )
     corrupt_check_time_s: float = option(
         0.0,
-        "Time between two comparisons of all keys with the other members'; 0: never.",
+        "Interval between corruption checks, which compare KV hashes across members (0 disables "
+        "them).",
         Section.FEATURES,
         least=0,
         experimental=True,
     )
     compact_hash_check: bool = gate(
         "CompactHashCheck",
-        "Compare the hashes that members have made of their compactions.",
+        "Periodically compare the members' compaction hashes to detect corruption.",
         flag="experimental-compact-hash-check-enabled",
     )
     compact_hash_check_time_s: float = option(
         60.0,
-        "Time between two comparisons of compactions with the other members', with the feature "
-        "gate CompactHashCheck.",
+        "Interval between compaction hash checks. Requires the CompactHashCheck feature gate.",
         Section.FEATURES,
         experimental=True,
     )
     downgrade_check_time_s: float = option(
         5.0,
-        "Time between two looks whether all members have reached the lower version.",
+        "Interval between checks of whether a downgrade has finished on all members.",
         Section.FEATURES,
         least=0,
         experimental=True,
@@ -95,7 +96,7 @@ class MemberOptions(Options):
 
     initial_advertise_peer_urls: tuple[str, ...] = option(
         (),
-        "URLs by which other members reach this one.",
+        "Comma-separated peer URLs to advertise to the other members.",
         Section.CLUSTERING,
         kind=Kind.URLS,
         without_flag="http://localhost:2380",
@@ -103,25 +104,26 @@ class MemberOptions(Options):
     """Empty: `listen_peer_urls`. The ids of a new cluster are made from these."""
     initial_cluster: str = option(
         "",
-        "Founding members as 'name=url,name=url'.",
+        "Initial members for bootstrapping, as 'name=url,name=url'.",
         Section.CLUSTERING,
         without_flag="default=http://localhost:2380",
     )
     """Empty: this member alone."""
     initial_cluster_state: str = option(
         "new",
-        "'new' to found a cluster, 'existing' to join one.",
+        "'new' to bootstrap a cluster, 'existing' to join one.",
         Section.CLUSTERING,
         choices=CLUSTER_STATES,
     )
     initial_cluster_token: str = option(
         "etcd-cluster",
-        "Goes into all ids, so that clusters founded alike stay apart.",
+        "Bootstrap token. Cluster and member IDs are derived from it, so use a unique one per "
+        "cluster.",
         Section.CLUSTERING,
     )
     advertise_client_urls: tuple[str, ...] = option(
         (),
-        "URLs by which clients reach this member.",
+        "Comma-separated client URLs to advertise to clients.",
         Section.CLUSTERING,
         kind=Kind.URLS,
         without_flag="http://localhost:2379",
@@ -129,21 +131,22 @@ class MemberOptions(Options):
     """Empty: `listen_client_urls`, with the ports that were bound."""
     force_new_cluster: bool = option(
         False,
-        "Make a member that has data a cluster of one, when all others are lost for good.",
+        "Restart from existing data as a single-member cluster. For disaster recovery after "
+        "permanent quorum loss.",
         Section.UNSAFE,
     )
 
-    name: str = option("default", "Name of this member, for people.", Section.MEMBER)
+    name: str = option("default", "Human-readable name of this member.", Section.MEMBER)
     data_dir: str | Path = option(
-        "", "Folder of all data; '<name>.etcd' when empty.", Section.MEMBER
+        "", "Path to the data directory ('<name>.etcd' if empty).", Section.MEMBER
     )
     wal_dir: str | Path = option(
-        "", "Folder of the log alone, say on a faster disk.", Section.MEMBER
+        "", "Path to a dedicated WAL directory, for example on a faster disk.", Section.MEMBER
     )
     """Empty: `member/wal` in the data directory."""
     snapshot_count: int = option(
         10_000,
-        "Applied entries after which a snapshot is written and the log is cut.",
+        "Number of applied entries that triggers a Raft snapshot and log truncation.",
         Section.MEMBER,
         kind=Kind.UINT64,
         zero=10_000,
@@ -152,7 +155,8 @@ class MemberOptions(Options):
     )
     snapshot_catchup_entries: int = option(
         5_000,
-        "Entries kept behind a snapshot, for followers that lag.",
+        "Number of Raft log entries retained after a snapshot, so that slow followers can catch "
+        "up.",
         Section.MEMBER,
         kind=Kind.UINT64,
         zero=5_000,
@@ -160,19 +164,21 @@ class MemberOptions(Options):
         experimental=True,
     )
     heartbeat_interval_ms: int = option(
-        100, "Milliseconds between two heartbeats of a leader.", Section.MEMBER
+        100, "Interval between leader heartbeats, in milliseconds.", Section.MEMBER
     )
     election_timeout_ms: int = option(
         1_000,
-        "Milliseconds without a leader until a follower stands for election.",
+        "Time without a heartbeat before a follower starts an election, in milliseconds.",
         Section.MEMBER,
     )
     initial_election_tick_advance: bool = option(
-        True, "Shorten the wait for the first election after the start.", Section.MEMBER
+        True,
+        "Fast-forward the election timer at startup, so that the first election starts sooner.",
+        Section.MEMBER,
     )
     pre_vote: bool = option(
         True,
-        "Ask whether an election can be won before starting one.",
+        "Enable Raft pre-vote: a member checks that it could win before it starts an election.",
         Section.CLUSTERING,
         older_defaults=(("3.5", "false"),),
     )
@@ -227,25 +233,33 @@ class MemberOptions(Options):
 class StorageOptions(Options):
     """The files, the keys in them, and what a request may ask of both."""
 
-    max_snapshots: int = option(5, "Snapshot files to keep; 0: all.", Section.MEMBER, least=0)
-    max_wals: int = option(5, "Log segments to keep; 0: all.", Section.MEMBER, least=0)
+    max_snapshots: int = option(
+        5,
+        "Maximum number of Raft snapshot files to retain (0 is unlimited).",
+        Section.MEMBER,
+        least=0,
+    )
+    max_wals: int = option(
+        5, "Maximum number of WAL files to retain (0 is unlimited).", Section.MEMBER, least=0
+    )
     quota_backend_bytes: int = option(
         0,
-        "Size of the database at which writes are refused; 0: 2 GiB, negative: none.",
+        "Database size quota. Exceeding it raises the NOSPACE alarm, and writes are rejected (0 "
+        "means 2 GiB, negative disables the quota).",
         Section.MEMBER,
         kind=Kind.INT64,
     )
     """See `quota_bytes`."""
     backend_batch_interval_s: float = option(
         0.0,
-        "Longest time between two commits of the database; 0: 100ms.",
+        "Maximum time between backend commits (0 means 100ms).",
         Section.MEMBER,
         zero=0.1,
         least=0,
     )
     backend_batch_limit: int = option(
         0,
-        "Most changes in one commit of the database; 0: 10000.",
+        "Maximum number of operations per backend commit (0 means 10000).",
         Section.MEMBER,
         kind=Kind.INT,
         zero=10_000,
@@ -254,53 +268,60 @@ class StorageOptions(Options):
     backend_bbolt_freelist_type = refused(
         "map",
         Section.MEMBER,
-        "Only 'map': the database is LMDB, whose list of free pages has one form.",
+        "Only 'map' is accepted: the backend is LMDB, which has a single freelist type.",
         inert=("",),
         refusal="--backend-bbolt-freelist-type={} has no effect here: the database is LMDB, not "
         "bbolt; leave the flag out",
     )
-    max_txn_ops: int = option(128, "Most operations in a transaction.", Section.MEMBER, least=0)
-    max_request_bytes: int = option(1_572_864, "Largest request in bytes.", Section.MEMBER, least=0)
+    max_txn_ops: int = option(
+        128, "Maximum number of operations in a transaction.", Section.MEMBER, least=0
+    )
+    max_request_bytes: int = option(
+        1_572_864, "Maximum size of a client request, in bytes.", Section.MEMBER, least=0
+    )
     auto_compaction_mode: str = option(
         PERIODIC,
-        "What the retention counts: 'periodic' (time) or 'revision'.",
+        "How 'auto-compaction-retention' is interpreted: 'periodic' (a duration) or 'revision' (a "
+        "number of revisions).",
         Section.CLUSTERING,
     )
     auto_compaction_retention: str = option(
         "0",
-        "History to keep: '24' or '24h', '10m', or, by revisions, '1000'; '0' keeps all.",
+        "History to retain: '24' (hours), '24h' or '10m', or '1000' in revision mode. '0' "
+        "disables auto-compaction.",
         Section.CLUSTERING,
     )
     """See `retention`."""
     v2_deprecation: str = option(
         V2_REFUSE,
-        "Version 2 data in a data directory of stock etcd: 'write-only-skip-check' keeps it in a "
-        "file and starts; with any other value the start is refused.",
+        "How to handle v2 data in a stock etcd data directory: 'write-only-skip-check' saves it "
+        "to a file and starts; with any other value, startup fails.",
         Section.CLUSTERING,
         choices=V2_PHASES,
     )
     warning_apply_duration_s: float = option(
         0.1,
-        "Applies and reads that take longer are told in the log.",
+        "Log a warning for applies and reads that take longer than this.",
         Section.LOGGING,
         least=0,
         experimental=True,
     )
     bootstrap_defrag_threshold_mb: int = option(
         0,
-        "Defragment at the start if so much of the database is free; 0: never.",
+        "Defragment at startup if that would free at least this many megabytes (0 disables it).",
         Section.FEATURES,
         flag="bootstrap-defrag-threshold-megabytes",
         experimental=True,
     )
     stop_grpc_service_on_defrag: bool = gate(
         "StopGRPCServiceOnDefrag",
-        "Tell clients of gRPC's health service to go elsewhere while the database is written anew.",
+        "Report NOT_SERVING on the gRPC health service during defragmentation, so that clients "
+        "fail over.",
         flag="experimental-stop-grpc-service-on-defrag",
     )
     compaction_batch_limit: int = option(
         1_000,
-        "Most revisions that a compaction deletes at once.",
+        "Maximum number of revisions deleted per compaction batch.",
         Section.FEATURES,
         kind=Kind.INT,
         zero=1_000,
@@ -309,7 +330,7 @@ class StorageOptions(Options):
     )
     compaction_sleep_interval_s: float = option(
         0.01,
-        "Pause of a compaction between two batches.",
+        "Pause between compaction batches.",
         Section.FEATURES,
         zero=0.01,
         least=0,
@@ -317,7 +338,7 @@ class StorageOptions(Options):
     )
     watch_progress_notify_interval_s: float = option(
         600.0,
-        "Time after which a quiet watcher that asked for it is told the revision.",
+        "Interval between progress notifications to idle watchers that requested them.",
         Section.FEATURES,
         zero=600.0,
         raised_to=0.1,
@@ -325,43 +346,45 @@ class StorageOptions(Options):
     )
     lease_checkpoint: bool = gate(
         "LeaseCheckpoint",
-        "Write the remaining time of long leases to the log, so that a new leader knows it.",
+        "Checkpoint the remaining TTL of long leases in the Raft log, so that a leader change "
+        "does not reset it.",
         flag="experimental-enable-lease-checkpoint",
     )
     lease_checkpoint_persist: bool = gate(
         "LeaseCheckpointPersist",
-        "Store it as well, so that a restarted member knows it. Needs LeaseCheckpoint.",
+        "Also persist lease checkpoints, so that they survive a restart. Requires LeaseCheckpoint.",
         flag="experimental-enable-lease-checkpoint-persist",
     )
     unsafe_no_fsync: bool = option(
         False,
-        "Do not wait for the disk: a crash of the machine loses acknowledged writes.",
+        "Disable fsync. A machine crash or power failure loses acknowledged writes.",
         Section.UNSAFE,
     )
     emulated_version: str = option(
         DEFAULT_SERVER_VERSION.short,
-        f"Version of etcd to present and behave as: {', '.join(EMULATED_MINORS)}.",
+        f"etcd version to report and behave as: {', '.join(EMULATED_MINORS)}.",
         Section.KVORUM,
         choices=EMULATED_MINORS,
     )
     kvorum_defrag_schedule: str = option(
         "",
-        "When the members defragment themselves, one after the other: a cron expression in UTC, "
-        "such as '30 3 * * *'. Empty: every hour, if there is a rule.",
+        "Cron expression (UTC) for automatic defragmentation, one member at a time, such as '30 3 "
+        "* * *'. If empty and a rule is set: hourly.",
         Section.KVORUM,
     )
     kvorum_defrag_rule: str = option(
         "",
-        "Which members do that: a rule such as 'dbQuotaUsage > 0.7'. Empty: all, if there is a "
-        "schedule.",
+        "Condition under which a member is defragmented automatically, such as 'dbQuotaUsage > "
+        "0.7'. If empty and a schedule is set: every member.",
         Section.KVORUM,
     )
-    kvorum_nospace_cure: bool = option(
+    kvorum_nospace_auto_recovery: bool = option(
         False,
-        "When the database is full: compact what 'auto-compaction-retention' lets go of, "
-        "defragment, and take the alarm back if that made room.",
+        "On a NOSPACE alarm, compact up to the 'auto-compaction-retention' limit, defragment, and "
+        "disarm the alarm if enough space was freed.",
         Section.KVORUM,
     )
+    kvorum_nospace_cure = Alias("kvorum_nospace_auto_recovery")
 
     @cached_property
     def defrag_schedule(self) -> Schedule | None:

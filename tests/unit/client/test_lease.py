@@ -81,7 +81,7 @@ async def test_a_lease_that_the_member_does_not_know_ends() -> None:
         lost, kept = client.leases.keep_alive(1), client.leases.keep_alive(2)
         with pytest.raises(LeaseNotFoundError):
             await anext(lost)
-        assert isinstance(await lost.wait_over(), LeaseNotFoundError)
+        assert isinstance(await lost.wait_done(), LeaseNotFoundError)
         assert (await anext(kept)).ID == 2
 
 
@@ -92,7 +92,7 @@ async def test_a_lease_without_answers_ends_when_its_time_is_over() -> None:
         await anext(kept)
         start_s = time.monotonic()
         member.silent = True
-        assert isinstance(await kept.wait_over(), LeaseNotFoundError)
+        assert isinstance(await kept.wait_done(), LeaseNotFoundError)
         assert 0.5 < time.monotonic() - start_s < 3.0
 
 
@@ -212,8 +212,8 @@ async def test_a_granted_lease_waits_its_whole_ttl_for_the_first_response() -> N
     async with serving(member), Client([member.endpoint], options=QUICK) as client:
         await client.leases.grant(60, lease_id=1)
         granted, unknown = client.leases.keep_alive(1), client.leases.keep_alive(2)
-        over = asyncio.ensure_future(granted.wait_over())
-        await unknown.wait_over()
+        over = asyncio.ensure_future(granted.wait_done())
+        await unknown.wait_done()
         assert not over.done()
         granted.cancel()
         await over

@@ -125,7 +125,7 @@ SPECIAL: dict[str, Case] = {
         "--kvorum-defrag-rule: the rule 'x' cannot be used: there is no x, only dbSize, "
         "dbSizeInUse, dbSizeFree, dbQuota, dbQuotaUsage",
     ),
-    "leave-format": Case("etcd", "etcd", "etcd", "x", _known("kvorum, etcd")),
+    "format-on-stop": Case("etcd", "etcd", "etcd", "x", _known("kvorum, etcd")),
     "v2-deprecation": Case(
         "write-only-skip-check",
         "write-only-skip-check",

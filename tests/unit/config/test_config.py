@@ -136,7 +136,7 @@ def test_the_quota_is_two_gib_unless_given_and_none_when_negative() -> None:
             "LeaseCheckpoint",
         ),
         ({"emulated_version": "3.8"}, None),
-        ({"leave_format": "x"}, 'unknown --leave-format "x" (known: kvorum, etcd)'),
+        ({"leave_format": "x"}, 'unknown --format-on-stop "x" (known: kvorum, etcd)'),
         ({"max_txn_ops": -1}, "--max-txn-ops must not be negative"),
         ({"backend_batch_interval_s": -0.5}, "--backend-batch-interval must not be negative"),
         ({"log_level": "loud"}, 'unrecognized level: "loud"'),

@@ -39,7 +39,7 @@ _VERSION_VARIABLE = "ETCD_VERSION"
 _HELP = ("h", "help")
 _VERSION = "version"
 _EMULATED = "emulated-version"
-_BESIDE_FILE = (_EMULATED, "leave-format")
+_BESIDE_FILE = (_EMULATED, "format-on-stop")
 """These apply beside a configuration file too, so that stock etcd and Kvorum can share a file."""
 _SECRET_WORDS = ("password", "token", "secret", "discovery-user")  # the last: `name:password`
 _NO_SECRET = "initial-cluster-token"
@@ -96,7 +96,7 @@ def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) ->
         raise Exit(EXIT_OK, stdout=version_text(_version(line, environ)))
     for name in line.ignored:
         hint = f"; did you mean --{CONFIG_FILE}?" if name == _CONFIG else ""
-        log.warn(f"--{name} is a flag of long ago and has no effect{hint}")
+        log.warn(f"--{name} is a legacy flag and is ignored{hint}")
     path = line.config_file or environ.get(CONFIG_FILE_VARIABLE, "")
     if path:
         return _from_file(path, line, environ, log)
@@ -137,11 +137,13 @@ def _from_file(path: str, line: CommandLine, environ: Mapping[str, str], log: Lo
         settings = read_config_file(path, _version(line, environ))
     except UrlsError as error:
         raise Exit(EXIT_ERROR, stderr=f"{error}\n") from None
+    in_file = {FLAGS[name].current_name for name in settings.given if name in FLAGS}
     beside = {
-        name: one
-        for name in _BESIDE_FILE
-        if name not in settings.given
-        and (one := line.given.get(name) or _variable(FLAGS[name], environ)).text
+        name: value
+        for name, flag in FLAGS.items()
+        if flag.current_name in _BESIDE_FILE
+        and flag.current_name not in in_file
+        and (value := line.given.get(name) or _variable(flag, environ)).text
     }
     config = assemble(settings.given | beside, from_file=True)
     log.info(

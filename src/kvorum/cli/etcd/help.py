@@ -28,17 +28,16 @@ Usage:
     Show this help.
 
   etcd --config-file FILE
-    Start a server by a YAML file. All other flags and variables are then ignored,
-    but for --emulated-version and --leave-format.
+    Start a server from a YAML configuration file. All other flags and environment variables
+    are then ignored, except --emulated-version and --format-on-stop.
 
   etcd gateway
-    Pass connections on to the members of a cluster.
+    Run a TCP proxy that forwards connections to the members of a cluster.
 
   etcd grpc-proxy
-    Answer clients of etcd with the help of a cluster.
+    Run a gRPC proxy that caches reads and coalesces watches and lease keep-alives.
 
-Each flag can be set by an environment variable too: --data-dir is ETCD_DATA_DIR.
-
+Every flag can also be set by an environment variable: --data-dir is ETCD_DATA_DIR.
 """
 
 _WIDTH = 100
@@ -49,9 +48,7 @@ def help_text() -> str:
     shown = [*SUPPORTED, *(flag for flag in REFUSED if flag.help)]
     parts = [_section(section, shown) for section in Section]
     later = ", ".join(f"--{flag.name}" for flag in REFUSED if not flag.help)
-    parts.append(
-        "Not supported by this version of Kvorum (taken with their default values only):\n"
-    )
+    parts.append("Not supported by this version of Kvorum (only the default value is accepted):\n")
     parts.append(_indented(later))
     return "\n" + "\n".join(filter(None, parts))
 

@@ -159,15 +159,15 @@ class EndpointRing:
     failure counts only for the endpoint that is in use: of a hundred requests that fail together,
     the first moves on and the others find that already done.
 
-    Requests take turns, unless `spread` is off: then they stay with the streams' endpoint. One that
+    Requests rotate, unless `round_robin` is off: then they use the streams' endpoint. One that
     failed is left out for `FAILED_S`, or until all others have failed too.
     """
 
     __slots__ = ("_failed_s", "_index", "_spread", "_turn", "endpoints")
 
-    def __init__(self, texts: Sequence[str], *, spread: bool = False) -> None:
+    def __init__(self, texts: Sequence[str], *, round_robin: bool = False) -> None:
         self.endpoints = _endpoints(texts)
-        self._spread = spread
+        self._spread = round_robin
         self._index = 0
         self._turn = -1
         self._failed_s: dict[Endpoint, float] = {}

@@ -81,8 +81,8 @@ class LeaseClaims:
         self._reaped_names: set[bytes] = set()
 
     @property
-    def is_over(self) -> bool:
-        return self.keep_alive is not None and self.keep_alive.is_over
+    def is_done(self) -> bool:
+        return self.keep_alive is not None and self.keep_alive.is_done
 
     def held_by_current_task(self, key: bytes) -> Claim | None:
         claim = self.current.get(key)
@@ -106,7 +106,7 @@ class LeaseClaims:
             LeaseNotFoundError: the lease had ended before.
             SessionExpiredError: it ended meanwhile, or the key was deleted.
         """
-        if self.is_over:
+        if self.is_done:
             raise ClientClosedError if self.registry.is_closed else LeaseNotFoundError
         claim = held or self.held_by_current_task(key_of(name, self.lease_id))
         if claim is not None:
@@ -147,7 +147,7 @@ class LeaseClaims:
     async def while_alive(self) -> AsyncIterator[None]:
         """Interrupt the block when the session ends; never leave it normally after that."""
         callbacks = set() if self.keep_alive is None else self.keep_alive.on_end
-        timeout = asyncio.timeout(0 if self.is_over else None)
+        timeout = asyncio.timeout(0 if self.is_done else None)
 
         def interrupt() -> None:
             timeout.reschedule(0)
@@ -159,7 +159,7 @@ class LeaseClaims:
                     yield
                 finally:
                     callbacks.discard(interrupt)
-        if self.is_over:
+        if self.is_done:
             raise ClientClosedError if self.registry.is_closed else SessionExpiredError
 
     async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
@@ -169,7 +169,7 @@ class LeaseClaims:
             try:
                 return await attempt()
             except UnavailableError:
-                if self.is_over:
+                if self.is_done:
                     return None
             await asyncio.sleep(backoff.next_delay_s())
 
@@ -194,7 +194,7 @@ class LeaseClaims:
 
         try:
             async with self.while_alive():
-                while not self.is_over:
+                while not self.is_done:
                     await self.retry(delete_or_wait)
         finally:
             self._reaped_names.discard(name)

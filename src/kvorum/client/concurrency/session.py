@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final, Self
 
+from kvorum.aliases import Alias
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.election import Election
 from kvorum.client.concurrency.mutex import Mutex
@@ -67,11 +68,13 @@ class Session:
         self._claims = self._client.claims.of_lease(response.ID)
         self._claims.keep_alive = self._kept = kept
 
-    async def wait_over(self) -> WireError:
+    async def wait_done(self) -> WireError:
         """Return the reason when the lease has ended, or cannot be kept alive any more."""
         if self._kept is None:
             return ClientClosedError()
-        return await self._kept.wait_over()
+        return await self._kept.wait_done()
+
+    wait_over = Alias("wait_done")
 
     async def close(self) -> None:
         """End the lease, and what hangs on it. If no member can be told, it ends by its time."""

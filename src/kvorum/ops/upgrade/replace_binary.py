@@ -41,7 +41,7 @@ DROP_IN: Final = "zz-kvorum-upgrade.conf"
 """systemd reads drop-ins in the order of their names, and the last one counts."""
 COMMAND_S_MAX: Final = 60.0
 
-OWN_FLAGS: Final = ("emulated-version", "leave-format")
+OWN_FLAGS: Final = ("emulated-version", "format-on-stop", "leave-format")
 """Kvorum's flags that mean nothing once stock etcd runs."""
 
 _BY_HAND: Final = "leave --here away, and exchange it by hand or by --with"

@@ -59,7 +59,7 @@ class OwnDatabase:
 
     def _wants(self, reason: DefragReason) -> bool:
         if reason is DefragReason.FULL:
-            return self._options.kvorum_nospace_cure
+            return self._options.kvorum_nospace_auto_recovery
         if self._options.defrag_schedule is None:
             return False
         sizes = self.state().sizes

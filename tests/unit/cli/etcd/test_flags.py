@@ -196,9 +196,9 @@ def test_flags_of_long_ago_are_taken_and_told_to_do_nothing() -> None:
     given = ("-v", "--config=etcd.yml", "--cluster-active-size=3")
     assert config(*given) == config()
     assert [event.message for event in logged(*given)] == [
-        "--v is a flag of long ago and has no effect",
-        "--config is a flag of long ago and has no effect; did you mean --config-file?",
-        "--cluster-active-size is a flag of long ago and has no effect",
+        "--v is a legacy flag and is ignored",
+        "--config is a legacy flag and is ignored; did you mean --config-file?",
+        "--cluster-active-size is a legacy flag and is ignored",
     ]
 
 

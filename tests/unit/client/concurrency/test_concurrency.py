@@ -89,7 +89,7 @@ async def test_a_lock_is_lost_with_its_session(member: Server) -> None:
             await holder.close()
             with pytest.raises(SessionExpiredError):
                 await waiting
-            await waiter.wait_over()
+            await waiter.wait_done()
         assert await keys_of(client, b"lost/") == []
 
 

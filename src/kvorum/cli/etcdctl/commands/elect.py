@@ -67,6 +67,6 @@ async def _lead(
     opened: ClientSession,
 ) -> None:
     session.display.get(await session.client.kv.get(election.key, timeout_s=None))
-    if await unless_interrupted(interrupted, opened.wait_over()) is not None:
+    if await unless_interrupted(interrupted, opened.wait_done()) is not None:
         raise CommandError(Exit.ERROR, "elect: session expired")
     await election.resign()

@@ -75,7 +75,7 @@ async def _hold(
     if not response.kvs:
         raise CommandError(Exit.ERROR, "lock lost on init")
     session.display.get(response)
-    if await unless_interrupted(interrupted, opened.wait_over()) is not None:
+    if await unless_interrupted(interrupted, opened.wait_done()) is not None:
         raise CommandError(Exit.ERROR, "session expired")
     await mutex.release()
 

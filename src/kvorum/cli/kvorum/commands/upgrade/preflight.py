@@ -34,6 +34,7 @@ CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
 
 _CONFIG_FILE: Final = "config-file"
 _KVORUM_ONLY: Final = {
+    "frontend-workers",
     "front-processes",
     *(name for name, flag in FLAGS.items() if flag.section is Section.KVORUM),
 } - set(OWN_FLAGS)
