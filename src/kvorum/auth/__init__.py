@@ -1,6 +1,6 @@
-"""Users and roles: kept as stock etcd keeps them, and what they permit.
+"""Authentication and RBAC: users, roles, permissions and tokens, stored as in stock etcd.
 
-`AuthStore` holds those of a member, and `Guard` decides by them.
+`AuthStore` holds the users and roles, and `Guard` checks requests against them.
 """
 
 from kvorum.auth.authorizer import NOBODY, AuthInfo, Guard

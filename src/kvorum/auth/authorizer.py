@@ -1,9 +1,9 @@
-"""RBAC decisions. While authentication is disabled, everything is permitted.
+"""The auth check: RBAC decisions. While authentication is disabled, everything is permitted.
 
 The `check_*` methods serve the authorization gate, which always applies the strictest rules.
-`check_entry` repeats the check when an entry is applied, from replicated state alone, so that all
-members decide alike. Below cluster version 3.6 it follows stock 3.4 and 3.5, which look neither
-into nested transactions nor at what a put in a transaction reads or attaches.
+`check_entry` repeats the check at apply, from replicated state alone, so that all members decide
+alike. Below cluster version 3.6 it follows stock 3.4 and 3.5, which check neither nested
+transactions nor what a put in a transaction reads or attaches.
 
 Source: responses of stock 3.4.23, 3.5.1 and 3.6.16, and what they apply of each other's entries.
 """
@@ -37,11 +37,11 @@ from kvorum.proto.txns import txn_parts
 
 
 class AuthInfo(NamedTuple):
-    """The identity in a log entry's header."""
+    """The identity in a Raft entry's header."""
 
     user: bytes
     revision: int
-    """The auth revision at which the user was identified; 0: there is no user."""
+    """The auth revision at which the user was authenticated; 0 if anonymous."""
 
 
 NOBODY: Final = AuthInfo(b"", 0)
@@ -79,17 +79,17 @@ class LeaseKeys(Protocol):
 
 @final
 class Guard:
-    """Decides who may do what.
+    """Checks requests against users' permissions.
 
-    A denial is UserEmptyError (there is no user), AuthOldRevisionError (users or roles have changed
-    since the user was identified), UserNotFoundError or PermissionDeniedError.
+    A denial is UserEmptyError (anonymous), AuthOldRevisionError (users or roles have changed since
+    authentication), UserNotFoundError or PermissionDeniedError.
 
     Args:
         store: the users and roles.
         leases: the keys of each lease.
-        is_strict: whether the cluster version applies entries by the rules of 3.6.
-        checks_leases: whether it checks the keys of a lease, which 3.2 does not.
-        has_newer_texts: word errors as 3.6 does. No decision depends on it.
+        is_strict: returns whether the cluster version applies entries by the rules of 3.6.
+        checks_leases: returns whether it checks the keys of a lease, which 3.2 does not.
+        has_newer_texts: use the error texts of 3.6. No decision depends on it.
     """
 
     def __init__(
@@ -114,7 +114,7 @@ class Guard:
             **dict.fromkeys(_ADMIN, lambda who, _: self.check_admin(who)),
         }
 
-    # Log entries.
+    # Raft entries.
 
     def check_entry(self, who: AuthInfo, request: Any) -> None:
         """Check a committed request as every member of the cluster does."""

@@ -1,7 +1,7 @@
-"""JSON Web Tokens: they carry the user and are signed, so no member keeps them.
+"""JWT auth tokens: signed and stateless, so no member stores them.
 
-A token also carries the revision of users and roles. After any change there the old tokens are
-refused, and clients log in again.
+A token carries the user and the auth revision. Any user or role change makes older tokens stale,
+and clients log in again.
 
 Source: `--auth-token=jwt,…` of stock 3.5.1 and 3.6.16.
 """
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 TTL_NS: Final = 300 * 10**9
 VERIFIED_MAX: Final = 10_000
-"""Tokens whose signature need not be checked again. A check takes 30 to 300 µs."""
+"""The size of the cache of verified tokens. A signature check takes 30 to 300 µs."""
 _NS_PER_S: Final = 10**9
 
 METHODS: Final = {
@@ -33,21 +33,21 @@ METHODS: Final = {
     "ES512": "secp521r1",
     "EdDSA": "Ed25519",
 }
-"""What kind of key each `sign-method` takes."""
+"""The key type of each `sign-method`."""
 
 _FORM: Final = "--auth-token=jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m"
 
 
 @final
 class SignedTokens:
-    """Makes and checks JSON Web Tokens, which no member keeps.
+    """Signs and verifies JWTs.
 
     Args:
-        method: of `METHODS`.
-        sign_key: None: this member checks tokens and makes none.
-        verify_key: a public key, or the secret.
-        ttl_ns: how long a new token is good.
-        unix_ms: the wall time.
+        method: one of `METHODS`.
+        sign_key: None on a verify-only member.
+        verify_key: the public key, or the HMAC secret.
+        ttl_ns: the lifetime of a new token.
+        unix_ms: the wall clock.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class SignedTokens:
     ) -> None:
         import jwt  # noqa: PLC0415 - few members sign tokens, and it takes 60 ms
 
-        # It would be written among the lines of the log, at each login.
+        # It would end up in the server log at each login.
         warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
         self._jwt = jwt
         self._method = method
@@ -66,10 +66,10 @@ class SignedTokens:
         self._verified: dict[bytes, tuple[AuthInfo, float]] = {}
 
     def make(self, user: bytes, revision: int) -> bytes:
-        """A new token. Takes a millisecond with an RSA key.
+        """Sign a new token. Takes a millisecond with an RSA key.
 
         Raises:
-            StatusError: this member has no key to sign with.
+            StatusError: this member has no signing key.
         """
         if self._sign_key is None:
             raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
@@ -78,7 +78,7 @@ class SignedTokens:
         return self._jwt.encode(claims, self._sign_key, self._method).encode()
 
     def info(self, token: bytes) -> AuthInfo | None:
-        """Who asks with this token; None: it is not signed with our key, or is out of date."""
+        """Return the token's identity, or None if it is invalid or expired."""
         found = self._verified.pop(token, None) or self._verify(token)
         if found is None or found[1] <= self._unix_ms() / 1000:
             return None
@@ -100,14 +100,14 @@ class SignedTokens:
 
 
 def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens:
-    """Read the keys that `--auth-token` names.
+    """Load the keys that `--auth-token` names.
 
     Args:
-        options: what follows `jwt,`.
-        unix_ms: the wall time.
+        options: the text after `jwt,`.
+        unix_ms: the wall clock.
 
     Raises:
-        ConfigError: something is missing, or does not fit together.
+        ConfigError: an option is missing or inconsistent.
     """
     given = _split(options)
     method = given.get("sign-method", "")
@@ -196,7 +196,7 @@ def _public_key(pem: bytes, path: str, kind: str) -> Any:
 
 
 def _checked(key: PrivateKeyTypes | PublicKeyTypes, path: str, kind: str) -> Any:
-    """The key, if the method can use it."""
+    """Return the key if its type matches the signing method."""
     curve = getattr(key, "curve", None)
     name = type(key).__name__ if curve is None else curve.name
     if not name.startswith(kind):

@@ -1,4 +1,4 @@
-"""Passwords are kept as bcrypt hashes, in the form that Go's bcrypt writes."""
+"""bcrypt password hashes, in the form that Go's bcrypt writes."""
 
 from __future__ import annotations
 
@@ -11,40 +11,40 @@ from typing import Final, final
 import bcrypt
 
 PASSWORD_BYTES_MAX: Final = 72
-"""What bcrypt looks at; it does not see a longer password's rest."""
+"""bcrypt ignores any further bytes."""
 
 COST: Final = 10
 """Source: default of --bcrypt-cost."""
 
 REMEMBERED_MAX: Final = 10_000
-"""Users whose last good password is remembered."""
+"""The size of the cache of verified passwords."""
 
 
 def hash_password(password: bytes, cost: int = COST) -> bytes:
-    """A new hash of `password`. It takes 50 ms and more, which is what it is for."""
+    """Hash a password with a new salt. Deliberately slow: 50 ms or more."""
     return bcrypt.hashpw(password[:PASSWORD_BYTES_MAX], bcrypt.gensalt(cost, b"2a"))
 
 
 def is_password(password: bytes, hashed: bytes) -> bool:
-    """Whether `hashed` was made of `password`. Takes as long as `hash_password` did."""
+    """Verify a password against its hash. As slow as `hash_password`."""
     try:
         return bcrypt.checkpw(password[:PASSWORD_BYTES_MAX], hashed)
-    except ValueError:  # it is no hash: nothing matches it
+    except ValueError:  # not a bcrypt hash: nothing matches it
         return False
 
 
 @cache
 def hash_of_nobody(cost: int) -> bytes:
-    """What a password for an unknown user is compared with: time does not tell who exists."""
+    """Return the dummy hash for unknown users, so that timing does not reveal who exists."""
     return hash_password(secrets.token_bytes(16), cost)
 
 
 @final
 class KnownPasswords:
-    """Passwords that have been found right, so that a thousand logins of one user cost one look.
+    """A cache of verified passwords, so that a thousand logins of one user cost one bcrypt.
 
-    Remembered is a digest under a key that only this process has. A wrong password always pays the
-    full price, so guessing gets no cheaper.
+    It stores digests under a per-process key. A wrong password always pays for bcrypt, so guessing
+    gets no cheaper.
     """
 
     def __init__(self) -> None:

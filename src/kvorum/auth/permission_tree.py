@@ -1,14 +1,13 @@
-"""What stock members answer where permissions or requests make no sense.
+"""Reproduces stock's RBAC decisions for inverted ranges.
 
-No key is in a range that ends before it begins. But a transaction with one in it is refused, or its
-other operations are done, and all members have to decide that alike. Stock members look permissions
-up in a red-black tree of intervals. What they pass over on the way is right for ranges that make
-sense. For the others it depends on the form of the tree, and so do all answers when a permission
-makes no sense itself (3.5 and older take such). So we make the same tree: sorted by where
-permissions begin, filled in their order.
+A range that ends before it starts has no keys, but all members must agree whether a transaction
+with one is denied. Stock looks permissions up in a red-black interval tree whose pruning is only
+correct for valid ranges. For inverted requests the result depends on the tree's shape, as does
+every result once a permission is itself inverted (3.5 and older accept those). So this builds the
+same tree: ordered by start, filled in permission order.
 
-Source: 60,000 answers of stock 3.4.23, 3.5.1 and 3.6.16 to random permissions and requests; for the
-tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14.
+Source: 60,000 responses of stock 3.4.23, 3.5.1 and 3.6.16 to random permissions and requests; for
+the tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from typing import TypeAlias, final
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
 Place: TypeAlias = tuple[bool, bytes]
-"""A key among others; the empty one is behind all."""
+"""A comparable key. The empty key sorts last."""
 
 
 class _Node:
-    """One permission, and those below it: what begins before it, and the rest."""
+    """One permission interval, with its left and right subtrees."""
 
     __slots__ = ("begin", "below", "end", "is_red", "parent")
 
@@ -37,13 +36,13 @@ class _Node:
         return begin < self.end and not (begin < self.begin and end <= self.begin)
 
     def end_max(self) -> Place:
-        """Where the last one of these ends."""
+        """Return the highest interval end in this subtree."""
         return max([self.end, *(node.end_max() for node in self.below if node is not None)])
 
 
 @final
 class PermissionTree:
-    """Made of intervals in the order of the user's roles, and in that of each role."""
+    """An interval tree, filled in the order of the user's roles and of their permissions."""
 
     def __init__(self, intervals: Iterable[tuple[bytes, bytes]]) -> None:
         self._root: _Node | None = None
@@ -51,7 +50,7 @@ class PermissionTree:
             self._add(_place(begin), _place(end))
 
     def permits(self, key: bytes, range_end: bytes) -> bool:
-        """Whether a key may be used, or a range of the API."""
+        """Return whether a key or range is permitted."""
         if not range_end:
             return self._has(_place(key), _place(key + b"\0"))
         begin, end = _place(key), _place(b"" if range_end == EVERYTHING_AFTER else range_end)
@@ -66,7 +65,7 @@ class PermissionTree:
         return reached is not None and reached >= end
 
     def _has(self, begin: Place, end: Place) -> bool:
-        """Whether a key is in one of them: one way down is tried."""
+        """Return whether an interval contains the key, following a single path."""
         node = self._root
         while node is not None and not node.meets(begin, end):
             before, behind = node.below
@@ -74,7 +73,7 @@ class PermissionTree:
         return node is not None
 
     def _met(self, begin: Place, end: Place) -> Iterator[_Node]:
-        """Those that have to do with a range, in their order."""
+        """Yield the intervals that intersect a range, in order."""
         waiting: list[tuple[_Node | None, bool]] = [(self._root, False)]
         while waiting:
             node, is_next = waiting.pop()
@@ -101,7 +100,7 @@ class PermissionTree:
         self._balance(added)
 
     def _balance(self, node: _Node) -> None:
-        """No red node has a red parent, and all ways down have as many black ones."""
+        """Restore the red-black invariants after an insert."""
         while (parent := node.parent) is not None and parent.is_red:
             top = parent.parent
             assert top is not None  # the root is black
@@ -121,7 +120,7 @@ class PermissionTree:
         self._root.is_red = False
 
     def _turn(self, node: _Node, side: int) -> None:
-        """Let `node` go down to `side`; the one below it on the other side takes its place."""
+        """Rotate `node` down to `side`."""
         parent, rises = node.parent, node.below[1 - side]
         assert rises is not None
         moves = node.below[1 - side] = rises.below[side]

@@ -1,12 +1,11 @@
-"""What one user may do with keys: the permissions of all roles together.
+"""A user's key permissions: the union of all roles.
 
-Two permissions for ranges that meet permit the range over both, as in stock.
+As in stock, two adjacent ranges permit a request that spans both.
 
-Members judge each write for themselves, so they have to agree also on requests that make no sense:
-one member that refuses a transaction for a range without keys in it would have other keys than the
-rest. For these, `permission_tree` has the answer.
+Every member checks each write itself, so they must also agree on inverted ranges: a member that
+alone denied such a transaction would diverge. `permission_tree` decides those.
 
-Source: answers of stock 3.5.1 and 3.6.16 to random permissions and requests.
+Source: responses of stock 3.5.1 and 3.6.16 to random permissions and requests.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ _WRITES: Final = (Permission.WRITE, Permission.READWRITE)
 
 @final
 class Rights:
-    """Made once for a user, and used until users or roles change."""
+    """One user's permissions, cached until users or roles change."""
 
     __slots__ = ("is_root", "reads", "writes")
 
     def __init__(self, permissions: Iterable[Permission], *, is_root: bool) -> None:
         self.is_root = is_root
-        """May do everything."""
+        """The user has the root role."""
         given = list(permissions)
         self.reads = Permitted(one for one in given if one.permType in _READS)
         self.writes = Permitted(one for one in given if one.permType in _WRITES)
@@ -39,7 +38,7 @@ class Rights:
 
 @final
 class Permitted:
-    """What may be read, or written."""
+    """The key ranges that a user may read, or write."""
 
     __slots__ = ("_given", "_is_sound", "_keys", "_tree")
 
@@ -51,10 +50,10 @@ class Permitted:
             for permission in self._given:
                 self._keys.add(*interval(permission.key, permission.range_end))
         self._tree: PermissionTree | None = None
-        """Made when it is needed: for permissions and requests that make no sense."""
+        """Built on demand, for inverted permissions and requests."""
 
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Whether a key may be used, or a range of the API."""
+        """Return whether a key or range is permitted."""
         if self._is_sound and (not range_end or range_end > key or range_end == EVERYTHING_AFTER):
             return self._keys.covers(*interval(key, range_end))
         if self._tree is None:
@@ -62,12 +61,12 @@ class Permitted:
         return self._tree.permits(key, range_end)
 
     def covers_between(self, first: bytes, last: bytes) -> bool:
-        """Whether two keys and all between them are sure to be covered, each by itself."""
+        """Return True only if every key in `[first, last]` is permitted."""
         return self._is_sound and self._keys.covers(first, last + b"\0")
 
 
 def _stock_interval(permission: Permission) -> tuple[bytes, bytes]:
-    """As stock members keep it, whether it makes sense or not; an empty end is none."""
+    """Return the interval as stock stores it, valid or not. An empty end is unbounded."""
     key, end = permission.key, permission.range_end
     if not end:
         return key, key + b"\0"
@@ -75,15 +74,15 @@ def _stock_interval(permission: Permission) -> tuple[bytes, bytes]:
 
 
 def is_range(permission: Permission) -> bool:
-    """Whether a permission is for a key, or for a range that has keys."""
+    """Return whether a permission is for a single key or a non-empty range."""
     key, end = permission.key, permission.range_end
     return bool(key) and (end in {b"", EVERYTHING_AFTER} or key < end)
 
 
 def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
-    """A key and a `range_end` of the API as a half-open interval; None: it has no end.
+    """Convert `key` and `range_end` to a half-open interval; None is unbounded.
 
-    Who may use a key may ask for a range that begins there and has none.
+    An empty range needs permission for its start key.
     """
     if range_end == EVERYTHING_AFTER:
         return key, None

@@ -1,11 +1,10 @@
-"""Simple tokens: random letters, which every member keeps with the user they stand for.
+"""Simple auth tokens: random strings that every member maps to a user.
 
-The log hands a new token to all members, so that it is good at each. A member forgets it when it
-was not used there for `--auth-token-ttl`, when it restarts, and when the user's password changes.
+A new token is replicated through Raft, so it is valid on every member. A member drops it after
+`--auth-token-ttl` without local use, at a restart, and when the user's password changes.
 
-A token is 16 letters, a dot, and the index of the entry that brought it (from 3.6 on, of the entry
-before). The letters alone are the secret, and are all that is looked at: members of both kinds know
-each other's tokens.
+A token is 16 letters, a dot, and the index of its Raft entry (since 3.6, of the entry before). Only
+the letters are secret and compared, so members of both forms accept each other's tokens.
 
 Source: tokens of stock 3.4.23, 3.5.1 and 3.6.16.
 """
@@ -20,33 +19,31 @@ from typing import Final, final
 
 LETTERS: Final = 16
 TOKENS_MAX: Final = 100_000
-"""At the limit the one that was not used for longest is forgotten; its client logs in again."""
+"""Beyond this the least recently used token is evicted, and its client logs in again."""
 
 
 @final
 class SimpleTokens:
-    """Simple tokens, and the user that each stands for.
-
-    A token's secret part is its key here; `repr` shows none.
+    """Maps simple tokens to users. Its `repr` shows no token.
 
     Args:
-        ttl_s: how long an unused token is good.
-        clock: monotonic, in seconds.
+        ttl_s: the idle timeout of a token.
+        clock: a monotonic clock, in seconds.
     """
 
     def __init__(self, ttl_s: float, clock: Callable[[], float]) -> None:
         self._ttl_s = ttl_s
         self._clock = clock
         self._users: OrderedDict[bytes, tuple[bytes, float]] = OrderedDict()
-        """User and end of each, by its letters. Used ones move to the end: the ends ascend."""
+        """The user and expiry of each token, in LRU order, which is also expiry order."""
 
     def __len__(self) -> int:
         return len(self._users)
 
     def add(self, letters: bytes, user: bytes) -> None:
-        """A new token, as the log has it.
+        """Register a token from a Raft entry.
 
-        Members that sign their tokens put a login without letters there: nobody may come by those.
+        Members that use JWTs propose logins with an empty token, which must not authenticate.
         """
         if len(letters) != LETTERS:
             return
@@ -57,7 +54,7 @@ class SimpleTokens:
             self._users.popitem(last=False)
 
     def user(self, token: bytes) -> bytes | None:
-        """Whose token it is; its time begins anew. None: nobody's, or nobody's any more."""
+        """Return the token's user and renew it, or None if it is unknown or expired."""
         letters = token.partition(b".")[0]
         found = self._users.get(letters)
         if found is None:
@@ -71,7 +68,7 @@ class SimpleTokens:
         return found[0]
 
     def forget(self, user: bytes | None) -> None:
-        """End the tokens of a user; None: those of all."""
+        """Invalidate a user's tokens, or with None everyone's."""
         if user is None:
             self._users.clear()
             return
@@ -88,12 +85,12 @@ class SimpleTokens:
 
 
 def new_letters() -> bytes:
-    """The secret part of a new token: 91 bits."""
+    """Generate the secret part of a token: 91 bits."""
     return "".join(secrets.choice(string.ascii_letters) for _ in range(LETTERS)).encode()
 
 
 def index_of(token: bytes) -> int | None:
-    """The index that a simple token names; None: it has another form."""
+    """Return the Raft index in a simple token, or None if it is malformed."""
     letters, _, index = token.partition(b".")
     if len(letters) != LETTERS or not index.isdigit() or len(index) > 20:
         return None

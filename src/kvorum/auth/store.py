@@ -1,12 +1,10 @@
-"""The users and roles of a cluster, as its log has made them.
+"""The auth store: a cluster's users and roles.
 
-Place: the server applies the log's requests here, on every member. Rows are written to the byte as
-stock members write them, for a member's database may become a stock member's, and the other way
-round. All is read from the rows: changes are rare, and nothing else asks.
+Every member applies the Raft log's auth requests here. Rows are byte for byte those of stock,
+because snapshots move between both kinds of members. Everything is read from the backend, as
+changes are rare. `kvorum.auth.authorizer` makes the access decisions.
 
-What they permit is the matter of `kvorum.auth.authorizer`.
-
-Source: answers, log entries and rows of stock 3.4.23, 3.5.1 and 3.6.
+Source: responses, Raft entries and rows of stock 3.4.23, 3.5.1 and 3.6.
 """
 
 from __future__ import annotations
@@ -68,13 +66,13 @@ if TYPE_CHECKING:
 _Row = TypeVar("_Row", User, Role)
 
 ROOT: Final = b"root"
-"""Name of the user that authentication needs, and of the role that may do everything."""
+"""The name of the superuser and of its role."""
 
 RIGHTS_MAX: Final = 10_000
-"""Users whose rights are kept ready; a name that is no user's takes a place, too."""
+"""The size of the permission cache. Unknown user names count too."""
 
 OPEN_END: Final = b"\0"
-"""As the end of a range: it has none."""
+"""The `range_end` of an unbounded range."""
 
 _ENABLED: Final = b"\x01"
 _DISABLED: Final = b"\x00"
@@ -83,14 +81,14 @@ _BASE64: Final = re.compile(rb"([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9
 
 
 def _nothing(_: bytes | None) -> None:
-    """Nobody has a token."""
+    """Do nothing."""
 
 
 @final
 class AuthStore:
-    """The users and roles of a cluster.
+    """A cluster's users and roles.
 
-    The methods that change something raise a `WireError` or do all of it.
+    Every change is atomic: it either raises a `WireError` or is applied completely.
     """
 
     def __init__(
@@ -101,42 +99,42 @@ class AuthStore:
         bcrypt_cost: int = COST,
         logged_out: Callable[[bytes | None], None] = _nothing,
     ) -> None:
-        """Read the revision back from `backend`.
+        """Load the auth revision from `backend`.
 
         Args:
-            backend: where rows are kept.
-            has_newer_rules: show the root role with a permission for all keys, as 3.6 does.
-            bcrypt_cost: of passwords that stand in the log as they are.
-            logged_out: called when the tokens of a user are good no more; None: those of all.
+            backend: stores the rows.
+            has_newer_rules: report the root role with a permission for all keys, as 3.6 does.
+            bcrypt_cost: for passwords that arrive unhashed in a Raft entry.
+            logged_out: called when a user's tokens become invalid; with None, everyone's.
 
         Raises:
-            DecodeError: the revision is none.
+            DecodeError: the stored revision is malformed.
         """
         self._has_newer_rules = has_newer_rules
         self._bcrypt_cost = bcrypt_cost
         self._logged_out = logged_out
         self._rights: dict[bytes, Rights | None] = {}
         self._good_since: dict[bytes, int] = {}
-        """From which revision on tokens of a user are good; of others, see `_all_good_since`."""
+        """The oldest valid token revision, by user. `_all_good_since` covers the others."""
         self.revision = 0
-        """Counts the changes; the first one is that there is a store."""
+        """The auth revision: 1 for a new store, incremented by each change."""
         self.reload(backend)
         self._all_good_since = self.revision
 
     def reload(self, backend: Backend) -> None:
-        """Go on with the rows of `backend` (a leader's snapshot came). Raises as `__init__`."""
+        """Reload from `backend`, after a leader's snapshot."""
         self._backend = backend
         self._rights.clear()
         self.enabled = backend.get(AUTH, AUTH_ENABLED) == _ENABLED
-        """Whether permissions are checked."""
+        """Whether authentication is enabled."""
         known, stored = self.revision, backend.get(AUTH, AUTH_REVISION)
         self.revision = 0 if stored is None else decode_u64(stored)
         if stored is None:
             self._changed()
         if known and self.revision != known:
-            self._log_out(None)  # whose password has changed meanwhile is not told
+            self._log_out(None)  # any password may have changed
 
-    # What there is.
+    # Reads.
 
     def user_names(self) -> list[bytes]:
         return self._names(AUTH_USERS)
@@ -145,28 +143,28 @@ class AuthStore:
         return self._names(AUTH_ROLES)
 
     def user(self, name: bytes) -> User:
-        """Raises UserNotFoundError."""
+        """Return a user. Raises UserNotFoundError."""
         row = self._backend.get(AUTH_USERS, name)
         if row is None:
             raise UserNotFoundError
         return _parsed(User, row)
 
     def role(self, name: bytes) -> Role:
-        """Raises RoleNotFoundError."""
+        """Return a role. Raises RoleNotFoundError."""
         row = self._backend.get(AUTH_ROLES, name)
         if row is None:
             raise RoleNotFoundError
         return _parsed(Role, row)
 
     def permissions(self, role_name: bytes) -> list[Permission]:
-        """What a role may do, as clients are told. Raises RoleNotFoundError."""
+        """Return a role's permissions as RoleGet reports them. Raises RoleNotFoundError."""
         role = self.role(role_name)
         if role_name == ROOT and self._has_newer_rules:
             return [Permission(permType=Permission.READWRITE, range_end=OPEN_END)]
         return list(role.keyPermission)
 
     def rights(self, user_name: bytes) -> Rights | None:
-        """What a user may do; None: there is no such user."""
+        """Return a user's permissions, or None if the user does not exist."""
         if user_name not in self._rights:
             if len(self._rights) >= RIGHTS_MAX:
                 self._rights.clear()
@@ -174,7 +172,7 @@ class AuthStore:
         return self._rights[user_name]
 
     def is_logged_out(self, user_name: bytes, revision: int) -> bool:
-        """Whether a token of this revision was ended, by another password or the user's end."""
+        """Return whether a password change or deletion has invalidated tokens of `revision`."""
         return revision < self._good_since.get(user_name, self._all_good_since)
 
     def has_role(self, user_name: bytes, role_name: bytes) -> bool:
@@ -191,7 +189,7 @@ class AuthStore:
         permissions = [permission for role in roles for permission in role.keyPermission]
         return Rights(permissions, is_root=ROOT in names)
 
-    # Users, changed by the log's requests.
+    # User changes.
 
     def user_add(self, request: AuthUserAddRequest) -> None:
         if not request.name:
@@ -238,7 +236,7 @@ class AuthStore:
         self._put_user(user)
         self._changed()
 
-    # Roles, changed by the log's requests.
+    # Role changes.
 
     def role_add(self, request: AuthRoleAddRequest) -> None:
         if not request.name:
@@ -266,8 +264,8 @@ class AuthStore:
         granted = request.perm
         role = self.role(request.name)
         permissions = list(role.keyPermission)
-        # Stock looks at the first permission that is not below the key, and at no other: of two
-        # ranges that begin alike, the second one is granted again instead of changed.
+        # Stock checks only the first permission at or after the key. So the second of two ranges
+        # with the same start is added again instead of updated.
         found = next((one for one in permissions if one.key >= granted.key), None)
         if found is not None and _is_same_range(found, granted.key, granted.range_end):
             found.permType = granted.permType
@@ -295,10 +293,10 @@ class AuthStore:
     # Authentication.
 
     def enable(self, _: object) -> None:
-        """Check permissions from now on. To enable it again changes nothing.
+        """Enable authentication. Idempotent.
 
         Raises:
-            RootUserNotExistError, RootRoleNotGrantedError: nobody could disable it again.
+            RootUserNotExistError, RootRoleNotGrantedError: no user could disable it again.
         """
         if self.enabled:
             return
@@ -312,7 +310,7 @@ class AuthStore:
         self.enabled = True
 
     def disable(self, _: object) -> None:
-        """Let everybody do everything. To disable it again changes nothing."""
+        """Disable authentication. Idempotent."""
         if not self.enabled:
             return
         self._backend.put(AUTH, AUTH_ENABLED, _DISABLED)
@@ -321,7 +319,7 @@ class AuthStore:
         self._log_out(None)
 
     def _log_out(self, user_name: bytes | None) -> None:
-        """End the tokens of a user; None: those of all."""
+        """Invalidate a user's tokens, or with None everyone's."""
         if user_name is None or len(self._good_since) >= RIGHTS_MAX:
             self._good_since.clear()
             self._all_good_since = self.revision
@@ -349,12 +347,12 @@ class AuthStore:
 def _password(
     request: AuthUserAddRequest | AuthUserChangePasswordRequest, user: User, cost: int
 ) -> bytes:
-    """The hash that a request gives `user`; a user without a password gets none."""
+    """Return the password hash that a request sets; empty for a no-password user."""
     if user.options.no_password:
         return b""
     if request.password and not request.hashedPassword:
-        # Members of 3.4 write it into the log, and each hashes it for itself, with another salt.
-        # Ours holds everything else up meanwhile: such clusters are few, and new users rare.
+        # 3.4 members propose the plaintext, and each member hashes it with its own salt. This
+        # blocks the event loop, but such clusters and new users are both rare.
         return hash_password(request.password, cost)
     text = request.hashedPassword.translate(None, b"\r\n")
     if _BASE64.fullmatch(text) is None:
@@ -369,7 +367,7 @@ def _is_same_range(permission: Permission, key: bytes, range_end: bytes) -> bool
 
 
 def _parsed(kind: type[_Row], row: bytes) -> _Row:
-    """Raises CorruptionError."""
+    """Parse a row. Raises CorruptionError."""
     try:
         return kind.FromString(row)
     except ProtobufDecodeError:

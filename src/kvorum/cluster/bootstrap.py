@@ -1,8 +1,7 @@
-"""What a new cluster starts with: ids from `--initial-cluster`, and the first log entries.
+"""Cluster bootstrap: the IDs and first Raft entries, derived from `--initial-cluster`.
 
-Every founding member writes the same entries on its own, without talking to the others: one
-configuration change per member, in order of ids, all in term 1 and committed. Elections start at
-term 2.
+Every initial member writes the same entries independently: one configuration change per member,
+ordered by ID, in term 1 and committed. Elections start at term 2.
 
 Source: docs/facts/disk.md, "Founding entries".
 """
@@ -23,17 +22,17 @@ BOOTSTRAP_TERM = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bootstrap:
-    """A cluster before its first start."""
+    """A new cluster before its first start."""
 
     cluster_id: int
     members: tuple[Member, ...]
-    """By id. Client URLs are not known yet."""
+    """Ordered by ID. Client URLs are not known yet."""
 
     def member_named(self, name: str) -> Member:
-        """The member that `--name` says we are.
+        """Return the initial member called `name`.
 
         Raises:
-            ConfigError: no founding member has this name.
+            ConfigError: there is none.
         """
         for member in self.members:
             if member.name == name:
@@ -43,7 +42,7 @@ class Bootstrap:
         )
 
     def entries(self) -> list[Entry]:
-        """The first entries of the log, from index 1."""
+        """Return the bootstrap entries, from index 1."""
         return [
             Entry(
                 type=EntryType.CONF_CHANGE,
@@ -55,27 +54,27 @@ class Bootstrap:
         ]
 
     def hard_state(self) -> HardState:
-        """Term 1, nobody voted for, and all of `entries()` committed."""
+        """Return the initial HardState: term 1, no vote, all of `entries()` committed."""
         return HardState(term=BOOTSTRAP_TERM, vote=0, commit=len(self.members))
 
 
 class Joining(Bootstrap):
-    """A cluster that exists already: everything else of it comes from its leader."""
+    """An existing cluster that is being joined. Its state comes from the leader."""
 
     def entries(self) -> list[Entry]:
-        """Nothing: the log begins with what the leader sends."""
+        """Return no entries: the leader sends the Raft log."""
         return []
 
     def hard_state(self) -> HardState:
-        """As nothing has happened yet."""
+        """Return the empty HardState."""
         return HardState()
 
 
 def bootstrap(initial_cluster: Mapping[str, Iterable[str]], token: str) -> Bootstrap:
-    """Derive ids and members from the parsed `--initial-cluster` and its token.
+    """Derive the IDs and members from the parsed `--initial-cluster` and its token.
 
     Raises:
-        ConfigError: two members share a peer URL list, or there is no member.
+        ConfigError: two members have the same peer URLs, or there is no member.
     """
     members = [
         Member(id=bootstrap_member_id(urls, token), peer_urls=tuple(urls), name=name)

@@ -1,7 +1,7 @@
-"""Member, cluster and request ids, computed as every etcd member computes them.
+"""Member, cluster and request IDs.
 
-Members that start from the same `--initial-cluster` must agree on all ids without having talked
-to each other, so the formulas are part of the peer protocol.
+Members that start from the same `--initial-cluster` must compute the same IDs independently, so the
+formulas are part of the peer protocol.
 
 Source: docs/facts/peer.md, "Ids".
 """
@@ -21,46 +21,46 @@ def _first_8_bytes(data: bytes) -> int:
 
 
 def bootstrap_member_id(peer_urls: Iterable[str], token: str) -> int:
-    """Id of a member that is named in `--initial-cluster`.
+    """Compute the ID of a member in `--initial-cluster`.
 
     Args:
-        peer_urls: as given by the user (hosts are not resolved); any order.
+        peer_urls: as the user wrote them (hosts unresolved), in any order.
         token: `--initial-cluster-token`.
     """
     return _first_8_bytes(("".join(sorted(peer_urls)) + token).encode())
 
 
 def added_member_id(peer_urls: Iterable[str], unix_s: int) -> int:
-    """Id of a member that joins by `member add` at `unix_s` (seconds since 1970)."""
+    """Compute the ID of a member that is added at Unix time `unix_s`."""
     return _first_8_bytes(("".join(sorted(peer_urls)) + str(unix_s)).encode())
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """Id of the cluster that starts with these members. It never changes afterwards."""
+    """Compute the cluster ID from its initial members. It never changes."""
     return _first_8_bytes(b"".join(n.to_bytes(8, "big") for n in sorted(member_ids)))
 
 
 def hex_id(number: int) -> str:
-    """An id as logs, keys and headers write it: lower-case hex without leading zeros."""
+    """Format an ID as in logs, keys and headers: lowercase hex without leading zeros."""
     return f"{number:x}"
 
 
 class RequestIds:
-    """Numbers for proposals: unique over all members, and over restarts of one member.
+    """Generates proposal IDs that are unique across members and restarts.
 
-    The high 16 bits tell the member; the rest counts, from anywhere. Stock begins at the time of
-    the start, and so repeats itself where the clock is set back, or stands at the same time after
-    every boot. By chance the numbers of two runs meet once in 2**48 / (how many are in use).
+    The high 16 bits come from the member ID, and the rest is a counter with a random start. Stock
+    starts from the time, and so repeats IDs if the clock is set back or is the same after each
+    boot. Two runs collide with a probability of (IDs in use) / 2**48.
     """
 
     __slots__ = ("_count", "_prefix")
 
     def __init__(self, member_id: int, start: int) -> None:
-        """`start` is random, of `COUNTER_BITS`."""
+        """Count from `start`, a random number of `COUNTER_BITS` bits."""
         self._prefix = (member_id & 0xFFFF) << COUNTER_BITS
         self._count = start & _MASK_48
 
     def next(self) -> int:
-        """The next id; never 0."""
+        """Return the next ID, never 0."""
         self._count = (self._count + 1) & _MASK_48
         return self._prefix | self._count or self.next()

@@ -1,4 +1,4 @@
-"""What the founding members of a cluster must agree on before it is founded, or restored.
+"""Validates `--initial-cluster` before a bootstrap or a restore.
 
 Source: etcd server/config (VerifyBootstrap); texts checked against 3.5.1.
 """
@@ -11,14 +11,14 @@ from kvorum.cluster.urls import format_initial_cluster, parse_url
 from kvorum.errors import ConfigError
 
 Resolve = Callable[[str, int], str]
-"""`host:port` as an address; raises OSError for a name that is not known."""
+"""Resolves a host and port to an address. Raises OSError for an unknown name."""
 
 Founders = Mapping[str, tuple[str, ...]]
 """A parsed `--initial-cluster`: peer URLs by name."""
 
 
 def check_named(named: Founders, name: str) -> None:
-    """Refuse a `--name` that is not in `--initial-cluster`."""
+    """Reject a `--name` that is not in `--initial-cluster`."""
     if name not in named:
         raise ConfigError(
             f'couldn\'t find local name "{name}" in the initial cluster configuration'
@@ -26,7 +26,7 @@ def check_named(named: Founders, name: str) -> None:
 
 
 def check_distinct(named: Founders) -> None:
-    """Refuse a peer URL that two members have."""
+    """Reject a duplicate peer URL."""
     urls = [url for given in named.values() for url in given]
     if len(set(urls)) != len(urls):
         raise ConfigError(f"initial cluster {format_initial_cluster(named)} has duplicate url")
@@ -35,7 +35,7 @@ def check_distinct(named: Founders) -> None:
 def check_advertised(
     named: Founders, name: str, advertised: tuple[str, ...], resolve: Resolve
 ) -> None:
-    """Refuse a member that is not known to others by the URLs that it tells them itself."""
+    """Reject advertised peer URLs that differ from the member's in `--initial-cluster`."""
     theirs = named[name]
     reason = difference(advertised, theirs, resolve)
     if not reason:
@@ -57,7 +57,7 @@ def check_advertised(
 
 
 def difference(ours: tuple[str, ...], theirs: tuple[str, ...], resolve: Resolve) -> str:
-    """Why two URL lists do not stand for the same addresses; empty when they do."""
+    """Return why two URL lists resolve to different addresses, or "" if they do not."""
     if len(ours) != len(theirs):
         return f"len({_list(ours)}) != len({_list(theirs)})"
     if ours == theirs:
@@ -73,7 +73,7 @@ def difference(ours: tuple[str, ...], theirs: tuple[str, ...], resolve: Resolve)
 
 
 def _resolved(urls: Iterable[str], resolve: Resolve) -> list[tuple[str, str]]:
-    """Each URL with its host resolved, sorted, beside its text. `localhost` stays as it is."""
+    """Return sorted pairs of resolved and original URL. `localhost` is not resolved."""
     found = []
     for text in urls:
         url = parse_url(text)

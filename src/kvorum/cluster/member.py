@@ -1,8 +1,7 @@
-"""One member of the cluster, and the JSON records that etcd keeps of it.
+"""A cluster member, and etcd's JSON record of it.
 
-A record has two halves. The raft attributes (peer URLs, learner or not) are set by configuration
-changes; the attributes (name, client URLs) are published by the member itself once it runs, so a
-member without a name has been added but never started.
+The Raft attributes (peer URLs, learner) are set by configuration changes. The attributes (name,
+client URLs) are published by the running member, so one without a name was added but never started.
 
 Source: etcd server/etcdserver/api/membership/member.go; docs/facts/disk.md, "Buckets";
 docs/facts/peer.md, "Configuration changes".
@@ -22,7 +21,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A member as every other member knows it."""
+    """A member's replicated record."""
 
     id: int
     peer_urls: tuple[str, ...] = ()
@@ -50,21 +49,21 @@ class Member:
         return record
 
     def encode(self) -> bytes:
-        """The record of the `members` bucket and of a configuration change's context."""
+        """Encode the record for the `members` bucket or a configuration change's context."""
         return gojson.dumps({"id": self.id} | self.raft_attributes() | self.attributes())
 
     @classmethod
     def decode(cls, data: bytes | str) -> Member:
-        """Read a record.
+        """Decode a record.
 
         Raises:
-            DecodeError: not a record of a member.
+            DecodeError: it is malformed.
         """
         return cls.from_record(gojson.loads_object(data, "member record"))
 
     @classmethod
     def from_record(cls, record: dict[str, Any]) -> Member:
-        """Build from decoded JSON; unknown keys are left alone, as in Go."""
+        """Build a member from decoded JSON, ignoring unknown keys as Go does."""
         return cls(
             id=_member_id(record.get("id", 0)),
             peer_urls=_strings(record, "peerURLs"),

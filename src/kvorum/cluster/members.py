@@ -1,12 +1,11 @@
-"""The membership of one cluster: who is in it, who was, and at which version it runs.
+"""`Cluster`: the replicated membership and cluster version.
 
-Place: the server applies configuration changes, published attributes and cluster versions from the
-log to it, in log order; everything else only reads. Every accepted change is written to the
-backend in the same transaction as the rest of its entry.
+The apply loop feeds it configuration changes, published attributes and cluster versions, in Raft
+order; everything else only reads. Each change goes into the backend transaction of its entry.
 
-A change is checked twice. The server may call `check_reconfiguration` before it proposes (with what
-it knows of connections); `validate` decides when the entry is applied, from the membership alone,
-so that every member decides alike. A refused change still goes through raft, as a no-op.
+A change is checked twice. The `check_*` methods may run before it is proposed. `validate` runs at
+apply, on the membership alone, so that every member decides alike. A rejected change still passes
+through Raft, as a no-op.
 
 Source: etcd server/etcdserver/api/membership; docs/facts/peer.md, "Configuration changes" and
 "Changes of members".
@@ -36,13 +35,13 @@ from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 
 LEARNERS_MAX = 1
-"""Learners at the same time, unless configured (`--max-learners`)."""
+"""The default of `--max-learners`."""
 
 _ADDS = (ConfChangeType.ADD_NODE, ConfChangeType.ADD_LEARNER_NODE)
 
 
 class Cluster:
-    """Members by id, removed ids, and the cluster version."""
+    """Members by ID, removed IDs, and the cluster version."""
 
     __slots__ = (
         "_members",
@@ -61,13 +60,13 @@ class Cluster:
         self.learners_max = learners_max
         self.version: Version | None = None
         self.downgrade_target: Version | None = None
-        """The lower version that the cluster is being taken to."""
+        """The target of the enabled downgrade."""
         self._store = store
         self._members: dict[int, Member] = {}
         self._removed: set[int] = set()
-        """Ids of former members. No id comes back: the other members would not let it in."""
+        """IDs of removed members. They are never reused: peers reject them."""
 
-    # ---- reading -------------------------------------------------------------------------
+    # Reads.
 
     def member(self, member_id: int) -> Member | None:
         return self._members.get(member_id)
@@ -82,11 +81,11 @@ class Cluster:
         return min(self.version, own.cluster)
 
     def is_at_least(self, version: Version) -> bool:
-        """Whether entries are applied as by `version`. While the version is undecided, they are."""
+        """Return whether the cluster version is at least `version`, or still unset."""
         return self.version is None or not MIN_CLUSTER_VERSION < self.version < version
 
     def members(self) -> list[Member]:
-        """All members, by id: the order of `member list`."""
+        """Return all members, ordered by ID like `member list`."""
         return [self._members[n] for n in sorted(self._members)]
 
     def voters(self) -> list[Member]:
@@ -99,7 +98,7 @@ class Cluster:
         return sorted(self._removed)
 
     def conf_state(self) -> ConfState:
-        """The configuration that raft has when all changes so far are applied."""
+        """Return the Raft configuration that matches the membership."""
         members = self.members()
         return ConfState(
             voters=[m.id for m in members if not m.is_learner],
@@ -107,45 +106,45 @@ class Cluster:
         )
 
     def encode_v2(self) -> bytes:
-        """The membership as a raft snapshot's `data`."""
+        """Encode the membership as a Raft snapshot's `data`."""
         return v2store.encode(self._members.values(), self._removed, self.version)
 
-    # ---- taking over ---------------------------------------------------------------------
+    # Recovery.
 
     def restore(self) -> None:
-        """Read everything back from the backend; what was known before is forgotten."""
+        """Reload everything from the backend."""
         self._members = {member.id: member for member in self._store.members()}
         self._removed = set(self._store.removed_ids())
         self.version = self._store.version()
         self.downgrade_target = self._store.downgrade_target()
 
     def replace_with(self, membership: v2store.Membership) -> None:
-        """Take the membership of a snapshot over, and make the backend say the same.
+        """Replace the membership with a snapshot's, in memory and in the backend.
 
-        Needed where the backend's own records cannot be trusted: directories of etcd up to 3.5, in
-        which the version-2 store is the authority.
+        Needed for data directories of etcd up to 3.5, where the v2 store is authoritative and the
+        backend may be stale.
         """
         self._members = dict(membership.members)
         self._removed = set(membership.removed)
         self.version = membership.version
         self._store.replace(self._members.values(), self._removed, self.version)
 
-    # ---- configuration changes -----------------------------------------------------------
+    # Configuration changes.
 
     def validate(self, change: ConfChange) -> None:
-        """Whether a committed change may be done; decided alike by every member.
+        """Validate a committed change, with the same result on every member.
 
-        One thing is each member's own: `learners_max`. Members with different `--max-learners`
-        decide differently about a learner that is one too many.
+        The exception is `learners_max`: members with different `--max-learners` disagree about a
+        learner beyond the limit.
 
         Raises:
-            RequestError: it may not; the caller applies a change of node 0 in its place.
-            DecodeError: the context cannot be read; likewise.
+            RequestError: it is rejected; the caller applies a change of node 0 instead.
+            DecodeError: its context is malformed; likewise.
         """
         member_id = change.node_id
         known = self._members.get(member_id)
         if member_id in self._removed:
-            raise MemberNotFoundError  # also stock's answer for an id that was removed
+            raise MemberNotFoundError  # stock's error for a removed ID too
         if change.type in _ADDS:
             given, promotes = _read_context(change)
             if not promotes:
@@ -174,7 +173,7 @@ class Cluster:
             raise PeerUrlExistsError
 
     def apply(self, change: ConfChange) -> None:
-        """Do a change that `validate` let through, and write it to the backend."""
+        """Apply a validated change and write it to the backend."""
         member_id = change.node_id
         if change.type == ConfChangeType.REMOVE_NODE:
             self._remove(member_id)
@@ -200,13 +199,13 @@ class Cluster:
         self._removed.add(member_id)
         self._store.remove_member(member_id)
 
-    # ---- what members publish ------------------------------------------------------------
+    # Published values.
 
     def set_attributes(self, member_id: int, name: str, client_urls: Iterable[str]) -> bool:
-        """Take a member's published name and client URLs over.
+        """Set a member's published name and client URLs.
 
         Returns:
-            False when it is no member (it may have been removed meanwhile): nothing was changed.
+            False if it is not a member (it may have been removed meanwhile).
         """
         known = self._members.get(member_id)
         if known is None:
@@ -215,22 +214,22 @@ class Cluster:
         return True
 
     def set_version(self, version: Version) -> None:
-        """Take a committed cluster version over."""
+        """Set the committed cluster version."""
         self.version = version
         self._store.put_version(version)
         if version < DOWNGRADES_SINCE and self.downgrade_target is not None:
-            # It has been reached, and the entry that says so would end members of that version.
+            # The downgrade is complete, and an entry that says so would crash these members.
             self.set_downgrade_target(None)
 
     def set_downgrade_target(self, target: Version | None) -> None:
-        """Allow members of a lower version, or (None) no longer."""
+        """Enable a downgrade to `target`, or with None disable it."""
         self.downgrade_target = target
         self._store.put_downgrade_target(target)
 
-    # ---- before a change is proposed -----------------------------------------------------
+    # Checks before a proposal.
 
     def check_add_voter(self) -> None:
-        """Refuse a new voter that would leave too few started voters for the new quorum.
+        """Reject a new voter that would leave too few started voters for the new quorum.
 
         Raises:
             MemberNotEnoughStartedError
@@ -238,11 +237,11 @@ class Cluster:
         voters = self.voters()
         started = sum(member.is_started for member in voters)
         if started == 1 and len(voters) == 1:
-            return  # growing from one to two members is allowed; there is no other way to grow
+            return  # growing from one member to two must be possible
         _check_quorum(started, len(voters) + 1)
 
     def check_remove(self, member_id: int) -> None:
-        """Refuse a removal that would leave too few started voters for the new quorum.
+        """Reject a removal that would leave too few started voters for the new quorum.
 
         Raises:
             MemberNotFoundError: not a member.
@@ -256,13 +255,13 @@ class Cluster:
         others = [voter for voter in self.voters() if voter.id != member_id]
         started = sum(voter.is_started for voter in others)
         if not others:
-            raise MemberNotEnoughStartedError  # the last voter: nobody would be left to commit
+            raise MemberNotEnoughStartedError  # the last voter
         _check_quorum(started, len(others))
 
     def check_promote(self) -> None:
-        """Refuse a promotion that would leave too few started voters for the new quorum.
+        """Reject a promotion that would leave too few started voters for the new quorum.
 
-        The learner itself counts as started: it is, or it could not be in step with the leader.
+        The learner counts as started, since it is in sync with the leader.
 
         Raises:
             MemberNotEnoughStartedError
@@ -278,7 +277,7 @@ def _check_quorum(started: int, size: int) -> None:
 
 
 def _read_context(change: ConfChange) -> tuple[Member, bool]:
-    """The member in a change's context, and whether the change promotes it."""
+    """Return the member in a change's context, and whether it is a promotion."""
     record = gojson.loads_object(change.context or b"", "configuration change context")
     return Member.from_record(record), record.get("isPromote") is True
 
@@ -289,23 +288,23 @@ def _change(kind: ConfChangeType, request_id: int, member_id: int, context: Any)
 
 
 def add_change(request_id: int, member: Member) -> ConfChange:
-    """The configuration change that adds `member`, as voter or learner."""
+    """Build the configuration change that adds a voter or learner."""
     kind = ConfChangeType.ADD_LEARNER_NODE if member.is_learner else ConfChangeType.ADD_NODE
     return ConfChange(id=request_id, type=kind, node_id=member.id, context=member.encode())
 
 
 def remove_change(request_id: int, member_id: int) -> ConfChange:
-    """The configuration change that removes a member for good."""
+    """Build the configuration change that removes a member."""
     return _change(ConfChangeType.REMOVE_NODE, request_id, member_id, None)
 
 
 def update_change(request_id: int, member_id: int, peer_urls: Iterable[str]) -> ConfChange:
-    """The configuration change that gives a member other peer URLs."""
+    """Build the configuration change that updates a member's peer URLs."""
     context = {"id": member_id, "peerURLs": list(peer_urls)}
     return _change(ConfChangeType.UPDATE_NODE, request_id, member_id, context)
 
 
 def promote_change(request_id: int, member_id: int) -> ConfChange:
-    """The configuration change that makes a learner a voter."""
+    """Build the configuration change that promotes a learner."""
     context = {"id": member_id, "peerURLs": None, "isPromote": True}
     return _change(ConfChangeType.ADD_NODE, request_id, member_id, context)

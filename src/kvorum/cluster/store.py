@@ -1,11 +1,11 @@
-"""The membership in the backend: three buckets in etcd's encodings.
+"""The membership in the backend: three buckets, in etcd's encodings.
 
     members          <id hex>        → member record (JSON)
     members_removed  <id hex>        → `removed`
     cluster          clusterVersion  → `X.Y.0`
-    cluster          downgrade       → target version and whether it is allowed (JSON)
+    cluster          downgrade       → target version and whether it is enabled (JSON)
 
-Writes go into the backend's open transaction; committing is the caller's business.
+Writes go into the backend's open transaction; the caller commits.
 
 Source: docs/facts/disk.md, "Buckets".
 """
@@ -35,7 +35,7 @@ _FIRST, _LAST = b"", b"\xff"  # member keys are hex digits
 
 
 class Rows(Protocol):
-    """What reading takes of `kvorum.storage.Backend`."""
+    """The read methods of `kvorum.storage.Backend` that this module needs."""
 
     def get(self, bucket: Bucket, key: bytes, /) -> bytes | None: ...
     def range(
@@ -44,14 +44,14 @@ class Rows(Protocol):
 
 
 class Buckets(Rows, Protocol):
-    """What writing takes of it besides."""
+    """Its read and write methods."""
 
     def put(self, bucket: Bucket, key: bytes, value: bytes, /) -> None: ...
     def delete(self, bucket: Bucket, key: bytes, /) -> None: ...
 
 
 class MembershipReader:
-    """Reads the membership buckets of one backend, or of a file."""
+    """Reads the membership buckets of a backend or a database file."""
 
     __slots__ = ("_rows",)
 
@@ -59,10 +59,10 @@ class MembershipReader:
         self._rows = rows
 
     def members(self) -> list[Member]:
-        """Every stored member.
+        """Return all stored members.
 
         Raises:
-            CorruptionError: a record cannot be read, or stands under another member's key.
+            CorruptionError: a record is malformed, or stored under another member's key.
         """
         members = []
         for key, value in self._rows.range(MEMBERS, _FIRST, _LAST):
@@ -76,10 +76,10 @@ class MembershipReader:
         return members
 
     def removed_ids(self) -> list[int]:
-        """Ids that must never come back.
+        """Return the IDs of removed members.
 
         Raises:
-            CorruptionError: a key is not an id.
+            CorruptionError: a key is not an ID.
         """
         removed = []
         for key, _ in self._rows.range(MEMBERS_REMOVED, _FIRST, _LAST):
@@ -90,10 +90,10 @@ class MembershipReader:
         return removed
 
     def version(self) -> Version | None:
-        """The agreed cluster version, None before there is one.
+        """Return the cluster version, or None while it is unset.
 
         Raises:
-            CorruptionError: what is stored is not a version.
+            CorruptionError: the stored value is malformed.
         """
         value = self._rows.get(CLUSTER, CLUSTER_VERSION)
         if value is None:
@@ -104,10 +104,10 @@ class MembershipReader:
             raise _damaged(CLUSTER, CLUSTER_VERSION, str(error)) from None
 
     def downgrade_target(self) -> Version | None:
-        """The version that the cluster is being taken down to, None where it is not.
+        """Return the target of the enabled downgrade, or None.
 
         Raises:
-            CorruptionError: what is stored is not that.
+            CorruptionError: the stored value is malformed.
         """
         value = self._rows.get(CLUSTER, DOWNGRADE)
         if value is None:
@@ -122,7 +122,7 @@ class MembershipReader:
 
 
 class MembershipStore(MembershipReader):
-    """Writes them too."""
+    """Reads and writes the membership buckets."""
 
     __slots__ = ("_buckets",)
 
@@ -149,7 +149,7 @@ class MembershipStore(MembershipReader):
     def replace(
         self, members: Iterable[Member], removed: Iterable[int], version: Version | None
     ) -> None:
-        """Make the buckets say exactly this."""
+        """Replace the contents of the buckets."""
         for bucket in (MEMBERS, MEMBERS_REMOVED):
             for key in [key for key, _ in self._buckets.range(bucket, _FIRST, _LAST)]:
                 self._buckets.delete(bucket, key)

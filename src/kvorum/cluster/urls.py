@@ -1,6 +1,6 @@
-"""URL lists and `--initial-cluster` maps, read as etcd reads them and refused with its words.
+"""Parses URL lists and `--initial-cluster`, with etcd's rules and error texts.
 
-URLs stay strings: member ids are hashes over the text, and a listener needs only host and port.
+URLs stay strings: member IDs hash their text, and a listener needs only host and port.
 
 Source: etcd client/pkg/types (URLs, URLsMap), Go net/url; texts checked against 3.5.1.
 """
@@ -22,12 +22,12 @@ _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.\-]*):(.*)", re.DOTALL)
 _PORT = re.compile(r"(:\d*)?")
 _HTTP = ("http", "https")
 _UNIX = ("unix", "unixs")
-# What Go's net/url lets through in a host, besides letters, digits and bytes above 0x7f.
+# What Go's net/url allows in a host, besides letters, digits and bytes above 0x7f.
 _HOST_EXTRA = frozenset("-_.~!$&'()*+,;=:[]<>\"%")
 
 
 class Url(NamedTuple):
-    """The parts of a URL that etcd looks at. `address` is host and port as written."""
+    """The parts of a URL that etcd uses. `address` is the host and port as written."""
 
     scheme: str
     address: str
@@ -40,12 +40,12 @@ class Url(NamedTuple):
 
     @property
     def port(self) -> int:
-        """The port; 0 when none is written."""
+        """The port, or 0 if there is none."""
         return read_digits(split_host_port(self.address)[1])
 
     @property
     def is_any_port(self) -> bool:
-        """Whether a listener gets any port that is free."""
+        """Whether a listener binds to an ephemeral port."""
         return not self.is_unix and self.port == 0
 
     @property
@@ -58,7 +58,7 @@ class Url(NamedTuple):
 
     @property
     def socket_path(self) -> str:
-        """The file of a Unix socket.
+        """The path of a Unix socket.
 
         `unix:///run/a` is `/run/a`; `unix://a:1` and `unix:a:1` are `a:1` in the working directory.
         """
@@ -66,10 +66,10 @@ class Url(NamedTuple):
 
 
 def split_host_port(address: str) -> tuple[str, str]:
-    """`host:port` in its parts; brackets of an IPv6 address are taken off.
+    """Split `host:port`, removing the brackets of an IPv6 address.
 
     Raises:
-        ConfigError: there is no port, or an IPv6 address without brackets.
+        ConfigError: the port is missing, or an IPv6 address has no brackets.
     """
     if address.startswith("["):
         host, bracket, rest = address[1:].partition("]")
@@ -82,18 +82,18 @@ def split_host_port(address: str) -> tuple[str, str]:
 
 
 def join_host_port(host: str, port: int) -> str:
-    """The inverse of `split_host_port`."""
+    """Join a host and a port, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def with_port(text: str, port: int) -> str:
-    """The URL with another port: what to advertise for a listener that was bound to port 0."""
+    """Replace a URL's port, to advertise a listener that was bound to port 0."""
     url = split_url(text)
     return text.replace(url.address, join_host_port(url.host, port), 1)
 
 
 def split_url(text: str) -> Url:
-    """Take a URL apart, with the errors of Go's `url.Parse`.
+    """Split a URL, with the errors of Go's `url.Parse`.
 
     Raises:
         ConfigError: `parse "…": …`.
@@ -139,12 +139,12 @@ def _parse_error(text: str, reason: str) -> ConfigError:
 
 
 def escaped(text: str) -> str:
-    """A URL as Go prints one that it has read: what is not ASCII stands as `%E2`."""
+    """Percent-encode non-ASCII characters, as Go prints a parsed URL."""
     return percent_encode(text, safe=string.punctuation, errors="surrogateescape")
 
 
 def parse_url(text: str) -> Url:
-    """One URL of a list, checked as etcd checks it.
+    """Parse and validate one URL as etcd does.
 
     Raises:
         ConfigError: with etcd's text.
@@ -167,16 +167,16 @@ def parse_url(text: str) -> Url:
 
 
 def parse_urls(text: str) -> tuple[str, ...]:
-    """A comma-separated list of URLs, sorted and without repetitions.
+    """Parse a comma-separated list into sorted, unique URLs.
 
     Raises:
-        ConfigError: with etcd's text, about the first bad one.
+        ConfigError: with etcd's text, for the first invalid URL.
     """
     return check_urls(text.split(","))
 
 
 def check_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Check every URL; the answer is sorted and without repetitions."""
+    """Validate URLs and return them sorted and unique."""
     checked = [parse_url(url).text for url in urls]
     if not checked:
         raise ConfigError("no valid URLs given")
@@ -184,12 +184,12 @@ def check_urls(urls: Iterable[str]) -> tuple[str, ...]:
 
 
 def parse_initial_cluster(text: str) -> dict[str, tuple[str, ...]]:
-    """Read `--initial-cluster`: `name=url,name=url`; a name may come several times.
+    """Parse `--initial-cluster`: `name=url,name=url`, where a name may repeat.
 
-    A part without `=` is a name without a URL, which is then refused for its (empty) URL.
+    A part without `=` is a name with an empty URL, which is rejected.
 
     Raises:
-        ConfigError: a URL is bad.
+        ConfigError: a URL is invalid.
     """
     urls: dict[str, list[str]] = {}
     for part in text.split(","):
@@ -200,5 +200,5 @@ def parse_initial_cluster(text: str) -> dict[str, tuple[str, ...]]:
 
 
 def format_initial_cluster(members: Mapping[str, Iterable[str]]) -> str:
-    """The inverse of `parse_initial_cluster`, sorted."""
+    """Format an `--initial-cluster` value, sorted."""
     return ",".join(sorted(f"{name}={url}" for name, urls in members.items() for url in urls))

@@ -1,4 +1,4 @@
-"""Requests of the old v2 store, which members up to 3.5 use to publish themselves.
+"""The v2 store requests with which members up to 3.5 publish attributes and the version.
 
     PUT /0/members/<hex id>/attributes   {"name":…,"clientURLs":[…]}
     PUT /0/version                       3.5.0
@@ -24,7 +24,7 @@ _VERSION = "/0/version"
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """What a member publishes of itself."""
+    """A member's published attributes."""
 
     member_id: int
     name: str
@@ -32,7 +32,7 @@ class Attributes:
 
 
 def read(request: Request) -> Attributes | Version | None:
-    """The publication in a v2 request; None: it is something else, which has no effect here."""
+    """Return the attributes or version in a v2 request, or None for any other request."""
     if request.Method != "PUT":
         return None
     match = _ATTRIBUTES.fullmatch(request.Path)
@@ -50,7 +50,7 @@ def read(request: Request) -> Attributes | Version | None:
 
 
 def publish_attributes(request_id: int, attributes: Attributes) -> bytes:
-    """An entry that publishes a member's name and client URLs, as 3.5 and before write it."""
+    """Encode an entry that publishes a member's attributes, as 3.5 and older do."""
     value = gojson.dumps(
         {"name": attributes.name, "clientURLs": list(attributes.client_urls)}
     ).decode()
@@ -58,13 +58,13 @@ def publish_attributes(request_id: int, attributes: Attributes) -> bytes:
 
 
 def publish_version(request_id: int, version: Version) -> bytes:
-    """An entry that sets the cluster version, as 3.4 and 3.5 write it."""
+    """Encode an entry that sets the cluster version, as 3.4 and 3.5 do."""
     return _put(request_id, _VERSION, str(version))
 
 
 def _put(request_id: int, path: str, value: str) -> bytes:
-    # Every scalar is written, zero or not: so does stock, and its strict parser tells this from an
-    # InternalRaftRequest by it.
+    # Write every scalar, even zeros, as stock does: its strict parser relies on that to distinguish
+    # this from an InternalRaftRequest.
     return Request(
         ID=request_id,
         Method="PUT",

@@ -1,8 +1,8 @@
-"""The version-2 store as JSON: what a raft snapshot's `data` holds, in every version of etcd.
+"""The v2 store's JSON dump, which is a Raft snapshot's `data` in every etcd version.
 
-Members up to 3.5 read the membership from it; 3.6 still writes it for them. Ours holds the members,
-the removed ids and the cluster version and nothing else, as 3.6's does. Reading accepts the dumps
-of stock members, including one with version-2 keys of users, which are told by `user_keys`.
+Members up to 3.5 read the membership from it, and 3.6 still writes it for them. Like 3.6, Kvorum
+writes only the members, removed IDs and cluster version. It reads stock's dumps, and reports their
+v2 user keys in `user_keys`.
 
 Source: docs/facts/disk.md, "Version-2 store".
 """
@@ -28,17 +28,17 @@ _VERSION = "/0/version"
 
 @dataclass(slots=True)
 class Membership:
-    """What a snapshot knows of the cluster."""
+    """The membership in a Raft snapshot."""
 
     members: dict[int, Member] = field(default_factory=dict)
     removed: set[int] = field(default_factory=set)
     version: Version | None = None
     user_keys: tuple[str, ...] = ()
-    """Paths of version-2 user data (under `/1`), which Kvorum does not serve."""
+    """Paths of v2 user data (under `/1`), which Kvorum does not serve."""
 
 
 class _Tree:
-    """A store under construction: every new path takes the next index, as in a real one."""
+    """Builds a v2 store tree. Each new path takes the next index, as in a real store."""
 
     def __init__(self) -> None:
         self.index = 0
@@ -69,7 +69,7 @@ def _node(path: str, index: int, value: str | None = None) -> dict[str, Any]:
 
 
 def encode(members: Iterable[Member], removed: Iterable[int], version: Version | None) -> bytes:
-    """Build the dump. Equal membership gives equal bytes."""
+    """Encode a dump. Equal memberships give equal bytes."""
     tree = _Tree()
     for member in sorted(members, key=lambda m: m.id):
         path = f"{_MEMBERS}/{hex_id(member.id)}"
@@ -88,10 +88,10 @@ def _text(value: dict[str, Any]) -> str:
 
 
 def decode(data: bytes) -> Membership:
-    """Read a dump.
+    """Decode a dump.
 
     Raises:
-        DecodeError: not a dump, or a record of a member cannot be read.
+        DecodeError: the dump or a member's record is malformed.
     """
     root = gojson.loads_object(data, _WHAT).get("Root")
     if not isinstance(root, dict):
@@ -109,7 +109,7 @@ def decode(data: bytes) -> Membership:
 
 
 def _children(node: Any, *path: str) -> dict[str, Any]:
-    """The children of the folder at `path` below `node`; none when a part of it is missing."""
+    """Return the children of the directory at `path`, or none if it does not exist."""
     for name in path:
         node = _children(node).get(name)
         if node is None:

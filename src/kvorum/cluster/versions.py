@@ -1,6 +1,6 @@
-"""The cluster version: how it is chosen from the members' server versions.
+"""Chooses the cluster version from the members' server versions.
 
-Pure functions; the server asks for the members' versions and proposes the answer.
+Pure functions: the server fetches the versions and proposes the result.
 
 Source: docs/facts/peer.md, "Cluster version" and "Downgrades".
 """
@@ -15,15 +15,17 @@ from kvorum.proto.capabilities import DOWNGRADE
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version
 
 LOWERED_FIRST_SINCE: Final = Version(3, 6)
-"""From here on a cluster's version falls as soon as a downgrade is allowed, and the members follow.
-Members of older versions end when it falls below their own: there it falls when all have moved."""
+"""Since this version the cluster version drops as soon as a downgrade is enabled.
+
+Older members exit if it drops below their own, so there it drops after all have moved.
+"""
 
 DOWNGRADES_SINCE: Final = DOWNGRADE.since
-"""Members of older versions do not know what a downgrade is."""
+"""Older members do not support downgrades."""
 
 
 class DowngradeError(KvorumError):
-    """The program is older than the version its cluster has agreed on; it must not run."""
+    """The member is older than the cluster version, and must not run."""
 
 
 def next_cluster_version(
@@ -31,16 +33,16 @@ def next_cluster_version(
     member_versions: Iterable[Version | None],
     downgrade_target: Version | None = None,
 ) -> Version | None:
-    """The cluster version to propose now, or None when nothing is to be done.
+    """Return the cluster version to propose, or None to keep the current one.
 
     Args:
-        current: the agreed cluster version; None before there is one.
-        member_versions: the server version of every member; None for one that did not answer.
-        downgrade_target: the lower version that the cluster may go to; None: it may not.
+        current: the cluster version; None while it is unset.
+        member_versions: each member's server version; None if it did not respond.
+        downgrade_target: the target of the enabled downgrade, if any.
 
-    With no version yet, the lowest of the members is taken, or `MIN_CLUSTER_VERSION` when one of
-    them is unknown. Later the version only rises, and only while all members are known; or it goes
-    one minor version down, to the target (when: see `LOWERED_FIRST_SINCE`).
+    The first version is the lowest of the members, or `MIN_CLUSTER_VERSION` if one is unknown.
+    After that it only rises, and only while all are known; or it drops one minor version to the
+    downgrade target (see `LOWERED_FIRST_SINCE`).
     """
     versions = list(member_versions)
     known = [version for version in versions if version is not None]
@@ -58,7 +60,7 @@ def next_cluster_version(
 
 
 def lower_version(version: Version) -> Version:
-    """The version that a cluster at `version` may be taken down to.
+    """Return the version that a cluster at `version` may be downgraded to.
 
     Source: etcd server/etcdserver/version (allowedDowngradeVersion).
     """
@@ -68,16 +70,15 @@ def lower_version(version: Version) -> Version:
 def check_not_downgraded(
     server: Version, cluster: Version | None, downgrade_target: Version | None = None
 ) -> None:
-    """Refuse to run below the cluster version.
+    """Reject a member that is older than the cluster version.
 
     Args:
         server: the member's version.
-        cluster: the cluster's.
-        downgrade_target: the lower version that the cluster may go to: members of that one may run
-            already.
+        cluster: the cluster version.
+        downgrade_target: the target of the enabled downgrade, whose members may already run.
 
     Raises:
-        DowngradeError: `server` is older than `cluster`; the text is stock's.
+        DowngradeError: with stock's text.
     """
     if cluster is None or server.cluster >= cluster or server.cluster == downgrade_target:
         return

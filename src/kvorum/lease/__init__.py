@@ -1,4 +1,4 @@
-"""Leases: keys that live as long as their client says so, and not longer.
+"""Leases: TTLs that delete their attached keys unless they are renewed.
 
 `Lessor` holds all leases of a member.
 """

@@ -1,8 +1,7 @@
-"""The clock that leases expire by. It stands still while the member is stalled.
+"""The clock of lease expiry. It pauses while the member is stalled.
 
-A leader whose event loop is blocked keeps its leadership
-(`server/replication/heartbeat_thread.py`), but
-cannot read renewals. If that time counted, it would revoke leases that were renewed in time.
+A leader with a blocked event loop keeps its leadership (`server/replication/heartbeat_thread.py`),
+but cannot read renewals. If that time counted, it would revoke leases that were renewed in time.
 """
 
 from __future__ import annotations

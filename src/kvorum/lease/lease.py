@@ -17,27 +17,27 @@ from kvorum.proto.wire import varint
 from kvorum.storage.buckets import lease_key
 
 TTL_S_MAX: Final = 9_000_000_000
-"""A grant above this is refused. Source: etcd server/lease, MaxLeaseTTL."""
+"""The largest TTL that is granted. Source: etcd server/lease, MaxLeaseTTL."""
 
 
 def min_ttl_s(election_timeout_ms: int) -> int:
-    """The least TTL: leases must outlive an election. 1.5 election timeouts, in whole seconds."""
+    """Return the minimum TTL: 1.5 election timeouts, since a lease must outlive an election."""
     return ceil(election_timeout_ms * 1.5 / 1_000)
 
 
 @final
 class Lease:
-    """What a member knows of a lease. Times are seconds of the lessor's clock.
+    """A lease. Times are seconds on the lessor's clock.
 
     Attributes:
-        id: signed 64 bits, not 0.
-        ttl: what was granted.
-        remaining_s: what a checkpoint said is left of it; 0: no checkpoint since the last renewal.
-        expiry: when it ends; of meaning on the leader alone, as the two below.
-        expiry_due: when the lessor looks at it again because of its expiry. Never after `expiry`,
-            except while a revocation that was asked for is under way.
-        checkpoint_due: when the lessor looks whether to checkpoint it; `inf`: not at all.
-        keys: those attached to it; None is no key (an empty set takes 216 bytes).
+        id: a nonzero signed 64-bit integer.
+        ttl: the granted TTL.
+        remaining_s: the checkpointed remaining TTL; 0 if not checkpointed since the last renewal.
+        expiry: when it expires. This and the next two are only valid on the leader.
+        expiry_due: when the lessor next checks for expiry. Never after `expiry`, except while a
+            revoke is in flight.
+        checkpoint_due: when the lessor next considers a checkpoint; `inf` for never.
+        keys: the attached keys; None if there are none (an empty set takes 216 bytes).
         unchecked: for each predicate of `Lessor.all_keys`, the keys not yet known to satisfy it.
         failed_key: the last key that did not satisfy one.
         min_key, max_key: bounds of `keys`, if there are any. Detaching a key does not narrow them.
@@ -82,23 +82,23 @@ class Lease:
         return self.min_key, self.max_key
 
     def encode(self) -> bytes:
-        """The row's value."""
+        """Encode the lease as its backend row."""
         row = b"\x08" + varint(self.id) + b"\x10" + varint(self.ttl)
         return row + b"\x18" + varint(self.remaining_s) if self.remaining_s else row
 
 
 class LeaseCheckpoint(NamedTuple):
-    """What a new leader is to leave of a lease; 0: its full TTL."""
+    """The remaining TTL that a new leader gives a lease; 0 means the full TTL."""
 
     lease_id: int
     remaining_s: int
 
 
 def decode(key: bytes, value: bytes, *, min_ttl_s: int) -> Lease:
-    """The lease of a row. A TTL below `min_ttl_s`, granted under another setting, is raised.
+    """Decode a backend row. A TTL below `min_ttl_s` is raised to it.
 
     Raises:
-        CorruptionError: the row is no lease, or stands under another lease's key.
+        CorruptionError: the row is malformed, or stored under another lease's key.
     """
     try:
         stored = StoredLease.FromString(value)

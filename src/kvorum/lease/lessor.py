@@ -1,23 +1,21 @@
-"""All leases of a member: granted and revoked through the log, expired by the leader alone.
+"""The lessor: leases are granted and revoked through Raft, and expired by the leader alone.
 
-Place: the server applies the grants, revocations and checkpoints of the log here, on every member;
-`mvcc` says which keys are attached. What is not in the log (renewals, and that a lease has run
-out) is known to the leader only: it asks `expired` and `due_checkpoints` now and then, and
-proposes what they say.
+Every member applies grants, revokes and checkpoints here, and `mvcc` attaches keys. Renewals and
+expiry are not replicated: the leader polls `expired` and `due_checkpoints`, and proposes the
+results.
 
-    follower ──promote──▶ leader: leases have an expiry, counted from now
+    follower ──promote──▶ leader: leases get an expiry, counted from now
     leader  ──demote───▶ follower: they have none
 
-A new leader cannot know when leases were renewed last, so it gives each its full TTL again, or
-what the last checkpoint left of it. Without checkpoints a cluster whose leader changes often would
-keep a lease for ever.
+A new leader does not know the last renewals, so each lease gets its full TTL again, or its
+checkpointed remaining TTL. Without checkpoints, frequent leader changes would keep a lease alive
+forever.
 
 Invariants
     I1  on a leader each lease has an entry in the expiry heap, at `lease.expiry_due`
-    I2  `lease.expiry_due <= lease.expiry`, unless its revocation has been asked for
+    I2  `lease.expiry_due <= lease.expiry`, unless its revoke is in flight
 
-Source: docs/facts/client.md, "Leases"; docs/facts/disk.md, "Buckets"; edge cases as stock 3.5.1
-answers.
+Source: docs/facts/client.md, "Leases"; docs/facts/disk.md, "Buckets"; edge cases as in stock 3.5.1.
 """
 
 from __future__ import annotations
@@ -43,37 +41,35 @@ if TYPE_CHECKING:
     from kvorum.storage import Backend
 
 TTL_SECONDS: Final = doubling(1.0, 24)
-"""Buckets of granted TTLs."""
+"""Histogram buckets of granted TTLs."""
 
 REVOKES_PER_S_MAX: Final = 1_000
-"""How many expired leases a leader is to revoke in a second. The owner's calls of `expired` keep
-to it: a limit of 500 every 500 ms."""
+"""The rate limit of expiry. The caller of `expired` enforces it: 500 every 500 ms."""
 
 CHECKPOINTS_PER_BATCH_MAX: Final = 1_000
-"""Checkpoints in one log entry."""
+"""Checkpoints in one Raft entry."""
 
 CHECKPOINT_INTERVAL_S: Final = 300.0
 RETRY_S: Final = 3.0
-"""A lease whose revocation has been asked for is named again after this time if it still exists."""
+"""`expired` returns a lease again after this time, if it still has not been revoked."""
 
-# After `promote` no more leases than this run out in one second, which leaves room for those that
-# were going to run out then anyway.
+# `promote` spreads expiries to this rate, which leaves headroom for other expiring leases.
 _PROMOTED_EXPIRIES_PER_S: Final = REVOKES_PER_S_MAX * 3 // 4
-# Entries looked at in one call: renewed leases come up too early, and 100,000 of them at once
-# would hold the loop for 0.1 s.
+# Heap entries scanned per call. Renewed leases surface early, and 100,000 at once would block the
+# event loop for 0.1 s.
 _LOOKS_MAX: Final = 5_000
-# `all_keys` remembers results for leases with more keys than this, and for so many predicates.
+# `all_keys` caches results for leases with more keys than this, for this many predicates.
 _FEW_KEYS: Final = 16
 _PREDICATES_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LessorStatistics:
-    """Counts since the start, but for the first three."""
+    """Three current values, and counters since startup."""
 
     leases: int
     keys: int
-    """Keys that are attached to a lease. Costs a walk over all leases."""
+    """Attached keys. Counting them takes O(leases)."""
     heap_entries: int
     granted_total: int
     revoked_total: int
@@ -82,9 +78,9 @@ class LessorStatistics:
 
 @final
 class Lessor:
-    """Grants, renews and revokes leases, and as the leader names those that have run out.
+    """Grants, renews and revokes leases, and on the leader finds the expired ones.
 
-    One thread owns it.
+    Not thread-safe.
     """
 
     def __init__(
@@ -98,21 +94,21 @@ class Lessor:
         checkpoint_persist: bool = False,
         retry_s: float = RETRY_S,
     ) -> None:
-        """Read the leases back from `backend`, as a follower.
+        """Load the leases from `backend`, as a follower.
 
         Args:
-            backend: where rows are kept.
-            clock: monotonic time in seconds.
+            backend: stores the rows.
+            clock: a monotonic clock, in seconds.
             min_ttl_s: shorter TTLs are raised to this; see `min_ttl_s()`.
-            delete_keys: deletes the keys of a revoked lease from the store, in one revision.
-            checkpoint_interval_s: how long a lease may go without a renewal before what is left
-                of it is checkpointed, and then again; None: no checkpoints.
-            checkpoint_persist: what a checkpoint says is written to the lease's row as well, so
-                that it outlives the log entry.
+            delete_keys: deletes a revoked lease's keys from the store, in one revision.
+            checkpoint_interval_s: the interval at which an unrenewed lease's remaining TTL is
+                checkpointed; None disables checkpoints.
+            checkpoint_persist: also write checkpoints to the lease's row, so that they outlive
+                their Raft entry.
             retry_s: see `RETRY_S`.
 
         Raises:
-            CorruptionError: the bucket holds what cannot be.
+            CorruptionError: the bucket has an invalid row.
         """
         assert min_ttl_s > 0
         self.checkpoint_persist = checkpoint_persist
@@ -125,16 +121,16 @@ class Lessor:
         self._retry_s = retry_s
         self._granted_total = self._revoked_total = self._renewed_total = 0
         self.ttls_s = Histogram(TTL_SECONDS)
-        """Of the leases granted."""
+        """The TTLs of granted leases."""
         self.reload(backend)
 
     def reload(self, backend: Backend) -> None:
-        """Forget everything and read the leases back from `backend` (a leader's snapshot came).
+        """Reload the leases from `backend` after a leader's snapshot, as a follower.
 
-        The lessor is a follower's then. The store attaches the keys anew.
+        The store attaches the keys again.
 
         Raises:
-            CorruptionError: the bucket holds what cannot be.
+            CorruptionError: the bucket has an invalid row.
         """
         self._backend = backend
         self._leases: dict[int, Lease] = {}
@@ -147,15 +143,15 @@ class Lessor:
         self._resets: dict[int, None] = {}
         self.is_leader = False
 
-    # --- applied from the log, on every member
+    # Applied from Raft, on every member.
 
     def grant(self, lease_id: int, ttl_s: int) -> Lease:
-        """Make a lease. A TTL below the least one, 0 or negative too, is raised.
+        """Grant a lease. A TTL below the minimum, even a negative one, is raised to it.
 
         Raises:
-            LeaseNotFoundError: the id is 0. The server chooses an id before it proposes.
+            LeaseNotFoundError: the ID is 0. The server chooses an ID before it proposes.
             LeaseTtlTooLargeError: the TTL is above `TTL_S_MAX`.
-            LeaseExistsError: there is a lease with this id, expired perhaps but not revoked yet.
+            LeaseExistsError: the ID is in use, possibly by an expired lease not yet revoked.
         """
         if lease_id == 0:
             raise LeaseNotFoundError
@@ -176,10 +172,10 @@ class Lessor:
         return lease
 
     def revoke(self, lease_id: int) -> None:
-        """Delete the attached keys, in the order of keys and in one revision, then the lease.
+        """Delete the attached keys, in key order and in one revision, then the lease.
 
         Raises:
-            LeaseNotFoundError: there is no such lease; nothing was changed.
+            LeaseNotFoundError: the lease does not exist; nothing was changed.
         """
         lease = self._lease(lease_id)
         if lease.keys:
@@ -194,12 +190,12 @@ class Lessor:
         self._revoked_total += 1
 
     def checkpoint(self, lease_id: int, remaining_s: int, *, persist: bool = False) -> None:
-        """Note what a future leader is to leave of a lease; 0: its full TTL.
+        """Record the remaining TTL for a future leader; 0 means the full TTL.
 
         With `persist` the row is written even without `checkpoint_persist`.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
+            LeaseNotFoundError: the lease does not exist.
         """
         lease = self._lease(lease_id)
         lease.remaining_s = max(remaining_s, 0)
@@ -208,16 +204,15 @@ class Lessor:
         if self.is_leader:
             now = self._clock()
             if lease.remaining_s and lease.expiry - now > lease.remaining_s:
-                self._resets[lease_id] = None  # renewed while the checkpoint was on its way
+                self._resets[lease_id] = None  # renewed while the checkpoint was in flight
             self._plan_checkpoint(lease, now)
 
-    # --- the leader's part
+    # On the leader.
 
     def promote(self, extend_s: float) -> None:
-        """Lead from now on: every lease runs from now, and `extend_s` longer.
+        """Become the primary: restart every lease's TTL, extended by `extend_s`.
 
-        Leases that would run out by thousands in one second are spread over more, because they
-        could not be revoked as fast.
+        Expiries are spread out if they would exceed the revoke rate limit.
         """
         self.is_leader = True
         self._resets.clear()
@@ -234,22 +229,21 @@ class Lessor:
             self._plan_checkpoint(lease, now)
 
     def demote(self) -> None:
-        """Another member leads, or none: nothing expires here."""
+        """Stop being the primary: no lease expires here."""
         self.is_leader = False
         self._resets.clear()
         self._expiries.replace(())
         self._checkpoints.replace(())
 
     def renew(self, lease_id: int) -> int:
-        """Let a lease run its TTL from now on. Returns the TTL, as granted.
+        """Renew a lease and return its granted TTL.
 
-        When `has_resets` is true afterwards, what `due_checkpoints` gives is to be applied from the
-        log before the client is answered: else a leader that comes later might go by a checkpoint
-        from before the renewal and end the lease too early.
+        If `has_resets` is true afterwards, replicate `due_checkpoints` before responding. Otherwise
+        a later leader could expire the lease early, by a checkpoint from before the renewal.
 
         Raises:
-            NotLeaderError: the leader has to be asked.
-            LeaseNotFoundError: there is no such lease, or it has run out.
+            NotLeaderError: forward the request to the leader.
+            LeaseNotFoundError: the lease does not exist or has expired.
         """
         if not self.is_leader:
             raise NotLeaderError
@@ -258,7 +252,7 @@ class Lessor:
         if lease is None or lease.expiry <= now:
             raise LeaseNotFoundError
         lease.expiry = expiry = now + lease.ttl
-        if expiry < lease.expiry_due:  # it had been extended beyond its TTL by `promote`
+        if expiry < lease.expiry_due:  # `promote` had extended it beyond its TTL
             lease.expiry_due = expiry
             self._expiries.push(expiry, lease_id)
         if lease.remaining_s:
@@ -269,10 +263,9 @@ class Lessor:
         return lease.ttl
 
     def expired(self, limit: int) -> list[int]:
-        """Up to `limit` leases that have run out and are to be revoked, soonest expiry first.
+        """Return up to `limit` expired leases to revoke, earliest first.
 
-        A lease is named again only after `retry_s`. When there are more, the next call has them.
-        Cost: 0.2 µs when there is none.
+        A lease is returned again only after `retry_s`. Costs 0.2 µs if none is due.
         """
         if not self._expiries.is_due(now := self._clock()):
             return []
@@ -294,16 +287,16 @@ class Lessor:
 
     @property
     def has_due_expiries(self) -> bool:
-        """Whether `expired` has anything to look at. Renewed leases come up too early."""
+        """Whether `expired` has entries to scan. These may belong to renewed leases."""
         return self._expiries.is_due(self._clock())
 
     @property
     def has_resets(self) -> bool:
-        """Whether a renewal made a checkpoint untrue; see `renew`."""
+        """Whether a renewal has outdated a checkpoint; see `renew`."""
         return bool(self._resets)
 
     def due_checkpoints(self, limit: int = CHECKPOINTS_PER_BATCH_MAX) -> list[LeaseCheckpoint]:
-        """Up to `limit` checkpoints to propose: those that renewals made untrue come first.
+        """Return up to `limit` checkpoints to propose, resets after renewals first.
 
         A lease that is renewed within the interval is never checkpointed.
         """
@@ -326,7 +319,7 @@ class Lessor:
                 self._plan_checkpoint(lease, now)
         return found
 
-    # --- questions
+    # Queries.
 
     def _lease(self, lease_id: int) -> Lease:
         lease = self._leases.get(lease_id)
@@ -338,11 +331,11 @@ class Lessor:
         return lease_id in self._leases
 
     def time_to_live(self, lease_id: int) -> tuple[int, int]:
-        """`(granted, remaining)` in whole seconds. Remaining is below 0 a second after the end.
+        """Return the granted and remaining TTL in seconds. The latter may be negative.
 
         Raises:
-            NotLeaderError: the leader has to be asked.
-            LeaseNotFoundError: there is no such lease.
+            NotLeaderError: forward the request to the leader.
+            LeaseNotFoundError: the lease does not exist.
         """
         if not self.is_leader:
             raise NotLeaderError
@@ -350,10 +343,10 @@ class Lessor:
         return lease.ttl, int(lease.expiry - self._clock())
 
     def keys(self, lease_id: int) -> list[bytes]:
-        """The attached keys, in no set order.
+        """Return the attached keys, unordered.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
+            LeaseNotFoundError: the lease does not exist.
         """
         lease = self._lease(lease_id)
         return list(lease.keys or ())
@@ -368,11 +361,11 @@ class Lessor:
         predicate: Callable[[bytes], bool],
         holds_between: Callable[[bytes, bytes], bool] = lambda _first, _last: False,
     ) -> bool:
-        """Whether every attached key satisfies a pure `predicate`. An unknown lease has no keys.
+        """Return whether all attached keys satisfy a pure `predicate`; True for an unknown lease.
 
-        A key that satisfied the predicate is not tested again, so filling or renewing a large
-        lease under RBAC takes amortized constant time. The key that failed last is tested first.
-        What is remembered changes the cost, never the result.
+        A key that satisfied the predicate is not tested again, so filling or renewing a large lease
+        under RBAC takes amortized constant time. The key that failed last is tested first. The
+        cache changes the cost, never the result.
 
         Args:
             lease_id: the lease.
@@ -406,7 +399,7 @@ class Lessor:
         return True
 
     def leases(self) -> list[Lease]:
-        """All leases, in no set order."""
+        """Return all leases, unordered."""
         return list(self._leases.values())
 
     def statistics(self) -> LessorStatistics:
@@ -419,13 +412,13 @@ class Lessor:
             renewed_total=self._renewed_total,
         )
 
-    # --- keys, as the store reports them
+    # Called by the store.
 
     def attach(self, lease_id: int, key: bytes) -> None:
-        """A key belongs to a lease now. The caller has detached it from another one.
+        """Attach a key. The caller has detached it from any other lease.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
+            LeaseNotFoundError: the lease does not exist.
         """
         lease = self._lease(lease_id)
         if lease.keys is None:
@@ -442,7 +435,7 @@ class Lessor:
                 unchecked.add(key)
 
     def detach(self, lease_id: int, key: bytes) -> None:
-        """A key no longer belongs to a lease. Nothing happens if either is gone already."""
+        """Detach a key. Does nothing if the key or the lease is gone."""
         lease = self._leases.get(lease_id)
         if lease is not None and lease.keys is not None:
             lease.keys.discard(key)
@@ -452,7 +445,7 @@ class Lessor:
                 for unchecked in lease.unchecked.values():
                     unchecked.discard(key)
 
-    # --- schedules
+    # Scheduling.
 
     def _is_expiry_current(self, due: float, lease_id: int) -> bool:
         lease = self._leases.get(lease_id)
@@ -463,7 +456,7 @@ class Lessor:
         return lease is not None and lease.checkpoint_due == due
 
     def _plan_checkpoint(self, lease: Lease, since: float) -> None:
-        """Look at a lease one interval after `since`, if it will not have expired by then."""
+        """Schedule a checkpoint one interval after `since`, unless the lease expires first."""
         due = since + self._checkpoint_interval_s
         if due < lease.expiry:
             lease.checkpoint_due = due

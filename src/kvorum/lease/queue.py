@@ -1,9 +1,7 @@
-"""Leases by the time at which each is to be looked at.
+"""A heap of leases by due time, with lazy deletion.
 
-It is a heap. An entry stays in the heap when its lease is revoked or gets another time: the entry
-counts only while the lease says the same time. So a renewal costs nothing here: the entry comes up
-at the old time, is found to be early, and is entered again. Renewals come far more often than
-entries come up.
+An entry is current only while its lease has the same due time. So a renewal costs nothing here: the
+entry surfaces at the old time and is pushed again. Renewals are far more frequent than that.
 """
 
 from __future__ import annotations
@@ -17,22 +15,22 @@ if TYPE_CHECKING:
 
     from kvorum.lease.lease import Lease
 
-_STALE_MIN: Final = 1_000  # below this many entries stale ones are not worth removing
+_STALE_MIN: Final = 1_000  # fewer stale entries are not worth removing
 
 
 @final
 class LeaseQueue:
-    """Leases in the order in which they are due. An entry is a time and a lease id."""
+    """A heap of (due time, lease ID)."""
 
     __slots__ = ("_entries", "_is_current")
 
     def __init__(self, is_current: Callable[[float, int], bool]) -> None:
-        """Start empty. `is_current` tells whether the entry of a lease still counts."""
+        """Create an empty queue. `is_current` returns False for a stale entry."""
         self._entries: list[tuple[float, int]] = []
         self._is_current = is_current
 
     def __len__(self) -> int:
-        """Entries, those that count no more included."""
+        """Return the number of entries, stale ones included."""
         return len(self._entries)
 
     def push(self, due: float, lease_id: int) -> None:
@@ -43,27 +41,27 @@ class LeaseQueue:
         return bool(entries) and entries[0][0] <= now
 
     def pop(self) -> int | None:
-        """Remove the first entry: its lease's id, or None if it counts no more."""
+        """Pop the first entry. Returns its lease ID, or None if it is stale."""
         due, lease_id = heappop(self._entries)
         return lease_id if self._is_current(due, lease_id) else None
 
     def replace(self, entries: Iterable[tuple[float, int]]) -> None:
-        """Forget all entries and take these."""
+        """Replace all entries."""
         self._entries = list(entries)
         heapify(self._entries)
 
     def trim(self, lease_count: int) -> None:
-        """Remove entries that count no more, once most are such.
+        """Drop stale entries once they are the majority.
 
-        Without this, leases with long TTLs that are granted and soon revoked would be remembered
-        until their TTL is over.
+        Otherwise leases with long TTLs that are revoked early would use memory until their TTL
+        ends.
         """
         if len(self._entries) > 2 * lease_count + _STALE_MIN:
             self.replace([entry for entry in self._entries if self._is_current(*entry)])
 
 
 def spread_expiries(leases: Iterable[Lease], per_s_max: int) -> None:
-    """Put expiries off where they follow one another too closely. Their order stays."""
+    """Delay expiries to at most `per_s_max` a second, preserving their order."""
     gap_s = 1 / per_s_max
     earliest = -inf
     for lease in sorted(leases, key=lambda lease: lease.expiry):

@@ -1,14 +1,13 @@
-"""Opens a member's data directory, or makes a new one: everything that happens before it runs.
+"""Bootstrap and restart: opens or creates a member's data directory before Raft starts.
 
-    member/wal/          the log                       (kvorum.wal)
-    member/snap/*.snap   snapshots of the membership   (kvorum.wal)
+    member/wal/          the WAL                       (kvorum.wal)
+    member/snap/*.snap   Raft snapshots                (kvorum.wal)
     member/snap/db       keys, leases, membership      (kvorum.storage)
 
-The database says how far it has applied the log (`consistent_index`). Entries behind that are
-applied again from the log; entries up to it are not looked at, so a start costs what was written
-since the last commit of the database and not the length of the log.
+The backend stores its `consistent_index`. Only later WAL entries are replayed, so startup time
+depends on the writes since the last backend commit, not on the length of the WAL.
 
-A directory of stock etcd is adopted first (`adoption`).
+A data directory of stock etcd is imported first (`datadir.import_etcd`).
 
 Source: docs/facts/disk.md, "Data directory", "Founding entries" and "Versions of a directory".
 """
@@ -58,13 +57,15 @@ from kvorum.wal.reader import Reading, read_to_end
 DIRECTORY_MODE = 0o700
 
 Founding = Callable[[], tuple[Bootstrap, Member]]
-"""The cluster to found or to join, and which of its members we are; asked where there is no data
-yet. Raises ConfigError."""
+"""Returns the cluster to bootstrap or join, and the local member.
+
+Called only when there is no data yet. Raises ConfigError.
+"""
 
 
 @dataclass(slots=True)
 class OpenedMember:
-    """What a member's server is built from."""
+    """The open files and recovered state from which an `EtcdServer` is built."""
 
     member_id: int
     cluster: Cluster
@@ -73,28 +74,28 @@ class OpenedMember:
     snapshot_files: SnapshotFiles
     storage: MemoryStorage
     applied_index: int
-    """The database has applied the log up to here."""
+    """The backend's consistent index."""
     snapshot_index: int
     is_new: bool
     remotes: tuple[tuple[int, tuple[str, ...]], ...] = ()
-    """Members and peer URLs of the cluster that is joined, until the log tells of them."""
+    """IDs and peer URLs of the cluster being joined, until the Raft log introduces them."""
 
     def close(self) -> None:
-        """Let go of everything, for a start that failed."""
+        """Close the files after a failed start."""
         self.wal.close()
         self.backend.close()
 
 
 def open_member(options: ServerOptions, founding: Founding, log: Logger) -> OpenedMember:
-    """Open the data directory, or start a new one from what `founding` says.
+    """Open the data directory, or bootstrap a new one.
 
     Raises:
-        ConfigError: the directory cannot be used, or does not fit the options.
-        CorruptionError: something in it is damaged.
+        ConfigError: the directory is unusable or conflicts with the options.
+        CorruptionError: a file in it is corrupt.
     """
     wal_dir, snap_dir, fsync = options.wal_path, options.snap_path, not options.unsafe_no_fsync
     _make_directories(options.data_path, snap_dir, wal_dir.parent, fsync=fsync)
-    # Before anything is touched: the directory may be that of a running member.
+    # Lock before touching anything: the directory may belong to a running member.
     lock = lock_newest(wal_dir)
     try:
         adopt(
@@ -115,7 +116,7 @@ def open_member(options: ServerOptions, founding: Founding, log: Logger) -> Open
 def _open(
     options: ServerOptions, founding: Founding, lock: int | None, log: Logger
 ) -> OpenedMember:
-    """`lock`: on the log; None: there was none."""
+    """Open the backend and the WAL. `lock` is the WAL's file lock, or None without a WAL."""
     wal_dir, snap_dir = options.wal_path, options.snap_path
     database = snap_dir / "db"
     had_database = database.exists()
@@ -152,10 +153,11 @@ def _open(
 
 
 def _find_start(wal_dir: Path, files: SnapshotFiles) -> tuple[Snapshot | None, Reading | None]:
-    """The snapshot to start from, and the log behind it if that has been read on the way.
+    """Return the snapshot to start from, and the WAL after it if that was read already.
 
-    Nearly always the newest file is the right one. Then the log is read once and not twice, which
-    saves a second for each segment. All else is left to `newest_snapshot`, errors too.
+    The newest snapshot file is nearly always the right one. Trying it first reads the WAL once
+    instead of twice, which saves a second per segment. `newest_snapshot` handles all other cases,
+    errors included.
     """
     with suppress(CorruptionError, DecodeError, OSError):
         snapshot = files.read_newest()
@@ -168,7 +170,7 @@ def _find_start(wal_dir: Path, files: SnapshotFiles) -> tuple[Snapshot | None, R
 
 
 def _use_received(backend: Backend, snap_dir: Path, snapshot: Snapshot | None, log: Logger) -> None:
-    """Put a leader's database in its place, if the last run got no further than receiving it."""
+    """Install a leader's database that the previous run received but did not install."""
     if snapshot is None:
         return
     index = snapshot.metadata.index
@@ -181,9 +183,9 @@ def _use_received(backend: Backend, snap_dir: Path, snapshot: Snapshot | None, l
 
 
 def _make_directories(*directories: Path, fsync: bool) -> None:
-    """Make what is not there, for nobody else, as etcd does; and make the names in it durable.
+    """Create missing directories with mode 0700, as etcd does, and fsync their entries.
 
-    Also those that were there: a process that was killed may have given them and got no further.
+    Existing ones are fsynced too: a killed process may have created them without an fsync.
     """
     named_in = set[Path]()
     for directory in directories:
@@ -192,14 +194,14 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
         try:
             for one in reversed(missing):
                 one.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
-            directory.mkdir(exist_ok=True)  # which says so when it is a file
+            directory.mkdir(exist_ok=True)  # raises if it is a file
         except OSError as error:
             raise ConfigError(
                 f"cannot access data directory: {directory}: {(error.strerror or '').lower()}; "
                 "choose another --data-dir or make this one writable"
             ) from error
     for directory in named_in if fsync else ():
-        with suppress(OSError):  # not everybody may read the parent of a data directory
+        with suppress(OSError):  # the parent of a data directory may be unreadable
             fsync_directory(directory)
 
 
@@ -307,7 +309,7 @@ def _reopen(
 
 
 def _complete(founding: Founding, wal: Wal, contents: WalContents) -> HardState:
-    """Write the first entries now: the first start got no further than making the log."""
+    """Write the bootstrap entries: the first start crashed after creating an empty WAL."""
     plan, _ = founding()
     state = plan.hard_state()
     contents.entries.extend(plan.entries())
@@ -323,7 +325,7 @@ def _storage(
     state: HardState,
     applied: int,
 ) -> MemoryStorage:
-    """The log in memory, with the configuration that the database has applied."""
+    """Build the in-memory Raft log, with the configuration that the backend has applied."""
     snapshot_index = 0 if snapshot is None else snapshot.metadata.index
     last = contents.entries[-1].index if contents.entries else snapshot_index
     check_indexes(
@@ -337,10 +339,10 @@ def _storage(
     storage = MemoryStorage(conf_state)
     if snapshot is not None:
         if conf_state is not None:
-            # The database is ahead of the snapshot, and so is its configuration.
+            # The backend is ahead of the snapshot, and so is its configuration.
             snapshot.metadata.conf_state = conf_state
         storage.apply_snapshot(snapshot)
     storage.append(contents.entries)
-    # What was applied was committed, whether or not the log has heard of it before the crash.
+    # Applied entries were committed, even if the WAL's commit index lags after a crash.
     storage.set_hard_state(HardState(state.term, state.vote, max(state.commit, applied)))
     return storage

@@ -1,12 +1,12 @@
-"""One member: its parts wired together, its life, and its clock.
+"""`EtcdServer`: wires a member's components together, runs its timers, starts and stops it.
 
-    raft       `node`, `proposals`, `reads`: entries are proposed, committed, waited for
-    the state  `state`: what the committed entries have made
-    beside it  `membership`, `upkeep`: what the member does for its cluster and for its data
-    asked by   `api` for clients, `peer_api` and `raft_api` for other members
+    Raft         `node`, `proposals`, `reads`: propose, commit, ReadIndex
+    state        `state`: the replicated state machine
+    background   `membership`, `maintenance`
+    APIs         `api` for clients, `peer_api` and `raft_api` for other members
 
-Everything runs on the event loop's thread but for the log writer, the database's committer and the
-pulse. Long work is cut into steps.
+Everything runs on the event loop, except the WAL thread, the backend committer and the heartbeat
+thread. Long work is split into steps.
 """
 
 from __future__ import annotations
@@ -61,16 +61,16 @@ REMOVED_DELAY_S: Final = 1.0
 
 
 class RemovedError(KvorumError):
-    """The member was removed from its cluster; it has stopped for good."""
+    """The member was removed from its cluster and has stopped permanently."""
 
     def __init__(self) -> None:
         super().__init__("the member has been permanently removed from the cluster")
 
 
 class EtcdServer:
-    """A member that runs. It is built on a running loop; `start` makes it take part.
+    """A member's server. Construct it on a running event loop, then call `start`.
 
-    What needs something that is only made later gets a method of the server, which looks it up.
+    Circular dependencies between components are broken by passing methods of the server.
     """
 
     def __init__(
@@ -83,12 +83,12 @@ class EtcdServer:
     ) -> None:
         self.options = options
         self.client_urls = client_urls or options.advertise_client_urls
-        """Advertised to clients; given where only the start has found the ports."""
+        """Advertised client URLs. Passed in when the ports are only known after binding."""
         self.log = log
         self.member_id = opened.member_id
         self.stopping = asyncio.Event()
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Gets the error that ends the member."""
+        """Fails with the fatal error that stops the member."""
         self._is_new = opened.is_new
         self._loop = asyncio.get_running_loop()
         self._timers: list[asyncio.TimerHandle] = []
@@ -123,7 +123,7 @@ class EtcdServer:
         self._make_api(opened)
 
     def _make_node(self, opened: OpenedMember) -> Node:
-        """Make this member's part in the consensus, and connect it with the log and with apply."""
+        """Create the Raft node and connect it to the WAL and the apply loop."""
         options = self.options
         self._disk = DiskWriter(opened.wal, self._loop, self._fail)
         self._disk.reads_count = lambda: self.state.store.counters.ranges
@@ -157,7 +157,7 @@ class EtcdServer:
         )
 
     def _connect(self, opened: OpenedMember, network: Network | None) -> None:
-        """Make the ways to the other members, and what the member does for its cluster."""
+        """Create the peer transport, membership, maintenance and the heartbeat thread."""
         options, state, node, log = self.options, self.state, self.node, self.log
         self.raft_api = RaftApi(
             state, node, self.snapshot_sources, self.installer, removed=self._removed, log=log
@@ -204,7 +204,7 @@ class EtcdServer:
         )
 
     def _make_api(self, opened: OpenedMember) -> None:
-        """Make what clients and other members ask."""
+        """Create the client and peer APIs."""
         options, state, node, leases = self.options, self.state, self.node, self.upkeep.leases
         proposals, reads, counters = self.proposals, self.reads, self.counters
         parts = MemberParts(
@@ -228,16 +228,16 @@ class EtcdServer:
         state.on_auth_enabled = reads.deny_waiting
         self.peer_api = PeerApi(state, node, self.upkeep, self.api, self.callers)
 
-    # Life.
+    # Lifecycle.
 
     async def start(self) -> None:
-        """Take part in the cluster; returns when the member has published itself.
+        """Start Raft and return once the member has published its attributes.
 
         Raises:
-            DowngradeError: the cluster runs at a higher version than this member has.
-            RemovedError: it is no member any more.
-            InconsistentError: its data is not that of the others.
-            KvorumError: the log or the database failed meanwhile.
+            DowngradeError: the cluster version is higher than this member's.
+            RemovedError: the member was removed from the cluster.
+            InconsistentError: the initial corruption check failed.
+            KvorumError: the WAL or the backend failed.
         """
         options, state = self.options, self.state
         state.check_not_downgraded()
@@ -266,7 +266,7 @@ class EtcdServer:
         state.caught_up()
 
     async def _unless_failed(self, work: Coroutine[None, None, None]) -> None:
-        """Wait for `work`, or for the error that ends the member: it would wait for ever then."""
+        """Wait for `work`, or raise the fatal error after which it would never finish."""
         task = asyncio.ensure_future(work)
         try:
             await asyncio.wait((task, self.failed), return_when=asyncio.FIRST_COMPLETED)
@@ -277,11 +277,11 @@ class EtcdServer:
             task.cancel()
 
     async def leave(self) -> None:
-        """Let another member lead, if this one does. What clients asked is still seen to."""
+        """Transfer leadership, if this member has it. Requests in flight are still served."""
         await self.membership.leadership.hand_over()
 
     async def stop(self) -> None:
-        """Answer nothing more, write down what was applied, close the files."""
+        """Fail pending requests, commit the applied state and close the files."""
         self.stopping.set()
         for timer in self._timers:
             timer.cancel()
@@ -300,11 +300,11 @@ class EtcdServer:
                 await self.upkeep.index_saver.save_last()
             self.state.backend.close()
         except CommitFailedError as error:
-            # Nothing is lost: the log has what the database has not.
+            # Nothing is lost: the next start replays the WAL.
             self.log.error("failed to commit at the end", error=error)
 
     def _every(self, interval_s: float, work: Callable[[], object]) -> None:
-        """Do `work` every `interval_s` until the member stops. An error ends the member."""
+        """Run `work` every `interval_s` until the member stops. An error is fatal."""
         position = len(self._timers)
 
         def run() -> None:
@@ -316,7 +316,7 @@ class EtcdServer:
         self._timers.append(self._loop.call_later(interval_s, run))
 
     def _guarded(self, work: Callable[[], object]) -> None:
-        """Do `work`, unless the member is stopping. An error ends the member."""
+        """Run `work` unless the member is stopping. An error is fatal."""
         if self.stopping.is_set():
             return
         try:
@@ -325,20 +325,20 @@ class EtcdServer:
             self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
-        """Something happened after which no answer of this member can be trusted."""
+        """Stop Raft after a fatal error: no further response can be trusted."""
         self.node.stop()
         if not self.failed.done():
             self.failed.set_exception(error)
-            self.failed.exception()  # read here too: nobody may be waiting any more
+            self.failed.exception()  # mark as retrieved: there may be no waiter
 
-    # What is done by the clock.
+    # Timers.
 
     def _commit_round(self) -> None:
         self.state.backend.maybe_commit_nowait()
         self._snapshotter.go_on(self.node)
 
     def _expiry_round(self) -> None:
-        """Give up requests that have waited too long; as the leader, end leases."""
+        """Time out pending requests and, on the leader, expire leases."""
         now_s = monotonic_s()
         self.proposals.pending.expire(now_s, self._timeout_by_deadline)
         self.reads.expire(now_s)
@@ -355,17 +355,17 @@ class EtcdServer:
             self.membership.leadership.give_way_if_stuck(self._disk.waited_s())
 
     def _held(self, took_s: float, by: str) -> None:
-        """One piece of work has held the event loop for so long."""
+        """Record an event loop stall."""
         self.slow.held(took_s, by)
         self.counters.heartbeat_send_failures += self.node.leads()
 
-    # What raft and apply tell.
+    # Callbacks from Raft and apply.
 
     def _flush_messages(self) -> None:
         self.transport.flush()
 
     def _role_changed(self) -> None:
-        """The leader, the term or this member's role is another."""
+        """React to a change of leader, term or role."""
         raft, state = self.node.raw.raft, self.state
         state.headers.set_term(raft.term)
         self.counters.note_leader(raft.lead)
@@ -383,7 +383,7 @@ class EtcdServer:
     def _replace_state(
         self, database: Path, snapshot: Snapshot, stored: StoredIndex | None
     ) -> KeyIndex:
-        """Let a leader's database take the place of ours; see `receiving.Replaced`."""
+        """Replace the state with the database of a leader's snapshot."""
         index = snapshot.metadata.index
         self.log.info("applying snapshot", incoming_leader_snapshot_index=index)
         keys = self.state.replace(database, snapshot, stored)
@@ -399,9 +399,9 @@ class EtcdServer:
     ) -> None:
         self.membership.changed(change, before, refusal)
         if change.node_id == self.member_id and self.state.cluster.is_removed(self.member_id):
-            # Not at once: the others should hear that this member has heard of it.
+            # Delay, so that this member's acknowledgment reaches the others.
             self._loop.call_later(REMOVED_DELAY_S, self._removed)
 
     def _removed(self) -> None:
-        """Stop: this member is no part of the cluster any more, and never will be again."""
+        """Stop because this member was removed from the cluster."""
         self._fail(RemovedError())

@@ -1,1 +1,1 @@
-"""What clients and other members may ask of a member."""
+"""A member's request handlers, for clients and for peers."""

@@ -1,4 +1,4 @@
-"""What clients may ask of a member about users and roles."""
+"""Handlers of the Auth service: users, roles and login."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 
 
 class AuthApi:
-    """The part of `MemberApi` that is `AuthPort`."""
+    """Implements `AuthPort`."""
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self._state = parts.state
@@ -46,7 +46,7 @@ class AuthApi:
     async def user_add(self, request: AuthUserAddRequest) -> bytes:
         _check(request)
         if request.options.no_password:
-            request.ClearField("password")  # which would stand in the log for nothing
+            request.ClearField("password")  # keep it out of the WAL
         else:
             await self._credentials.hash_password(request)
         return await self.change_auth("auth_user_add", request)

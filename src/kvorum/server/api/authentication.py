@@ -1,4 +1,4 @@
-"""Identifies the caller of a request by its token or client certificate."""
+"""Authentication: identifies the caller of a request by its token or client certificate."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Callers:
 
     def is_to_come(self, token: bytes | None) -> bool:
         index = None if token is None or self._signed is not None else index_of(token)
-        # From 3.6 on it is the index before that of the login.
+        # Since 3.6 a token carries the index before that of its login.
         return index is not None and index >= self._state.proposals.applied_index
 
     def api(self, caller: Callable[[], Caller]) -> MemberApi:

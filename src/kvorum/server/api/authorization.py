@@ -1,8 +1,8 @@
-"""The authorization gate: a caller's only way to the Raft log and to reads of the store.
+"""The authorization gate: a caller's only path to Raft proposals and store reads.
 
 Every route (gRPC, the gateway, frontend workers, locks and elections) passes a request through
 `guarded` or `admits` before its method runs, so a denied request reads nothing and is never
-proposed. `policy` says what each RPC requires.
+proposed. `policy` lists what each RPC requires.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Ask(Protocol):
 
 
 class Access(GatePort, Protocol):
-    """What a `MemberApi` needs to act for its caller."""
+    """The gate, and the propose and read functions, of one caller."""
 
     is_open: bool
     """Nothing is checked: authentication is disabled, or the caller is the member itself."""
@@ -72,7 +72,7 @@ class Access(GatePort, Protocol):
         ...
 
     async def check_leases(self, lease_ids: Sequence[int]) -> None:
-        """As `check_keys`, for the keys of these leases."""
+        """Raise a WireError unless the caller may read all keys of these leases."""
         ...
 
 
@@ -110,10 +110,10 @@ class OpenAccess:
 
 @final
 class CallerAccess:
-    """Permits what the roles of one caller permit, and signs that caller's proposals.
+    """Enforces one caller's RBAC permissions and adds the auth header to its proposals.
 
     Args:
-        caller: asked for each check, because the token of a stream may expire.
+        caller: called for each check, because the token of a stream may expire.
     """
 
     def __init__(self, parts: MemberParts, caller: Callable[[], Caller]) -> None:
@@ -180,7 +180,7 @@ class CallerAccess:
         return not rule.is_linearizable
 
     def _may_lag(self, request: Any) -> bool:
-        """Whether a grant that was acknowledged elsewhere may not be applied here yet."""
+        """Return whether an acknowledged grant may not have been applied here yet."""
         parts = self._parts
         if getattr(request, "serializable", False) or not parts.node.leader_id():
             return False
@@ -223,7 +223,7 @@ class CallerAccess:
             for item in batch:
                 check(who, item)
 
-    # What an admitted request does.
+    # Proposals and reads of admitted requests.
 
     def _propose(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any
@@ -265,7 +265,8 @@ class CallerAccess:
         try:
             self.check(WATCH, request)
         except WireError as error:
-            if self.options.version.cluster == Version(3, 5):  # it has one reason for all
+            # 3.5 has one cancel reason for all denials
+            if self.options.version.cluster == Version(3, 5):
                 return Refusal(_status_text(PermissionDeniedError()), request.watch_id)
             return Refusal(_status_text(error))
         return None

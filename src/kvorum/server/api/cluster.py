@@ -1,4 +1,4 @@
-"""What clients may ask of a member about its cluster: its members, and who leads it.
+"""Handlers of the Cluster service, MoveLeader and Downgrade.
 
 Source: etcd server (api/v3rpc/member, maintenance); docs/facts/peer.md, "Leadership" and "Changes
 of members".
@@ -18,7 +18,7 @@ UNKNOWN_METHOD: Final = "etcdserver: unknown method"
 
 
 class ClusterApi:
-    """The part of `MemberApi` that is `ClusterPort`."""
+    """Implements `ClusterPort`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._state = parts.state
@@ -43,10 +43,10 @@ class ClusterApi:
     async def member_promote(self, member_id: int, token: str = "") -> None:
         membership, counters = self._membership, self._counters
         if not self._node.leads():
-            await membership.leader_calls.promote(member_id, token)  # where it is counted
+            await membership.leader_calls.promote(member_id, token)  # the leader counts it
             return
         try:
-            # The learner may have applied that it has started, and this member not yet.
+            # The learner's published attributes may not be applied here yet.
             await self._reads.wait_linearizable()
             await membership.reconfiguration.promote(member_id)
         except WireError as error:
@@ -71,7 +71,7 @@ class ClusterApi:
 
 
 def _fields(member: Member) -> dict[str, Any]:
-    """Fields of `etcdserverpb.Member`."""
+    """Return the fields of `etcdserverpb.Member`."""
     return {
         "ID": member.id,
         "name": member.name,

@@ -1,7 +1,7 @@
-"""Passwords and tokens: hashing, verifying and logging in.
+"""Passwords and tokens: hashing, verification and login.
 
-Passwords are hashed and compared on threads, on all processors but one; that one is for requests
-for keys. Who waits for such a place costs nothing meanwhile.
+bcrypt runs on threads, on all CPUs but one, which is left for KV requests. A queued login costs
+nothing while it waits.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.read_index import Reads
 
 HASHES_MAX: Final = 10_000
-"""Passwords that wait to be hashed or compared: so many clients may come back at once."""
+"""The bcrypt queue limit: this many clients may reconnect at once."""
 
 SHOWN_BYTES_MAX: Final = 1024
-"""Of a name that somebody has tried: else he could fill the disk with what the log says of it."""
+"""The logged length of a user name. Failed logins could otherwise fill the disk."""
 
 NOBODY: Final = b""
-"""Stands for all names that are no user's."""
+"""The queue key shared by all unknown user names."""
 
 
 REFUSES_LONG_SINCE: Final = Version(3, 6)
-"""Before, what bcrypt does not see of a password is passed over."""
+"""Earlier versions ignore the bytes of a password beyond bcrypt's limit."""
 
 T = TypeVar("T")
 
@@ -61,7 +61,7 @@ class Credentials:
     """One per member: it holds the password cache and the queue for bcrypt."""
 
     def __init__(self, options: ServerOptions, state: State, reads: Reads, log: Logger) -> None:
-        """Raises ConfigError: the keys of signed tokens cannot be used."""
+        """Load the JWT keys. Raises ConfigError if they are unusable."""
         self._log = log
         self._options = options
         self._state = state
@@ -75,7 +75,7 @@ class Credentials:
             )
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
-        """Log in.
+        """Verify the password and issue a token.
 
         Raises:
             AuthNotEnabledError, AuthFailedError
@@ -93,7 +93,7 @@ class Credentials:
                 self._log.warn("invalid authentication was requested", user=user, error=error)
                 raise
             response = await self.log_in(request.name, revision)
-            # Else the password may have been changed while we looked at it.
+            # Otherwise the password may have changed during verification.
             if auth.revision == revision:
                 return response
 
@@ -103,11 +103,11 @@ class Credentials:
             token = await self._on_thread(user, self.signed_tokens.make, user, revision)
             return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)
         login = InternalAuthenticateRequest(name=user, simple_token=new_letters())
-        # By the member, not the caller, whose token may have run out.
+        # Proposed by the member, not the caller, whose token may have expired.
         return await self._state.propose(entries.AUTHENTICATE, login)
 
     async def _check_password(self, name: bytes, password: bytes) -> None:
-        """Raises AuthFailedError."""
+        """Verify a password. Raises AuthFailedError."""
         try:
             user = self._state.auth.user(name)
         except UserNotFoundError:
@@ -120,7 +120,7 @@ class Credentials:
         known, hashed = self._known, user.password
 
         def is_right() -> bool:
-            # Somebody else may have logged in with it while this one waited for a place.
+            # Another login may have cached it while this one was queued.
             return known.has(password, hashed) or is_password(password, hashed)
 
         if known.has(password, hashed):
@@ -132,7 +132,7 @@ class Credentials:
     async def hash_password(
         self, request: AuthUserAddRequest | AuthUserChangePasswordRequest
     ) -> None:
-        """Let the log have the hash in place of the password."""
+        """Replace the request's password with its hash, to keep it out of the WAL."""
         own = self._options.version
         if self._state.usable_version < HASHED_PASSWORD.since:
             return
@@ -145,10 +145,10 @@ class Credentials:
         request.ClearField("password")
 
     async def _on_thread(self, user: bytes, work: Callable[..., T], *arguments: Any) -> T:
-        """Do what takes long, when it is the user's turn.
+        """Run CPU-bound work on a thread, queued fairly by user.
 
         Raises:
-            TooManyRequestsError: too many wait for that.
+            TooManyRequestsError: the queue is full.
         """
         async with self._turns.place(user):
             return await asyncio.to_thread(work, *arguments)

@@ -1,7 +1,7 @@
-"""Places for work that takes long, given to each user in turn.
+"""A semaphore that serves its waiters round-robin by user.
 
-So whoever tries passwords by the thousand delays the logins of the users whose names he tries, and
-nobody else's. Names that are no user's count as one.
+A brute-force attack therefore delays only the logins of the attacked users. All unknown user names
+count as one user.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from kvorum.errors import TooManyRequestsError
 
 @final
 class Turns:
-    """See the module.
+    """A fair semaphore with a bounded queue.
 
     Args:
-        places: how many may work at a time.
-        waiting_max: how many may wait. One more, and somebody of the user with the most goes.
+        places: the number of concurrent holders.
+        waiting_max: the queue limit. Beyond it, a waiter of the user with the most is evicted.
     """
 
     def __init__(self, places: int, waiting_max: int) -> None:
@@ -29,14 +29,14 @@ class Turns:
         self._waiting_max = waiting_max
         self._count = 0
         self._waiting: dict[bytes, deque[asyncio.Future[None]]] = {}
-        """By user; whose turn is next comes first."""
+        """By user, in round-robin order."""
 
     @asynccontextmanager
     async def place(self, user: bytes) -> AsyncIterator[None]:
-        """Wait for a place, and have it.
+        """Acquire a slot for the duration of the context.
 
         Raises:
-            TooManyRequestsError: too many wait, and of them most are this user's.
+            TooManyRequestsError: the queue is full, and this user has the most waiters.
         """
         if self._free:
             self._free -= 1
@@ -56,7 +56,7 @@ class Turns:
         try:
             await turn
         except asyncio.CancelledError:
-            if not turn.cancelled():  # it had come just now
+            if not turn.cancelled():  # the slot was granted just now
                 self._pass_on()
             raise
 
@@ -70,14 +70,14 @@ class Turns:
             last.set_exception(TooManyRequestsError())
 
     def _pass_on(self) -> None:
-        """Let the next one have the place."""
+        """Hand the slot to the next waiter."""
         while self._waiting:
             user = next(iter(self._waiting))
             turns = self._waiting.pop(user)
             turn = turns.popleft()
             self._count -= 1
             if turns:
-                self._waiting[user] = turns  # behind all others
+                self._waiting[user] = turns  # move to the end
             if not turn.done():
                 turn.set_result(None)
                 return

@@ -1,6 +1,6 @@
-"""What clients may ask of a member about keys.
+"""Handlers of the KV and Watch services: Range, Put, DeleteRange, Txn, Compact.
 
-A write is checked here, before anything is proposed: what is refused here never reaches the log.
+Writes are validated here before they are proposed, so an invalid one never reaches Raft.
 """
 
 from __future__ import annotations
@@ -33,14 +33,13 @@ from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
 _TxnEntry = tuple[bytes, ApplyMethod, TxnRequest, bytes]
-"""The bytes for the log, the method that applies them, its argument, and what an envelope holds."""
+"""The entry's bytes, its apply method, that method's argument, and the request in an envelope."""
 
 
 class KeysApi:
-    """The part of `MemberApi` that is `KeyValuePort` and `WatchPort`.
+    """Implements `KeyValuePort` and `WatchPort`.
 
-    What a put or a range needs is an attribute of its own: to look it up in its owner would cost
-    each request.
+    What puts and ranges need is bound to attributes, which saves lookups on every request.
     """
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
@@ -66,7 +65,7 @@ class KeysApi:
         self.wait_linearizable = parts.reads.wait_linearizable
 
     def _is_batching(self) -> bool:
-        """Whether plain requests may be served in batches, which pass no gate."""
+        """Return whether fast-path requests may be batched, which bypasses the auth gate."""
         return not self._state.auth.enabled
 
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
@@ -96,7 +95,7 @@ class KeysApi:
         if isinstance(request, PlainPut) and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
             return self._ask_canonical(entries.PUT, raw, self._put_alone, request)
         checks.check_put(request)
-        # First what it may cost at most, which is known without a look into it.
+        # Try the upper bound first, which needs no field access.
         if not (self._has_room(PUT_OVERHEAD_BYTES + len(raw)) or self._has_room(put_cost(request))):
             return self._state.quota.refuse_nowait()
         return self._propose(entries.PUT, raw, self._applier.put, request)
@@ -132,7 +131,7 @@ class KeysApi:
         return self._propose_txn(self._txn_entry(request, raw, does))
 
     async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
-        """As `txn`, of one that writes and whose checks would block the event loop."""
+        """Validate and propose a writing transaction whose checks would block the event loop."""
         looks: list[checks.Look] = []
 
         def prepare() -> _TxnEntry:
@@ -152,14 +151,14 @@ class KeysApi:
         return self._ask_canonical(entries.TXN, raw, method, request, original=original).future()
 
     def _has_room_for(self, request: TxnRequest, raw: bytes) -> bool:
-        # First what the largest one may cost at most: no look into it.
+        # Try the upper bound first, which needs no walk over the request.
         if self._has_room(self._txn_overhead_bytes + len(raw)):
             return True
         cost = txn_cost(request)
         return not cost or self._has_room(cost)
 
     def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
-        """Return what goes into the log, and how it is applied. Thread-safe."""
+        """Return the bytes to propose and how to apply them. Thread-safe."""
         raw = canonical(request, raw)
         if txn_envelope.OPEN_END in raw:
             txn_envelope.check_no_reuse_after_delete(request)
@@ -190,7 +189,7 @@ class KeysApi:
     async def _when_removed(
         self, response: asyncio.Future[bytes], done: asyncio.Future[None]
     ) -> bytes:
-        """The response to a compaction, once the file is without its rows: sizes tell so."""
+        """Return a physical compaction's response once its deletions are committed."""
         result = await response
         await done
         await wait_committed(self._state.backend, self._is_stopping)

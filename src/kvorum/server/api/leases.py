@@ -1,4 +1,4 @@
-"""What clients may ask of a member about leases. Only the leader knows how long a lease runs."""
+"""Handlers of the Lease service. Only the leader knows the remaining TTLs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvorum.server.workers.steps import in_steps, sorted_in_steps
 
 
 class LeasesApi:
-    """The part of `MemberApi` that is `LeasePort`."""
+    """Implements `LeasePort`."""
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self._state = parts.state
@@ -70,14 +70,14 @@ class LeasesApi:
     async def _time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
         try:
             if self._node.leads():
-                with contextlib.suppress(NotLeaderError):  # another leader came meanwhile
+                with contextlib.suppress(NotLeaderError):  # leadership was lost meanwhile
                     return await self._leases.time_to_live(lease_id, with_keys=with_keys)
             return await self._leader_calls.lease_time_to_live(lease_id, with_keys=with_keys)
         except LeaseNotFoundError:
             return LeaseLife(0, -1)
 
     async def lease_ids(self) -> list[int]:
-        """The lease that expires soonest comes first; on a follower the order is arbitrary."""
+        """Return the lease IDs, by expiry on the leader and in arbitrary order on a follower."""
         leases = self._state.lessor.leases()
         ordered = await sorted_in_steps((lease.expiry, lease.id) for lease in leases)
         lease_ids = [lease_id async for batch in in_steps(ordered) for _, lease_id in batch]

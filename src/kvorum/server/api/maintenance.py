@@ -1,4 +1,4 @@
-"""What clients may ask of a member about itself: how it is, its alarms, its database."""
+"""Handlers of the Maintenance service: status, alarms, snapshot, defragment and hashes."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_FORMAT: Final = Version(3, 5)
-"""The last version whose database does not name its format."""
+"""The last version whose database has no storage version."""
 
 
 class MaintenanceApi:
-    """The part of `MemberApi` that tells of the member and looks after its database."""
+    """Implements the maintenance, status and health check interfaces."""
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self._options = parts.options
@@ -56,7 +56,7 @@ class MaintenanceApi:
             text = f"etcdserver: unknown alarm action {request.action}"
             raise StatusError(Code.INVALID_ARGUMENT, text)
         if request.alarm not in AlarmType.values():
-            # A stock member that found this in the log would end.
+            # A stock member would crash on this entry.
             raise StatusError(Code.INVALID_ARGUMENT, f"etcdserver: unknown alarm {request.alarm}")
         return self._propose(entries.ALARM, raw, self._state.applier.alarm, request)
 
@@ -90,7 +90,7 @@ class MaintenanceApi:
 
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
         hashed = await self._upkeep.key_hashes.at(revision)
-        # Which revision was hashed is told since 3.6.
+        # The hash revision is reported since 3.6.
         told = hashed.revision if self._options.version >= STORAGE_VERSION_SINCE else 0
         return hashed.value, hashed.compact_revision, told
 
@@ -98,7 +98,7 @@ class MaintenanceApi:
         if linearizable:
             await self._reads.wait_linearizable()
         self._state.store.index.count(b"\0", b"")
-        self._state.backend.range(META, b"", None, 1)  # raises when the file cannot be read
+        self._state.backend.range(META, b"", None, 1)  # raises if the file is unreadable
 
     def is_serving(self) -> bool:
         stops = self._options.stop_grpc_service_on_defrag
@@ -158,10 +158,10 @@ class MaintenanceApi:
         return versions
 
     def _storage_version(self) -> str:
-        """The version of the database's format; empty before the cluster has agreed on one."""
+        """Return the storage version, or "" while the cluster version is unset."""
         stored = self._state.backend.get(META, STORAGE_VERSION)
         if stored is not None:
             return stored.decode()
-        # Older formats do not say which they are.
+        # Older formats store no version.
         version = self._state.cluster.version
         return "" if version is None or version < STORAGE_FORMAT else str(STORAGE_FORMAT)

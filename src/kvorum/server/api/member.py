@@ -1,6 +1,6 @@
-"""Everything that one caller may ask of a member, as the object that `rpc` gets: see `ports`.
+"""`MemberApi`: all client request handlers for one caller, as `rpc` receives them.
 
-The methods are in the modules beside this one: `keys`, `leases`, `cluster`, `auth`, `maintenance`.
+The handlers are in the sibling modules `kv`, `leases`, `cluster`, `auth` and `maintenance`.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from kvorum.server.concurrency.interface import ConcurrencyPort
 from kvorum.server.metrics.family import Values
 
 NO_LEASE: Final = -1
-"""No lease is granted this id."""
+"""An ID that is never granted."""
 
 
 class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
-    """Puts the parts together. They are base classes, so that no request takes a step more.
+    """Combines the handlers. They are base classes, so a request needs no delegation.
 
     Args:
         parts: shared by all callers.
-        access: the caller's gate. Its routes call a method only for a request that it admitted.
+        access: the caller's gate. Routes call a method only for a request that it admitted.
     """
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
@@ -65,9 +65,9 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         await super().member_promote(member_id, token)
 
     async def _root_token(self) -> str:
-        """A token for the leader, which cannot see the caller's client certificate."""
+        """Return a root token for the leader, which cannot see the caller's certificate."""
         response = await self._credentials.log_in(ROOT, self._state.auth.revision)
         with suppress(LeaseNotFoundError):
-            # The leader answers this after it has applied everything, the login included.
+            # The leader responds only after it has applied everything, the login included.
             await self._leader_calls.lease_time_to_live(NO_LEASE, with_keys=False)
         return AuthenticateResponse.FromString(response).token

@@ -1,6 +1,6 @@
-"""A member's values for the metrics, read where they are kept. Nothing here is on a request's path.
+"""Collects a member's metrics at scrape time, so that requests pay nothing for it.
 
-Cost of a collection: some 50 µs, most of it for the pages in use of the database.
+One collection takes about 50 µs, mostly to count the database pages in use.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from kvorum.server.replication.read_index import Reads
 
 
 class Figures:
-    """Collects the values of one member, by the names of `families.MEMBER_FAMILIES`."""
+    """Collects one member's values for `families.MEMBER_FAMILIES`."""
 
     def __init__(
         self,
@@ -202,19 +202,19 @@ class Figures:
 
 
 def language() -> str:
-    """What the member runs on, in the place where etcd shows the version of Go."""
+    """Return the Python version, for the label in which etcd reports its Go version."""
     return f"python{sys.version.split()[0]}"
 
 
 def _apply_labels(kind: Any, *, success: str) -> tuple[str, str, str]:
-    """Labels `op`, `success` and `version` for requests of a class. Source: 3.5.1."""
+    """Return the labels `op`, `success` and `version` of a request class. Source: 3.5.1."""
     if kind is V2Request:
         return "PUT", success, "v2"
     return kind.DESCRIPTOR.name.removesuffix("Request"), success, "v3"
 
 
 def _absent() -> Values:
-    """0 for what stock shows and a member of Kvorum does not have."""
+    """Return zeros for stock's metrics of components that Kvorum lacks."""
     values: dict[str, Value | Labelled] = {family.name: 0 for family in ABSENT if not family.labels}
     values["etcd_debugging_store_reads_total"] = {("getRecursive",): 0}
     values["etcd_debugging_store_writes_total"] = {("create",): 0, ("set",): 0}

@@ -22,7 +22,7 @@ from kvorum.server.snapshots.sender import SnapshotSources
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberParts:
-    """What a `MemberApi` is built from, besides the caller's `Access`."""
+    """The dependencies of a `MemberApi`, other than the caller's `Access`."""
 
     options: ServerOptions
     state: State

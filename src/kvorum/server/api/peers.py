@@ -1,4 +1,4 @@
-"""What other members may ask of a member besides raft: `PeerInfoPort`.
+"""Handlers of the peer HTTP API: members, version, hashKV, leases and promotion.
 
 Source: docs/facts/peer.md, "Endpoints".
 """
@@ -17,7 +17,7 @@ from kvorum.server.replication.node import Node
 
 
 class PeerApi:
-    """Answers what only this member can tell: its hashes, and as the leader its leases."""
+    """Implements `PeerInfoPort`."""
 
     def __init__(
         self, state: State, node: Node, upkeep: Upkeep, api: MemberApi, callers: Callers
@@ -41,7 +41,7 @@ class PeerApi:
         await api.member_promote(member_id)
 
     def downgrade_enabled(self) -> bool:
-        """Whether the cluster is being taken to a lower version."""
+        """Return whether a downgrade is enabled."""
         return self._state.cluster.downgrade_target is not None
 
     async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:

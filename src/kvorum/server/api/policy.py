@@ -1,9 +1,9 @@
-"""What each RPC requires while authentication is enabled. An RPC that is not listed is denied.
+"""The RBAC policy: what each RPC requires with auth enabled. Unlisted RPCs are denied.
 
-A rule looks at the request, at users and roles, and at which keys a lease has; never at the
-key-value store. The rules are those of stock 3.6 for every emulated version: 3.4 and 3.5.1 lack
-several of them (docs/internals/threat-model.md). As in stock, a malformed request is reported
-before a missing permission.
+A rule reads the request, users and roles, and the keys of a lease; never the key-value store. The
+rules are those of stock 3.6 for every emulated version: 3.4 and 3.5.1 lack several of them
+(docs/internals/threat-model.md). As in stock, a malformed request is reported before a missing
+permission.
 
 Source: responses of stock 3.4.23, 3.5.1 and 3.6.16 (`tests/interop/auth_matrix.py`).
 """
@@ -51,11 +51,11 @@ class Subject(Protocol):
         ...
 
     def user(self) -> AuthInfo:
-        """As `who`. Raises UserEmptyError for `NOBODY`."""
+        """Return the identity. Raises UserEmptyError if it is anonymous."""
         ...
 
     def key_user(self) -> AuthInfo:
-        """As `who`. Raises AuthOldRevisionError if the token is newer than this member's roles."""
+        """Return the identity. Raises AuthOldRevisionError if its token is ahead of this member."""
         ...
 
 
@@ -68,13 +68,13 @@ def _unchanged(error: WireError, _: Version) -> WireError:
 
 
 class Rule(NamedTuple):
-    """What one RPC requires. For a stream, each of the client's messages is checked."""
+    """The requirement of one RPC. On a stream, every client message is checked."""
 
     check: Callable[[Subject, Any], object]
     denial: Callable[[WireError, Version], WireError] = _unchanged
-    """Words a denial as the emulated version does."""
+    """Converts a denial to the emulated version's error."""
     is_linearizable: bool = False
-    """Check only after this member has caught up: stock checks these RPCs through the log."""
+    """Check only after this member has caught up: stock checks these RPCs through Raft."""
     is_in_band: bool = False
     """The method reports a denial in a response, so it calls the check itself."""
     check_in_steps: Callable[[Subject, Any], Awaitable[None]] | None = None

@@ -24,7 +24,7 @@ class Preflight:
         self._reading = reading
 
     async def on_thread(self, check: Callable[[], _T]) -> _T:
-        """Run a check that reads the request alone."""
+        """Run a check that reads only the request."""
         async with self._reading.preflight_lock:
             return await asyncio.to_thread(check)
 
@@ -46,7 +46,7 @@ class Preflight:
             self._reading.charge(self._store.work - work)
 
     async def check_reach(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
-        """Refuse a transaction whose compares and ranges would take apply too long.
+        """Reject a transaction whose compares and ranges would block apply for too long.
 
         Raises:
             TooManyKeysError

@@ -1,4 +1,4 @@
-"""What other members may ask of raft: `RaftPort`. They send messages, and get the whole database.
+"""Handlers of incoming Raft messages and of snapshot transfers.
 
 Source: docs/facts/peer.md, "Who is let in" and "Sending a snapshot".
 """
@@ -27,12 +27,14 @@ _V2_ADVICE: Final = (
     "This snapshot would erase it: move the leadership to a stock member (`etcdctl move-leader`)"
 )
 TERM_STEP_MAX: Final = 2**32
-"""How far another member can be ahead: it takes 13 years of elections, one every 100 ms. A member
-that was told the last term of 64 bits could write no other into its log."""
+"""How far a peer's term may be ahead: 13 years of elections at one per 100 ms.
+
+A member that accepted the last 64-bit term could never start another.
+"""
 
 
 class OutgoingSnapshot:
-    """A database on its way; see `SnapshotBytes`."""
+    """Implements `SnapshotBytes`."""
 
     def __init__(self, source: SnapshotSource, message: Message) -> None:
         self._source = source
@@ -45,12 +47,12 @@ class OutgoingSnapshot:
 
 
 class RaftApi:
-    """Lets other members reach this member's part in the consensus.
+    """Implements `RaftPort`.
 
     Args:
-        sources: give the database to members that are far behind.
-        installer: takes the database that a leader sends.
-        removed: called when another member says that this one was removed.
+        sources: provides database snapshots for slow followers.
+        installer: installs the database that a leader sends.
+        removed: called when a peer reports that this member was removed.
     """
 
     def __init__(
@@ -65,7 +67,7 @@ class RaftApi:
     ) -> None:
         self._member_id = state.member_id
         self._own_ids = {state.member_id, APPEND_THREAD, APPLY_THREAD}
-        """What they say counts: it is stored, it is applied."""
+        """Senders that the core trusts to report local appends and applies."""
         self._cluster = state.cluster
         self._v2 = state.v2
         self._node = node
@@ -75,7 +77,7 @@ class RaftApi:
         self._log = log
         self._receiving = asyncio.Lock()
 
-    # What comes.
+    # Incoming messages.
 
     def process(self, message: Message) -> None:
         self._check(message)
@@ -124,7 +126,7 @@ class RaftApi:
         self._check(message)
         assert message.snapshot is not None
         index = message.snapshot.metadata.index
-        # One after the other: two leaders may send the same one.
+        # Serialized: two leaders may send the same snapshot.
         async with self._receiving:
             if index > self._node.raw.committed:
                 await self._installer.take(Path(path), index)
@@ -134,19 +136,20 @@ class RaftApi:
 
     @asynccontextmanager
     async def snapshot_bytes(self, message: Message) -> AsyncIterator[OutgoingSnapshot]:
-        """The newest database, and the message brought up to it.
+        """Open the current database, with the MsgSnap updated to match it.
 
-        Raft asked for the snapshot that it knows of, whose database is gone: a newer one serves as
-        well, as long as the message says which one it is.
+        The database of the snapshot that Raft asked for no longer exists. A newer one is as good,
+        if the message has its index.
         """
         check_no_marker(self._installer.folder, _V2_ADVICE)
         async with self._sources.for_member() as source:
-            check_no_marker(self._installer.folder, _V2_ADVICE)  # it may have come meanwhile
+            # The marker may have appeared meanwhile
+            check_no_marker(self._installer.folder, _V2_ADVICE)
             yield OutgoingSnapshot(source, _at(source, message))
 
 
 def _at(source: SnapshotSource, message: Message) -> Message:
-    """`message`, with the snapshot that `source` gives."""
+    """Return `message` with the snapshot metadata of `source`."""
     metadata = SnapshotMetadata(
         decode_conf_state(source.conf_state), source.consistent_index, source.term
     )

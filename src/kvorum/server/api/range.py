@@ -1,4 +1,4 @@
-"""Answers reads from the store as it is now. `Reads` decides when that is new enough."""
+"""Executes ranges and read-only transactions on the current store. `Reads` decides when."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.read_index import Reads
 
 TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
-"""Work (see `mvcc.work`) of the reads that are answered inline in one iteration of the loop."""
+"""The work (see `mvcc.work`) of inline reads in one event loop iteration."""
 SMALL_GET_BYTES_MAX: Final = 4096
 """Gets up to this size cost no more than their request, and are not counted."""
 
 
 class Reading:
-    """Each method returns the encoded response, or a `LongRead` that will make it in steps.
+    """Each method returns the encoded response, or a `LongRead` that builds it in steps.
 
-    One socket read, or one read index, can release thousands of reads. Those beyond
-    `TURN_WORK_MAX` become long reads too, which bounds both the time and the memory of a burst.
+    One socket read or one read index can release thousands of reads. Those beyond `TURN_WORK_MAX`
+    become long reads too, which bounds the time and memory of a burst.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Reading:
         self._turn_work = 0
 
     def get(self, request: PlainGet) -> bytes | LongRead:
-        """As `range`, of a request for one key as it is. Hot."""
+        """Read one key at the current revision (fast path)."""
         if self._turn_work > TURN_WORK_MAX:
             return self.range(RangeRequest(key=request.key, serializable=request.serializable))
         store, begun_s = self._store, monotonic_s()
@@ -91,7 +91,7 @@ class Reading:
             if len(response) > SMALL_GET_BYTES_MAX:
                 self.charge(len(response) // BYTES_PER_WORK)
                 if self.is_busy:
-                    store.counters.ranges -= len(responses)  # each is asked again by itself
+                    store.counters.ranges -= len(responses)  # each is retried separately
                     return []
         count = len(raws)
         self._ranges_s.observe_all((monotonic_s() - begun_s) / count, count)
@@ -145,7 +145,7 @@ class Reading:
     def _long_read(
         self, request: Any, ranges: Iterable[RangeRequest], read: Callable[[Store, Any], Steps]
     ) -> LongRead:
-        """What tells the client's connection that this read is for `LongReads`."""
+        """Defer the read to the scheduler. The client's connection starts it."""
         store = self._store
         return LongRead(
             self._reads.long,

@@ -1,1 +1,1 @@
-"""What a committed entry of the log changes, and what it is refused for."""
+"""The replicated state machine: applies committed Raft entries."""

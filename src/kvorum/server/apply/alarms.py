@@ -1,8 +1,8 @@
-"""Alarms: what is wrong with a member, known to the whole cluster through the log.
+"""Alarms (NOSPACE, CORRUPT), replicated through Raft.
 
-While NOSPACE is active, no member takes a put, a transaction with one, or a new lease; reads and
-deletions go on. While CORRUPT is active, no member takes anything that changes or reads keys
-through the log.
+While NOSPACE is active, all members reject puts, transactions with a put, and lease grants; reads
+and deletes continue. While CORRUPT is active, they reject every Raft entry that changes or reads
+keys.
 
 Source: etcd server/etcdserver/api/v3alarm; docs/facts/client.md, "Quota and alarms";
 docs/facts/disk.md, "Buckets".
@@ -16,7 +16,7 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import ALARM
 
 Alarm = tuple[int, int]
-"""Member id and type."""
+"""Member ID and alarm type."""
 
 
 class Alarms:
@@ -28,7 +28,7 @@ class Alarms:
         self.reload(backend)
 
     def reload(self, backend: Backend) -> None:
-        """Forget everything and read the alarms back from `backend`."""
+        """Reload the alarms from `backend`."""
         self._backend = backend
         self._active: set[Alarm] = set()
         for rows in backend.scan(ALARM):
@@ -38,14 +38,14 @@ class Alarms:
         self._note()
 
     def activate(self, alarm: Alarm) -> None:
-        """Raise an alarm; raising it again does nothing."""
+        """Raise an alarm. Idempotent."""
         if alarm not in self._active:
             self._active.add(alarm)
             self._backend.put(ALARM, _key(alarm), b"")
             self._note()
 
     def deactivate(self, alarm: Alarm) -> bool:
-        """Take an alarm back. False: it was not active."""
+        """Disarm an alarm. Returns False if it was not active."""
         if alarm not in self._active:
             return False
         self._active.remove(alarm)
@@ -54,7 +54,7 @@ class Alarms:
         return True
 
     def active(self, kind: int = NONE) -> list[Alarm]:
-        """The active alarms of a type (NONE: of all), by type and member."""
+        """Return the active alarms of a type (NONE: all), ordered by type and member."""
         return sorted(
             (alarm for alarm in self._active if kind in {NONE, alarm[1]}),
             key=lambda alarm: (alarm[1], alarm[0]),
@@ -63,12 +63,12 @@ class Alarms:
     def _note(self) -> None:
         kinds = {kind for _, kind in self._active}
         self.no_space = NOSPACE in kinds
-        """Some member is out of space. Read for every write."""
+        """NOSPACE is active on some member. Checked on every write."""
         self.corrupt = CORRUPT in kinds
 
 
 def alarm_member(alarm: Alarm) -> AlarmMember:
-    """An alarm as a message."""
+    """Convert an alarm to its protobuf message."""
     member_id, kind = alarm
     return AlarmMember(memberID=member_id, alarm=kind)  # type: ignore[arg-type]  # an enum's number
 
@@ -78,7 +78,7 @@ def _key(alarm: Alarm) -> bytes:
 
 
 def alarm_text(alarm: Alarm) -> str:
-    """An alarm as `Status.errors` shows it: Go's text form of the message."""
+    """Format an alarm for `Status.errors`, in Go's protobuf text form."""
     member_id, kind = alarm
-    member = f"memberID:{member_id} " if member_id else ""  # a zero is not written
+    member = f"memberID:{member_id} " if member_id else ""  # proto3 omits a zero
     return f"{member}alarm:{alarm_name(kind)} " if kind else member

@@ -1,11 +1,11 @@
-"""Applies requests of the log to the store, the leases and the membership.
+"""`Applier`: applies Raft requests to the MVCC store, leases, auth store and membership.
 
-Every member applies the same entries in the same order and must come to the same state, so nothing
-here looks at a clock or at this member's flags: where versions of etcd differ, the cluster version
-decides (`State.is_strict`). Apply is total: whatever can stand in the log has an answer. A refusal
-(`RequestError`) is an answer: nothing was changed.
+Every member applies the same entries in the same order and must reach the same state. So nothing
+here reads a clock or a local flag; where etcd versions differ, the cluster version decides
+(`State.is_strict`). Apply is total: every possible entry has a result. A `RequestError` is such a
+result, and changes nothing.
 
-A method takes the parsed request and returns the encoded response, header included.
+Each method takes the parsed request and returns the encoded response, header included.
 """
 
 from __future__ import annotations
@@ -70,13 +70,13 @@ if TYPE_CHECKING:
     from kvorum.server.apply.state import State
 
 LONG_ANSWERS = ("put", "delete_range", "txn")
-"""Those whose answer may hold many keys: it is made only where somebody waits for it."""
+"""Requests whose response may hold many keys. It is only built if a client waits for it."""
 
 
 class Judged:
-    """A method that first asks whether `who` may do this, as every member asks.
+    """Wraps an apply method in an RBAC check.
 
-    Whether authentication is enabled counts when the entry is applied.
+    The check runs at apply time, so all members reach the same result.
     """
 
     __slots__ = ("_guard", "_method", "_who")
@@ -92,11 +92,11 @@ class Judged:
 
 
 class Applier:
-    """Has one method for each request that can stand in the log; each changes `state`.
+    """Has one method for each type of Raft request; each changes `state`.
 
     Args:
-        state: complete but for its `applier`.
-        log: gets a line about each change of the members, the version and the alarms.
+        state: fully initialized, except for its `applier`.
+        log: receives changes of membership, cluster version and alarms.
     """
 
     def __init__(self, state: State, log: Logger) -> None:
@@ -134,7 +134,7 @@ class Applier:
         }
 
     def method(self, request: InternalRaftRequest | V2Request) -> tuple[ApplyMethod, Any]:
-        """The method for a decoded entry that nobody here waits for, and its argument.
+        """Return the apply method and its argument for an entry without a local waiter.
 
         Raises:
             DecodeError: this version of Kvorum does not know the request.
@@ -157,7 +157,7 @@ class Applier:
         raise DecodeError(f"an entry of the log asks for {names}, which is not known here")
 
     def own_method(self, tag: bytes) -> ApplyMethod:
-        """The method for a request that the member itself proposes."""
+        """Return the apply method for a request that the member itself proposes."""
         return self._by_tag[tag]
 
     # Keys.
@@ -169,7 +169,7 @@ class Applier:
         return self._headers.at(self._store.revision) + body if awaited else b""
 
     def put_alone(self, request: PutRequest) -> bytes:
-        """As `put`, of a request that has a key and a value and nothing else. Hot."""
+        """Apply a put with only a key and a value (fast path)."""
         alarms = self._alarms
         if alarms.corrupt or alarms.no_space:
             self._check_alarms(grows=True)
@@ -199,17 +199,17 @@ class Applier:
         self._check_alarms(grows=no_space and has_put(request, nested=self._state.is_strict()))
 
     def compare_and_put(self, request: PlainTxn) -> bytes:
-        """As `txn`, of a request whose parts are known."""
+        """Apply kube-apiserver's compare-and-put transaction (fast path)."""
         self._check_alarms(grows=True)
         body = compare_and_put(self._store, request)
         self._note_growth()
         return self._headers.at(self._store.revision) + body
 
     def read_txn(self, request: TxnRequest) -> bytes:
-        """A transaction that only reads. It does not come from the log, so no alarm forbids it.
+        """Run a read-only transaction. It bypasses Raft, so no alarm blocks it.
 
         Raises:
-            AnswerTooLargeError: it takes long to read; and what `apply_txn` raises.
+            AnswerTooLargeError: it is too large to read inline. Also the errors of `apply_txn`.
         """
         room = requests.BYTES_AT_ONCE_MAX
         body = transactions.apply_txn(self._store, request, room=room)
@@ -251,7 +251,7 @@ class Applier:
     # Alarms.
 
     def _check_alarms(self, *, grows: bool) -> None:
-        """Refuse what an alarm forbids. `grows`: the request could make the database larger.
+        """Reject a request that an alarm blocks. `grows`: it could enlarge the database.
 
         Raises:
             NoSpaceError, CorruptClusterError
@@ -305,10 +305,10 @@ class Applier:
         return self._nothing(request)
 
     def judge_unsigned(self) -> None:
-        """Authentication is enabled now. What waits here was proposed by nobody.
+        """Add the RBAC check to anonymous proposals, now that authentication is enabled.
 
-        So is what requests that came before are still to propose. Other members will judge it by
-        its entry, which says so, and all have to come to the same.
+        This covers pending proposals and those that earlier requests have yet to make. Other
+        members check them as anonymous, and this one must reach the same result.
         """
 
         def judged(method: ApplyMethod) -> ApplyMethod:
@@ -319,7 +319,7 @@ class Applier:
         self._state.proposals.pending.change_methods(judged)
 
     def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
-        """Somebody has logged in at one of the members: the token is good at all."""
+        """Register the token of a login, so that it is valid on every member."""
         if not self._auth.enabled:
             raise AuthNotEnabledError
         token = self._state.add_token(request.name, request.simple_token)
@@ -344,17 +344,17 @@ class Applier:
         try:
             target = parse_version(request.ver) if request.enabled else None
         except ConfigError as error:
-            # No member proposes this; stock would end with it.
+            # No member proposes this; stock would crash on it.
             self._log.error("no downgrade: its target cannot be read", error=error)
         self._cluster.set_downgrade_target(target)
         version = self._cluster.version
         if target is not None and version is not None and version < LOWERED_FIRST_SINCE:
-            # Else the cluster's version falls first, and the database's with it.
+            # In later versions the cluster version drops first, then the storage version.
             self._log.info("The server is ready to downgrade", target_version=str(target))
         return self._headers.at(self._store.revision)
 
     def v2_request(self, request: V2Request) -> bytes:
-        """What members up to 3.5 write of themselves; keys of the v2 API are not kept."""
+        """Apply a v2 request: member attributes or version, up to 3.5. v2 keys are not stored."""
         self._state.v2.note_request(request)
         change = v2requests.read(request)
         if isinstance(change, Version):

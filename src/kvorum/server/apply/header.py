@@ -1,4 +1,4 @@
-"""ResponseHeader, encoded: on every response, so built from parts that do not change.
+"""The encoded ResponseHeader. Every response has one, so it is built from cached parts.
 
 Source: docs/facts/client.md, "Messages".
 """
@@ -9,7 +9,7 @@ from kvorum.proto.wire import CONTINUED, delimited, varint
 
 
 class Headers:
-    """Makes the headers of one member. `term` is set when the raft term changes."""
+    """Builds one member's response headers."""
 
     __slots__ = ("_end", "_head", "_high", "_made", "_revision", "_start", "_tail")
 
@@ -21,10 +21,10 @@ class Headers:
         self._tail = b"\x20" + varint(term) if term else b""
         self._revision, self._made = -1, b""
         self._high = 0
-        """The revision without its low 14 bits, for which `_start` and `_end` are made; 0: none."""
+        """The revision's bits above the low 14, for which `_start` and `_end` are cached; or 0."""
 
     def at(self, revision: int) -> bytes:
-        """Field 1 of a response: tag, length, header. Hot: it is put together around two bytes."""
+        """Return field 1 of a response (tag, length, header). Hot: only two bytes vary."""
         if revision == self._revision:
             return self._made
         self._revision = revision
@@ -42,5 +42,5 @@ class Headers:
         return self._made
 
     def without_revision(self) -> bytes:
-        """The header of answers that have to do with no revision (the member list)."""
+        """Return the header of responses that have no revision, such as MemberList."""
         return delimited(b"\x0a", self._head + self._tail)

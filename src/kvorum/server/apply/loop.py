@@ -1,4 +1,4 @@
-"""Applies committed entries, in order, and answers those who wait for them.
+"""The apply loop: applies committed entries in order and completes their proposals.
 
 Source: docs/facts/peer.md, "Requests in the log"; docs/facts/disk.md, "Buckets".
 """
@@ -29,17 +29,17 @@ _NORMAL: Final[int] = EntryType.NORMAL
 
 
 class ApplyLoop:
-    """Gets every committed entry once.
+    """Applies each committed entry exactly once.
 
     Args:
-        state: what the entries change, and where the consistent index goes.
-        proposals: know who waits for an entry.
-        snapshotter: told how far the log has been applied.
-        conf_changed: takes a configuration change into the core, and tells the result.
-        conf_applied: told of each change, how the member was before, and why it was refused, if it
-            was.
-        counters: how long entries took.
-        slow: told of those that took too long.
+        state: the state machine, whose backend stores the consistent index.
+        proposals: the waiters of entries.
+        snapshotter: notified of the applied index.
+        conf_changed: applies a configuration change to the Raft core and returns the result.
+        conf_applied: called with each change, the member before it, and the error if it was
+            rejected.
+        counters: records apply latency.
+        slow: logs slow applies.
     """
 
     def __init__(
@@ -64,35 +64,35 @@ class ApplyLoop:
         self._slow = slow
         self._loop = asyncio.get_running_loop()
         self._term = 0
-        """Of the last entry that was applied. It never falls."""
+        """The term of the last applied entry. It never decreases."""
         self._in_batch = False
-        """A batch is applied in part. The database must not be committed then."""
+        """A batch is partly applied, so the backend must not commit."""
         state.backend.before_commit = self._before_commit
 
     def apply(self, batch: list[Entry]) -> None:
-        """Apply a batch. The hot path of a write: what is checked here is checked once a batch."""
+        """Apply a batch. This is the write hot path: invariants are checked once per batch."""
         proposals = self._proposals
         pop = proposals.pending.pop
         applied, limit_s = self._counters.applied, self._slow.limit_s
         first, last = batch[0], batch[-1]
-        # Each entry once, in order, none left out: or this member's data is not the others'.
+        # Every entry once, in order, without gaps. Otherwise this member would diverge.
         assert first.index == proposals.applied_index + 1, (first, proposals.applied_index)
         assert last.index - first.index == len(batch) - 1, (first, last, len(batch))
         assert last.term >= self._term, (last, self._term)
         self._in_batch = True
         answered: list[Proposal] = []
         if first is not last:
-            # On a turn of its own: messages to other members leave first, and whoever waits is
-            # told even when a later entry breaks this off.
+            # Complete in a later iteration: peer messages go out first, and waiters are notified
+            # even if a later entry raises.
             self._loop.call_soon(end_all, answered)
-        now_s = monotonic_s()  # the end of one entry is the beginning of the next
+        now_s = monotonic_s()  # one clock read per entry
         for entry in proposals.applying(batch):
             data = entry.data
             if entry.type != _NORMAL:
                 self._apply_conf_change(entry)
                 now_s = monotonic_s()
             elif data:
-                # The entry's bytes are the key: the request is at hand, parsed, if it came here.
+                # A local proposal is found by the entry's bytes, and is already parsed.
                 pending = pop(data, None)
                 if pending is None or pending.is_over:
                     now_s = self._apply_foreign(data, now_s)
@@ -102,7 +102,7 @@ class ApplyLoop:
                     pending.response = response = pending.method(request)
                 except WireError as error:
                     now_s = self._refused(data, request, error, begun_s)
-                    # With its traceback it would know this batch, and keep it all in memory.
+                    # The traceback would keep this whole batch in memory.
                     pending.error = error.with_traceback(None)
                 else:
                     now_s = monotonic_s()
@@ -116,12 +116,12 @@ class ApplyLoop:
         self._in_batch = False
         if first is last:
             end_all(answered)
-        # Before the commit: the transaction that covers this batch is then the snapshot's.
+        # Before the commit, so that this batch's transaction can serve the snapshot.
         self._snapshotter.applied(last.index)
         self._backend.maybe_commit_nowait()
 
     def restored(self, term: int) -> None:
-        """A leader's snapshot has taken the place of the state; its last entry is of `term`."""
+        """Reset after a leader's snapshot, whose last entry has `term`, replaced the state."""
         self._begin_term(term)
 
     def _begin_term(self, term: int) -> None:
@@ -129,21 +129,21 @@ class ApplyLoop:
         self._proposals.note_term(term)
 
     def _apply_foreign(self, data: bytes, begun_s: float) -> float:
-        """Apply an entry that nobody here waits for: another member's, or one of ours given up.
+        """Apply an entry without a local waiter: another member's, or an abandoned one.
 
         Returns:
-            The time when that was done.
+            The monotonic time at which it finished.
         """
         try:
             method, request = self._applier.method(entries.decode(data))
         except DecodeError as error:
-            # Other members may have made the write: the member ends rather than go on without it.
+            # Other members may have applied it: stop rather than diverge.
             advice = "run the etcd that wrote it on this member's data, which may be sound"
             raise DecodeError(f"{error}; {advice}") from error
         try:
             response = method(request)
         except WireError as refusal:
-            # It was refused when it was first applied, too.
+            # Rejection is deterministic: every member rejects it.
             return self._refused(data, request, refusal, begun_s)
         now_s = monotonic_s()
         self._counters.applied[request.__class__].observe(now_s - begun_s)
@@ -152,10 +152,10 @@ class ApplyLoop:
         return now_s
 
     def _refused(self, data: bytes, request: Any, error: WireError, begun_s: float) -> float:
-        """Count a request that an error was the answer to. Returns the time now."""
+        """Record a rejected request and return the monotonic time."""
         now_s = monotonic_s()
         counters = self._counters
-        # To find the revisions gone already is what a compaction wanted. Source: 3.5.
+        # A compaction of compacted revisions counts as a success. Source: 3.5.
         times = counters.applied if isinstance(error, CompactedError) else counters.refused
         times[request.__class__].observe(now_s - begun_s)
         if now_s - begun_s > self._slow.limit_s:
@@ -170,7 +170,7 @@ class ApplyLoop:
             self._cluster.validate(change)
             state = self._conf_changed(change)
         except (WireError, DecodeError, ConfChangeError) as error:
-            # On every member alike. Raft has to go through it all the same, as through a no-op.
+            # Every member rejects it alike. Raft must still process it, as a no-op.
             refusal = error
             state = self._conf_changed(ConfChange(change.id, change.type, 0))
         else:
@@ -180,10 +180,10 @@ class ApplyLoop:
         self._conf_applied(change, before, refusal)
 
     def _before_commit(self, backend: Backend) -> None:
-        """How far the changes in this transaction go, in the same transaction."""
+        """Write the consistent index in the same transaction as the changes it covers."""
         if self._in_batch:
-            # Apply broke off and the member is ending. A part of a batch, without the index that
-            # covers it, would be applied again by the next start.
+            # Apply failed and the member is stopping. A partial batch without its consistent index
+            # would be applied twice after a restart.
             raise CommitFailedError("the newest changes are left to the log: apply broke off")
         index = self._proposals.applied_index
         if index:

@@ -1,12 +1,12 @@
-"""`--quota-backend-bytes`: how large the database may grow, and the alarm when it is full.
+"""The space quota (`--quota-backend-bytes`) and the NOSPACE alarm.
 
-The size counts whole pages of the file, free ones too, as of the last commit. A request is refused
-when the size and what the request may add reach the quota; then NOSPACE is raised for the whole
-cluster, and no member takes anything that grows until the alarm is taken back by hand. A request
-that adds nothing has always room (3.5.1 lets even a transaction that only deletes fail here).
+The size is that of the database file at the last commit, free pages included. A request is rejected
+if the size plus its cost reaches the quota. NOSPACE is then raised cluster-wide, and all members
+reject growth until the alarm is disarmed. A request without cost always passes (3.5.1 rejects even
+a delete-only transaction).
 
-A member whose database becomes full by what others propose raises the alarm when it applies that.
-The answer stays what it is: the write has been made.
+A member that fills up through other members' proposals raises the alarm when it applies them. Their
+responses are unaffected: the write has happened.
 
 Source: etcd server/storage/quota.go (costs); docs/facts/client.md, "Quota and alarms"; observed on
 3.5.1.
@@ -30,19 +30,19 @@ from kvorum.server.apply.alarms import Alarms
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES: Final = 64
-"""What a put costs besides its key and value, and a lease in all."""
+"""The cost of a put beyond its key and value, and the cost of a lease."""
 QUOTA_BYTES_USUAL_MAX: Final = 8 << 30
-"""Above this stock warns: a database takes long to open, to copy and to defragment."""
+"""Stock warns above this: such a database is slow to open, copy and defragment."""
 
 ProposeOwn = Callable[[bytes, Any], "asyncio.Future[bytes]"]
 
 
 class Quota:
-    """Knows whether there is room for a write, and raises the alarm when there is none.
+    """Checks writes against the quota and raises NOSPACE.
 
     Args:
-        limit_bytes: 0: none.
-        size: bytes of the database.
+        limit_bytes: 0 disables the quota.
+        size: returns the database size in bytes.
     """
 
     def __init__(
@@ -67,19 +67,19 @@ class Quota:
         return self._size() + cost_bytes < self._limit_bytes
 
     def refuse_nowait(self) -> asyncio.Future[bytes]:
-        """A future that raises NoSpaceError when the alarm is known to the cluster."""
+        """Return a Future that raises NoSpaceError once the alarm is replicated."""
         return asyncio.ensure_future(self._refuse())
 
     async def _refuse(self) -> bytes:
         if (self._member_id, NOSPACE) not in self._alarms.active(NOSPACE):
-            with suppress(WireError):  # the request is refused all the same
+            with suppress(WireError):  # the request is rejected either way
                 await asyncio.shield(self._raise())
         raise NoSpaceError
 
     def note_growth(self, txn: TxnRequest | None = None) -> None:
-        """A write has been applied; given a transaction, one that may have put nothing.
+        """Check the quota after an applied write. A `txn` counts only if it has a put.
 
-        Called for each of them: 0.15 µs (CPython 3.11).
+        Called for every write: 0.15 µs (CPython 3.11).
         """
         if self._size() < self._limit_bytes or self._alarms.no_space:
             return
@@ -98,10 +98,10 @@ class Quota:
         try:
             self._raise()
         except WireError:
-            return  # the member stops, or is flooded: the next write tries again
+            return  # stopping or overloaded: the next write retries
 
     def _raise(self) -> asyncio.Future[bytes]:
-        """Propose the alarm, unless that is under way."""
+        """Propose the alarm, unless that is in flight."""
         if self._raising is None:
             request = AlarmRequest(
                 action=AlarmRequest.ACTIVATE, memberID=self._member_id, alarm=NOSPACE
@@ -117,12 +117,12 @@ class Quota:
 
 
 def put_cost(request: PutRequest) -> int:
-    """How much a put may add to the database, in bytes, by etcd's estimate."""
+    """Return etcd's estimate of the bytes that a put adds to the database."""
     return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
 
 
 def txn_cost(request: TxnRequest) -> int:
-    """As `put_cost`, of a transaction: of its dearer branch."""
+    """Return the cost of a transaction's more expensive branch."""
     return max(sum(map(_operation_cost, branch)) for branch in (request.success, request.failure))
 
 
@@ -133,17 +133,17 @@ def _operation_cost(operation: RequestOp) -> int:
 
 
 def has_put(request: TxnRequest, *, nested: bool = True) -> bool:
-    """Whether either branch has a put, or with `nested`, a transaction within it."""
+    """Return whether a branch has a put. With `nested`, look into nested transactions."""
     return any(kind == "request_put" for kind, _ in txn_parts(request, nested=nested))
 
 
 def log_quota(log: Logger, quota_backend_bytes: int, limit_bytes: int) -> None:
-    """Tell which quota holds, as stock does.
+    """Log the effective quota, as stock does.
 
     Args:
-        log: where to.
-        quota_backend_bytes: as configured.
-        limit_bytes: what that means; 0: no quota.
+        log: the logger.
+        quota_backend_bytes: the flag's value.
+        limit_bytes: the effective quota, or 0 if disabled.
     """
     named = log.bound(quota_name="v3-applier")
     if not limit_bytes:

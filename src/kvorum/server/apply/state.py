@@ -1,11 +1,10 @@
-"""The state of a member: what the log has made of it.
+"""`State`: a member's replicated state machine.
 
-Keys, leases, members of the cluster, alarms, users and roles are one thing here. They are read from
-the database together, changed by `applier` alone, and replaced together when a leader sends its
-own. Members that have applied the same entries hold the same; only the watchers are each member's.
+It holds the keys, leases, membership, alarms, users and roles. They are loaded from the backend
+together, changed only by `applier`, and replaced together by a leader's snapshot. Members with the
+same applied index hold the same state; only watchers are local.
 
-Work that takes long (a compaction, watchers that catch up) is done in steps, and requests are
-served between them.
+Long work (compaction, syncing watchers) runs in steps, with requests served in between.
 """
 
 from __future__ import annotations
@@ -49,22 +48,22 @@ from kvorum.server.snapshots.receiver import use_database
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
-"""From here on a database names its format, and members tell more of it."""
+"""Since this version the database stores its storage version, and Status has more fields."""
 STRICT_SINCE: Final = Version(3, 6)
 """See `State.is_strict`."""
 HASH_PAUSE_S: Final = 0.002
-"""After a step of a compaction that has only read rows."""
+"""The pause after a compaction step that only read rows."""
 
 
 class State:
-    """Everything that entries of the log change, and that clients read.
+    """Everything that Raft entries change and clients read.
 
     Args:
-        opened: the database and the members that it names.
-        proposals: take what the state itself asks of the log, such as the alarm of a full disk.
-        snapshotter: cuts the log when members of another version must not read it.
-        guarded: does a piece of work; an error in the work ends the member.
-        before_long_change: called before a change that holds the loop for long.
+        opened: the backend and its membership.
+        proposals: takes the state's own proposals, such as the NOSPACE alarm.
+        snapshotter: compacts the Raft log when older members must not receive it.
+        guarded: runs a callback and treats its errors as fatal.
+        before_long_change: called before a change that blocks the event loop.
     """
 
     def __init__(
@@ -113,7 +112,7 @@ class State:
         )
         self._open_users(options, emulates_36=rules is V3_6)
         index = open_index(self.backend, rules, options.snap_path / saved_index.NAME, log)
-        # After the leases: the store attaches its keys to them.
+        # After the lessor: the store attaches keys to leases.
         self.store = Store(
             self.backend,
             self.lessor,
@@ -131,7 +130,7 @@ class State:
             wake=self._wake_watches,
             refuses_negative_start=rules is V3_6,
         )
-        # Each needs the other: the hub reads history from the store. No step between the two,
+        # The hub reads history from the store, and the store notifies the hub. Bound directly,
         # because every write passes here.
         self.store.on_events, self.store.watched = self.hub.notify, self.hub.index.groups
         self.applier = Applier(self, log)
@@ -156,14 +155,14 @@ class State:
         )
 
     def is_strict(self) -> bool:
-        """Whether entries are applied by the rules of 3.6, which look into nested transactions.
+        """Return whether entries are applied by the rules of 3.6, which cover nested txns.
 
-        The cluster version decides, because it is replicated. Until there is one, they are.
+        The cluster version decides, because it is replicated. While it is unset, they are.
         """
         return self.cluster.is_at_least(STRICT_SINCE)
 
     def has(self, capability: Capability) -> bool:
-        """Whether entries are applied with this capability; see `is_strict`."""
+        """Return whether the cluster version has this capability."""
         return self.cluster.is_at_least(capability.since)
 
     @property
@@ -171,36 +170,36 @@ class State:
         return self.cluster.usable_version(self._options.version)
 
     def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
-        """Propose a change that is not, byte for byte, what a client asked for.
+        """Propose a request of the member's own, rather than a client's bytes.
 
         Args:
-            tag: the request's field, as in `entries`.
-            request: a message. The future gets the encoded response.
+            tag: the request's field tag, from `entries`.
+            request: the message. The Future gets the encoded response.
         """
         method, signed = self.applier.own_method(tag), b""
         if self.auth.enabled:
-            # To end a lease is to delete its keys, and somebody has to be permitted to do it.
+            # Revoking a lease deletes its keys, which needs permission: act as root.
             who = self.guard.signer(AuthInfo(ROOT, self.auth.revision), request)
             method, signed = Judged(self.guard, who, method), entries.signature(*who)
         return self.proposals.propose(tag, request.SerializeToString(), method, request, signed)
 
     def add_token(self, user: bytes, letters: bytes) -> bytes:
-        """Take in what a login has put into the log. Returns the whole token."""
+        """Register a replicated simple token and return its full form."""
         self.tokens.add(letters, user)
-        # Stock counts like this; its members look at the number, too.
+        # The index suffix must match stock's, whose members check it.
         index = self.proposals.applying_index - (self._options.version >= STORAGE_VERSION_SINCE)
         return b"%b.%d" % (letters, index)
 
     def replace(self, database: Path, snapshot: Snapshot, stored: StoredIndex | None) -> KeyIndex:
-        """Let a leader's database take the place of this one, in one turn of the loop.
+        """Replace the database with a leader's, in one event loop iteration.
 
         Args:
-            database: in our format; it is moved away.
-            snapshot: what the leader's log says of that database.
-            stored: the index of its keys, if that has been read already.
+            database: an LMDB file; it is moved.
+            snapshot: the Raft snapshot that it belongs to.
+            stored: its key index, if already built.
 
         Returns:
-            The index of keys that was used until now. To free it takes long.
+            The previous key index, which is slow to free.
         """
         keys = self.store.index
         use_database(self.backend, self.cluster, database, snapshot)
@@ -212,19 +211,19 @@ class State:
             self.applier.judge_unsigned()
             self.on_auth_enabled()
         self.lessor.reload(self.backend)
-        self.store.reload(self.backend, stored)  # after the leases, as at the start
-        self.go_on_compacting()  # the leader may have been at it
+        self.store.reload(self.backend, stored)  # after the lessor, as at startup
+        self.go_on_compacting()  # the leader may have been compacting
         self.hub.resync(self.store)
         return keys
 
     def _delete_keys(self, keys: Sequence[bytes]) -> None:
-        """Delete a revoked lease's keys, all in one revision."""
+        """Delete a revoked lease's keys in one revision."""
         writer = self.store.begin()
         for key in keys:
             writer.delete_range(key, None)
         writer.end()
 
-    # Watchers that catch up.
+    # Unsynced watchers.
 
     def _wake_watches(self) -> None:
         if not self._watch_scheduled:
@@ -239,7 +238,7 @@ class State:
     # Compactions.
 
     def go_on_compacting(self) -> None:
-        """Take the next step of a compaction, if there is one, a little later."""
+        """Schedule the next compaction step, if there is one."""
         if self.store.compactions and not self._compaction_scheduled:
             self._compaction_scheduled = True
             self._loop.call_later(self._compaction_pause_s, self._guarded, self._compact_step)
@@ -256,7 +255,7 @@ class State:
         self.go_on_compacting()
 
     def _compacted(self, compaction: Compaction) -> None:
-        """Tell of a compaction whose last row is gone, as the presented version does."""
+        """Log a finished compaction as the emulated version does."""
         fields: dict[str, Any] = {
             "compact_revision": compaction.revision,
             "took": duration_text(compaction.took_s),
@@ -275,7 +274,7 @@ class State:
             hashed = {"revision": revision, "compact_revision": previous}
             self._log.info("storing new hash", hash=value, **hashed)
 
-    # The cluster's version.
+    # The cluster version.
 
     def check_not_downgraded(self) -> None:
         """Raise DowngradeError if this member is too old for its cluster."""
@@ -283,7 +282,7 @@ class State:
         check_not_downgraded(self._options.version, cluster.version, cluster.downgrade_target)
 
     def caught_up(self) -> None:
-        """The member has applied the log as it was at the start: it holds what the log says now.
+        """Run the startup checks that need the WAL to be replayed.
 
         Raises:
             DowngradeError: this member is too old for its cluster.
@@ -294,12 +293,12 @@ class State:
         self.v2.check()
 
     def version_changed(self, old: Version | None, version: Version) -> None:
-        """The log has set the cluster's version: the database's format follows it."""
+        """Update the storage version after the cluster version has changed."""
         self.proposals.limit_to(self.usable_version)
-        if self._is_caught_up:  # else the log may go on to a lower version
+        if self._is_caught_up:  # during replay, a later entry may still lower the version
             self.check_not_downgraded()
         if old is not None and version < min(old, DOWNGRADES_SINCE):
-            # A new member must not get the log: it ends at requests that it does not know.
+            # An older member must not get the Raft log: it crashes on unknown requests.
             self._snapshotter.want(leave_log=True)
         if self._options.version < STORAGE_VERSION_SINCE:
             return
@@ -309,8 +308,8 @@ class State:
         if wanted is not None:
             self.backend.put(META, STORAGE_VERSION, wanted)
         else:
-            # Down to a format that has no such row. What the log has of newer requests is left
-            # behind with a snapshot: older members could not read them.
+            # The older format has no such row. Take a snapshot, so that older members never replay
+            # the newer requests in the WAL.
             self.backend.delete(META, STORAGE_VERSION)
             self._snapshotter.want()
         self._log.info("updated storage version", new_storage_version=str(version))
@@ -324,7 +323,7 @@ class State:
 
 
 def rules_of(version: Version) -> Rules:
-    """How a store of the presented version compacts and hashes."""
+    """Return the compaction and hash rules of an etcd version."""
     if version >= Version(3, 6):
         return V3_6
     return V3_5_LATE if version >= Version(3, 5) else V3_4

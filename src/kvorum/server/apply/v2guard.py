@@ -1,10 +1,10 @@
-"""Keeps a member from erasing the v2 data of the stock members beside it.
+"""Keeps a member from erasing the v2 data of stock members in its cluster.
 
 Kvorum does not replicate the v2 keyspace, so its Raft snapshots lack it, and a stock member that
-installs one loses its v2 keys. A member that sees v2 data in the log or in a snapshot therefore
-records that in a marker file, before the entry counts as applied. With the marker it refuses to
-start, to send snapshots and to be exported. If it is serving, it goes on: one v2 write to a stock
-member must not cost the cluster its quorum.
+installs one loses its v2 keys. A member that sees v2 data in an entry or a snapshot therefore
+writes a marker file, before the entry counts as applied. With the marker it refuses to start, to
+send snapshots and to be exported. A running member keeps serving: one v2 write to a stock member
+must not cost the cluster its quorum.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvorum.server.options import V2_KEEP_ASIDE, ServerOptions
 
 
 class V2Guard:
-    """Follows which v2 keys the cluster may hold."""
+    """Tracks which v2 keys the cluster may hold."""
 
     def __init__(self, options: ServerOptions, log: Logger) -> None:
         self._snap_dir = options.snap_path

@@ -1,9 +1,9 @@
-"""Locks and elections on top of keys, leases and watches: what v3lock and v3election offer.
+"""Distributed locks and elections (v3lock, v3election), built on keys, leases and watches.
 
-Whoever takes part puts a key `<name>/<lease id in hex>` that hangs on its lease. The one whose key
-was created first has the lock, or leads; the others wait until every older key is gone. Programs
-that do the same with keys of their own (clientv3's concurrency package, `etcdctl lock`) take part
-in the same locks.
+Each participant puts a key `<name>/<lease ID in hex>`, attached to its lease. The key with the
+lowest create revision holds the lock, or leads; the others wait until all older keys are deleted.
+Clients that follow the same recipe (clientv3's concurrency package, `etcdctl lock`) share the same
+locks.
 
 Source: docs/facts/client.md, "Locks and elections"; observed on 3.5.1.
 """

@@ -1,9 +1,9 @@
-"""v3election: who created the oldest key below an election's name leads.
+"""The v3election service: the owner of the oldest key under an election's name is the leader.
 
-The key's value is for all to see, and the leader may change it.
+The key's value is public, and the leader may change it (Proclaim).
 
-Where stock lets a candidate win whose own key is gone by then (its lease ended while it waited), we
-tell it that its lease does not exist, and at once: what it would have won is nothing.
+Stock lets a candidate win whose lease expired while it waited. Kvorum fails that campaign at once
+with "lease not found", because its key no longer exists.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ LEADER_TAG = KV_TAG = b"\x12"
 
 
 class Elections:
-    """The service's unary methods. They return encoded responses and raise `WireError`s."""
+    """The unary Election RPCs. They return encoded responses and raise `WireError`s."""
 
     def __init__(self, server: ConcurrencyPort, sessions: Sessions) -> None:
         self._server = server
         self._sessions = sessions
 
     async def campaign(self, request: CampaignRequest) -> bytes:
-        """Return when the caller leads. Cancelled, it leaves no key behind."""
+        """Wait until the caller is elected. Cancellation deletes its key."""
         prefix = prefix_of(request.name)
         entered = await self._sessions.enter(prefix, request.lease, request.value)
         leader = LeaderKey(
@@ -63,7 +63,7 @@ class Elections:
             await self._sessions.wait_first(prefix, entered)
         except SessionExpiredError:
             raise LeaseNotFoundError from None
-        # Of the campaign's beginning, even after a wait, as stock's.
+        # As in stock, the header is from the start of the campaign, even after a wait.
         header = header_field(entered.header)
         return header + delimited(LEADER_TAG, leader.SerializeToString())
 
@@ -75,7 +75,7 @@ class Elections:
             raise
 
     async def proclaim(self, request: ProclaimRequest) -> bytes:
-        """Change the leader's value."""
+        """Update the leader's value."""
         if not request.HasField("leader"):
             raise LeaderMissingError
         leader = LeaderKey()
@@ -98,14 +98,14 @@ class Elections:
         return header_field(response.header)
 
     async def leader(self, request: LeaderRequest) -> bytes:
-        """The leader's key and value."""
+        """Return the leader's key and value."""
         found = await first_created(self._server, prefix_of(request.name))
         if not found.kvs:
             raise NoElectionLeaderError
         return header_field(found.header) + delimited(KV_TAG, found.kvs[0].SerializeToString())
 
     async def resign(self, request: ResignRequest) -> bytes:
-        """Give up leading, or waiting for it; not to have done so is no error."""
+        """Give up leadership or candidacy. Idempotent."""
         if not request.HasField("leader"):
             raise LeaderMissingError
         delete = DeleteRangeRequest(key=request.leader.key)

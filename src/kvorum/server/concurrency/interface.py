@@ -1,4 +1,4 @@
-"""What locks and elections need of the member, and a few of its reads in short."""
+"""The in-process client interface of locks and elections, and helpers on top of it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kvorum.server.interfaces.read_scheduler import answered
 
 
 class ConcurrencyPort(WatchPort, Protocol):
-    """The in-process client that this package stands on; see `KeyValuePort` and `LeasePort`."""
+    """The in-process client; see `KeyValuePort` and `LeasePort`."""
 
     def range(self, request: RangeRequest, /) -> ReadResponse: ...
     def delete_range(self, request: DeleteRangeRequest, raw: bytes, /) -> Response: ...
@@ -29,31 +29,31 @@ class ConcurrencyPort(WatchPort, Protocol):
     def lease_revoke(self, request: LeaseRevokeRequest, raw: bytes, /) -> Response: ...
 
     def header(self) -> bytes:
-        """Field 1 (ResponseHeader) of a response at the current revision, encoded."""
+        """Return the encoded field 1 (ResponseHeader) of a response at the current revision."""
         ...
 
     async def wait_linearizable(self) -> None:
-        """Return when this member has applied everything that was committed before the call."""
+        """Wait until everything committed before the call is applied here."""
         ...
 
 
 async def settled(response: Response | ReadResponse) -> bytes:
-    """The bytes of a response, whether they are there or still to come."""
+    """Return a response's bytes, awaiting it if necessary."""
     return bytes(await answered(response, settled))
 
 
 def send_txn(server: ConcurrencyPort, request: TxnRequest) -> Response:
-    """Propose a transaction that writes."""
+    """Propose a writing transaction."""
     return cast("Response", server.txn(request, request.SerializeToString()))
 
 
 def local_range(server: ConcurrencyPort, **fields: Any) -> ReadResponse:
-    """Begin to read the keys as this member has them."""
+    """Start a serializable range read."""
     return server.range(RangeRequest(serializable=True, **fields))
 
 
 async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse:
-    """The key below `prefix` that was created first, if there is one. Linearizable."""
+    """Read the key with the lowest create revision under `prefix`. Linearizable."""
     request = RangeRequest(
         key=prefix,
         range_end=prefix_end(prefix),
@@ -65,22 +65,22 @@ async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse
 
 
 async def key_of(server: ConcurrencyPort, key: bytes) -> KeyValue | None:
-    """A key as this member has it now."""
+    """Read one key. Serializable."""
     found = RangeResponse.FromString(await settled(local_range(server, key=key))).kvs
     return found[0] if found else None
 
 
 def prefix_of(name: bytes) -> bytes:
-    """Below it are the keys of all who want the lock, or stand in the election, `name`."""
+    """Return the key prefix of the lock or election `name`."""
     return name + b"/"
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """`range_end` for all keys below a prefix, which ends with `/`."""
+    """Return the `range_end` of a prefix that ends with `/`."""
     assert prefix.endswith(b"/"), prefix
     return prefix[:-1] + b"0"
 
 
 def header_field(header: ResponseHeader) -> bytes:
-    """Field 1 of a response, encoded."""
+    """Encode a header as field 1 of a response."""
     return delimited(b"\x0a", header.SerializeToString())

@@ -1,4 +1,4 @@
-"""v3lock: who created the oldest key below a lock's name holds it."""
+"""The v3lock service: the owner of the oldest key under a lock's name holds the lock."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _KEY_TAG = b"\x12"
 
 
 class Mutexes:
-    """The service's methods. They return encoded responses and raise `WireError`s."""
+    """The Lock RPCs. They return encoded responses and raise `WireError`s."""
 
     def __init__(self, server: ConcurrencyPort, sessions: Sessions) -> None:
         self._server = server
         self._sessions = sessions
 
     async def lock(self, request: LockRequest) -> bytes:
-        """Return when the lock is held. Cancelled, it leaves no key behind."""
+        """Wait until the lock is acquired. Cancellation deletes the caller's key."""
         prefix = prefix_of(request.name)
         entered = await self._sessions.enter(prefix, request.lease, b"")
         waited = await self._sessions.wait_first(prefix, entered)
@@ -27,7 +27,7 @@ class Mutexes:
         return header + delimited(_KEY_TAG, entered.key)
 
     async def unlock(self, request: UnlockRequest) -> bytes:
-        """Remove a lock's key; that it is not there is no error."""
+        """Delete a lock's key. Idempotent."""
         delete = DeleteRangeRequest(key=request.key)
         raw = await settled(self._server.delete_range(delete, delete.SerializeToString()))
         return header_field(DeleteRangeResponse.FromString(raw).header)

@@ -1,8 +1,7 @@
-"""v3election.Observe: who leads, and each value the leader proclaims.
+"""v3election.Observe: streams the leader and each value that it proclaims.
 
-One watch at a time: of the leader's key while there is a leader, of all keys of the election while
-there is none. A leader that comes and goes between two looks may be passed over; the present one is
-always told.
+It uses one watch at a time: on the leader's key, or on the election's prefix while there is no
+leader. A short-lived leader may be skipped; the current one is always reported.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ from kvorum.server.concurrency.watch_reader import WatchReader
 
 
 async def observe(server: ConcurrencyPort, name: bytes) -> AsyncGenerator[bytes, None]:
-    """Encoded LeaderResponses, without end. To be closed (`aclosing`).
+    """Yield encoded LeaderResponses until closed (`aclosing`).
 
     Raises:
-        WireError: the member cannot read.
+        WireError: a read failed.
     """
     prefix = prefix_of(name)
     while True:
@@ -46,7 +45,7 @@ async def observe(server: ConcurrencyPort, name: bytes) -> AsyncGenerator[bytes,
             deleted = False
             while not deleted:
                 response = await reader.next()
-                deleted = response.canceled  # compaction has overtaken it: look anew
+                deleted = response.canceled  # compacted: read again
                 for event in response.events:
                     if event.type == Event.DELETE:
                         deleted = True
@@ -59,7 +58,7 @@ async def observe(server: ConcurrencyPort, name: bytes) -> AsyncGenerator[bytes,
 async def _first_put(
     server: ConcurrencyPort, prefix: bytes, start_revision: int
 ) -> tuple[ResponseHeader, KeyValue] | None:
-    """The first key put below `prefix`; None: look again."""
+    """Wait for the first put under `prefix`. Returns None if the watch was compacted."""
     reader = WatchReader(server, prefix, prefix_end(prefix), start_revision)
     try:
         while True:

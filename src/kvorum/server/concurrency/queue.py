@@ -1,14 +1,13 @@
-"""The keys below one prefix in the order of their creation, and who waits for the turn of which.
+"""The wait queue of a lock or election: its keys, ordered by create revision.
 
     turn = queues.wait(prefix, key, create_revision)
     is_first = await turn
 
-However many wait, there is one watch, and an event costs what it changes, not what there is: where
-stock asks the store for the next older key, with a walk over all of them, the order is kept here.
+A queue has one watch for any number of waiters, and keeps the order in memory. An event costs O(1),
+where stock scans all keys for the next older one.
 
-The watch shows a key later than it was put, so its owner may come here first. `_seen` is the
-revision up to which everything was shown; what was created after it is still to be shown, whatever
-has become of it meanwhile.
+A key's owner may arrive before the watch has delivered its put. `_seen` is the revision up to which
+all events were delivered; keys created after it are still to come, even if they were deleted since.
 """
 
 from __future__ import annotations
@@ -34,12 +33,12 @@ if TYPE_CHECKING:
     from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
 
 Turn = asyncio.Future[bool]
-"""True: no older key is left. False: the key itself is gone. Cancel it to give up."""
+"""True when no older key is left; False if the key itself was deleted. Cancel it to give up."""
 
 
 @final
 class Queues:
-    """The queues of a member, each for as long as somebody waits in it."""
+    """A member's wait queues. Each exists while it has waiters."""
 
     def __init__(self, server: ConcurrencyPort) -> None:
         self._server = server
@@ -47,16 +46,16 @@ class Queues:
         self._ended: WireError | None = None
 
     def end(self, error: WireError) -> None:
-        """Let everybody who waits, or comes to wait, fail with `error`."""
+        """Fail all current and future waiters with `error`."""
         self._ended = error
         for queue in self._by_prefix.values():
             queue.fail(error)
 
     def wait(self, prefix: bytes, key: bytes, created: int) -> Turn:
-        """Wait for the turn of a key that was put here at revision `created`.
+        """Wait for the turn of a key whose create revision is `created`.
 
         Raises:
-            WireError: the keys cannot be read, or waiting has been ended.
+            WireError: the keys cannot be read, or `end` was called.
         """
         if self._ended is not None:
             raise self._ended
@@ -80,21 +79,21 @@ class Queues:
 
 @final
 class Queue:
-    """Those who wait for one lock or election, oldest first. It is the sink of its own watch."""
+    """The waiters of one lock or election. It is the sink of its own watch."""
 
     def __init__(self, server: ConcurrencyPort, prefix: bytes) -> None:
         self._server = server
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()
         self._created: OrderedDict[bytes, int] = OrderedDict()
-        """Create revision of every key there is, oldest first."""
+        """The create revision of each existing key, oldest first."""
         self._turns: dict[bytes, dict[Turn, int]] = {}
-        """Who waits, by key, and the create revision that they know."""
+        """The waiters of each key, with the create revision that they expect."""
         self._seen = 0
         self._error: Exception | None = None
         self._stream: WatchHandle | None = None
         self._loading: asyncio.Task[None] | None = None
-        """Reads the keys, when they are too many to be read inline."""
+        """Reads the keys if they are too many to read inline."""
         self._read()
 
     @property
@@ -122,7 +121,7 @@ class Queue:
                 del self._turns[key]
 
     def fail(self, error: Exception) -> None:
-        """End every wait with `error`."""
+        """Fail every waiter with `error`."""
         for turns in self._turns.values():
             for turn in turns:
                 if not turn.done():
@@ -137,10 +136,10 @@ class Queue:
             self._stream = None
 
     def send(self, message: bytes) -> bool:
-        """Hear from the watch."""
+        """Handle a watch response."""
         response = WatchResponse.FromString(message)
         if response.canceled:
-            # Compaction has overtaken the watch. Not at once: a sink must not call back.
+            # The watch was compacted. Restart later: a sink must not reenter the hub.
             self._loop.call_soon(self._begin_again)
             return True
         for event in response.events:
@@ -155,7 +154,7 @@ class Queue:
         return True
 
     def _read(self) -> None:
-        self._created, self._seen = OrderedDict(), 0  # nobody's turn is decided meanwhile
+        self._created, self._seen = OrderedDict(), 0  # no turn is decided meanwhile
         response = local_range(
             self._server,
             key=self._prefix,
@@ -203,12 +202,12 @@ class Queue:
             self._resume()
 
     def _fail_for_good(self, error: Exception) -> None:
-        """Fail those who wait, and those who come before the last of them has left."""
+        """Fail the waiters, and those that arrive before the last of them has left."""
         self._error = error
         self.fail(error)
 
     def _resume(self) -> None:
-        """Decide the turns by the keys that were read, and watch from there."""
+        """Decide the turns from the keys that were read, and watch from that revision."""
         for key, turns in self._turns.items():
             there = self._created.get(key)
             for turn, created in turns.items():
@@ -218,7 +217,7 @@ class Queue:
         self._watch()
 
     def _settle(self) -> None:
-        """Tell who is first."""
+        """Wake the waiters of the oldest key."""
         oldest = 0
         for key, created in self._created.items():
             if oldest and created != oldest:  # one transaction may have created several
@@ -235,7 +234,7 @@ class Queue:
 
 
 def _add_keys(created: OrderedDict[bytes, int], encoded: bytes) -> int:
-    """Add the keys of a range response, or of a part of one. Return its revision, if it has one."""
+    """Add the keys of a range response or of one chunk. Returns its revision, or 0."""
     response = RangeResponse.FromString(encoded)
     created.update((kv.key, kv.create_revision) for kv in response.kvs)
     return response.header.revision

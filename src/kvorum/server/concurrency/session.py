@@ -1,7 +1,6 @@
-"""A key of ours below a prefix, on a lease: put, waited for, and taken back when that fails.
+"""A participant's leased key: created, waited on, and deleted again on failure.
 
-What was begun for a caller who is gone is undone when it is done: the caller's disappearance does
-not stop a proposal that is on its way.
+Cancelling a call does not stop its proposal in flight, so that write is undone once it is applied.
 """
 
 from __future__ import annotations
@@ -30,44 +29,44 @@ from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
 
 SESSION_TTL_S: Final = 60
-"""Of the lease that is made for a caller who names none. Nobody keeps it alive but the caller."""
+"""The TTL of the lease granted to a caller that names none. Only the caller renews it."""
 
 
 @dataclass(slots=True)
 class Entered:
-    """The key of somebody who takes part."""
+    """A participant's key."""
 
     key: bytes
     created: int
     value: bytes
-    """What it held already; the value that was given if it was put now."""
+    """The existing value, or the given one if the key is new."""
     lease: int
     own_lease: bool
-    """The lease was made for this key, and ends with it."""
+    """The lease was granted for this key, and is revoked with it."""
     header: ResponseHeader
 
 
 class Sessions:
-    """Makes and takes back keys."""
+    """Creates and deletes participants' keys."""
 
     def __init__(self, server: ConcurrencyPort) -> None:
         self._server = server
         self._queues = Queues(server)
 
     def stop(self, error: WireError) -> None:
-        """The member stops: whoever waits is told, and its key taken back."""
+        """Fail all waiters at shutdown, which deletes their keys."""
         self._queues.end(error)
 
     async def enter(self, prefix: bytes, lease: int, value: bytes) -> Entered:
-        """Put the key of a lease unless it is there.
+        """Create the key of a lease, unless it exists.
 
         Args:
-            prefix: of all who take part.
-            lease: 0: one is made.
-            value: of the key, if it is put.
+            prefix: the prefix of the lock or election.
+            lease: the lease ID; 0 grants a new lease.
+            value: the value of a new key.
 
         Raises:
-            WireError: the lease does not exist, or the member cannot.
+            WireError: the lease does not exist, or the write failed.
         """
         own_lease = lease == 0
         if own_lease:
@@ -98,7 +97,7 @@ class Sessions:
         return entered(raw)
 
     async def grant(self) -> int:
-        """A lease for a caller who names none."""
+        """Grant a lease for a caller that names none."""
 
         def lease_of(raw: bytes) -> int:
             return LeaseGrantResponse.FromString(raw).ID
@@ -107,14 +106,14 @@ class Sessions:
         return lease_of(await _see_through(granted, lambda raw: self.revoke(lease_of(raw))))
 
     async def wait_first(self, prefix: bytes, entered: Entered) -> bool:
-        """Wait until every older key is gone. What else ends the waiting takes the key back.
+        """Wait until all older keys are deleted. On any failure, delete the caller's key.
 
         Returns:
-            Whether there was anything to wait for.
+            Whether it had to wait.
 
         Raises:
-            SessionExpiredError: our own key is gone.
-            WireError: the member cannot tell.
+            SessionExpiredError: the caller's key was deleted.
+            WireError: a read failed.
         """
         server = self._server
         try:
@@ -123,7 +122,7 @@ class Sessions:
             if not await turn:
                 raise SessionExpiredError
             if waited:
-                # By what this member has applied we are first; by what the cluster has, too?
+                # First according to the local state. Confirm with a linearizable read.
                 await server.wait_linearizable()
                 kv = await key_of(server, entered.key)
                 if kv is None or kv.create_revision != entered.created:
@@ -134,7 +133,7 @@ class Sessions:
         return waited
 
     def take_back(self, entered: Entered) -> None:
-        """Remove the key, now or soon; whoever put it again since keeps it."""
+        """Delete the key in the background, unless it was recreated since."""
         if entered.own_lease:
             self.revoke(entered.lease)
             return
@@ -143,18 +142,18 @@ class Sessions:
         _forget(lambda: send_txn(self._server, request))
 
     def revoke(self, lease: int) -> None:
-        """End a lease that was made for nothing, now or soon."""
+        """Revoke an unneeded lease in the background."""
         request = LeaseRevokeRequest(ID=lease)
         _forget(lambda: self._server.lease_revoke(request, request.SerializeToString()))
 
 
 def created_at(key: bytes, revision: int) -> Compare:
-    """The condition that `key` was created at `revision`; 0: that it is not there."""
+    """Return the compare "`key` has this create revision"; 0 means that it does not exist."""
     return Compare(key=key, target=Compare.CREATE, result=Compare.EQUAL, create_revision=revision)
 
 
 async def _see_through(response: Response, undo: Callable[[bytes], None]) -> bytes:
-    """The response; when the caller is gone before it comes, `undo` gets it."""
+    """Await a response. If the caller is cancelled first, pass it to `undo` on arrival."""
     if isinstance(response, bytes):
         return response
     future = asyncio.ensure_future(response)
@@ -171,7 +170,7 @@ async def _see_through(response: Response, undo: Callable[[bytes], None]) -> byt
 
 
 def _forget(begin: Callable[[], Response]) -> None:
-    """Begin something that nobody waits for. What a member that stops leaves, the lease ends."""
+    """Start a write without waiting. If it fails, lease expiry cleans up."""
     try:
         response = begin()
     except WireError:

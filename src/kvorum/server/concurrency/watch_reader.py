@@ -1,7 +1,6 @@
-"""One watch of this process: what comes is kept until it is read.
+"""An in-process watch that buffers its responses until they are read.
 
-While `HELD_MAX` responses wait to be read the hub sends no more events; the rest is caught up from
-history later.
+With `HELD_MAX` responses buffered it applies backpressure, and later catches up from history.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ HELD_MAX: Final = 64
 
 
 class WatchReader:
-    """A watch of `key`, or of all keys up to `range_end`, from `start_revision` on."""
+    """A watch on `key`, or on `[key, range_end)`, from `start_revision`."""
 
     __slots__ = ("_came", "_full", "_held", "_stream")
 
@@ -38,7 +37,7 @@ class WatchReader:
         return not self._full
 
     async def next(self) -> WatchResponse:
-        """The next response that has events, or that says that the watch has ended."""
+        """Return the next response that has events or cancels the watch."""
         while True:
             while not self._held:
                 if self._full:

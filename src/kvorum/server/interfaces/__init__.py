@@ -1,4 +1,5 @@
-"""All that the layers above know of a member.
+"""The interfaces through which `rpc` and `peer` use a member.
 
-`clients` and `peers` say what may be asked. `proposal` and `long_reads` are answers to come.
+`clients` and `peers` hold the Protocols. `proposal` and `read_scheduler` hold the pending responses
+that their methods return.
 """

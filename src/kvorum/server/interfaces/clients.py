@@ -1,6 +1,6 @@
-"""What the layers above may ask of a member. `rpc` knows these Protocols and nothing else of it.
+"""The client-facing Protocols of a member: all that `rpc` knows of it.
 
-`server.api.member.MemberApi` has them all; `embed` puts the two together.
+`server.api.member.MemberApi` implements them; `embed` connects the two.
 """
 
 from __future__ import annotations
@@ -35,37 +35,37 @@ if TYPE_CHECKING:
     from kvorum.server.metrics.family import Values
 
 Response = bytes | Proposal | asyncio.Future[bytes]
-"""An encoded response, or what can be awaited for one, and raises `kvorum.errors.WireError`s."""
+"""An encoded response, or an awaitable of one that may raise a `kvorum.errors.WireError`."""
 ReadResponse = bytes | LongRead | asyncio.Future[bytes | LongRead]
-"""As `Response`, or a read that takes long: who asks starts it, as the client whose turn it is."""
+"""An encoded response, an awaitable of one, or a `LongRead` that the caller must start."""
 
 
 class KeyValuePort(Protocol):
-    """Reads and writes of keys. `raw` are the bytes that `request` was parsed from."""
+    """The KV service. `raw` is the encoded form of `request`."""
 
     def range(self, request: RangeRequest, raw: bytes = b"") -> ReadResponse: ...
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        """As `range`, of many that came together, each a `PlainGet`.
+        """Serve a batch of fast-path gets.
 
         Returns:
-            The answers. None of them: nothing was done, call `range` for each.
+            The responses. If empty, nothing was done: call `range` for each.
         """
         ...
 
     def range_stream(self, request: RangeRequest) -> AsyncIterator[bytes]:
-        """Encoded RangeResponses, which put one behind the other are that of `range`.
+        """Yield encoded RangeResponses whose concatenation is the response of `range`.
 
         Raises:
-            WireError: it cannot be read, or not in pieces; with the first piece or a later one.
+            WireError: the range cannot be read or streamed; raised at any chunk.
         """
         ...
 
     def put(self, request: PutRequest, raw: bytes) -> Response: ...
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
-        """As `put`, of many that came together, each a `PlainPut`.
+        """Propose a batch of fast-path puts.
 
         Returns:
-            None of them: nothing was done, call `put` for each.
+            The proposals. If empty, nothing was done: call `put` for each.
         """
         ...
 
@@ -75,15 +75,15 @@ class KeyValuePort(Protocol):
 
 
 class LeasePort(Protocol):
-    """Leases."""
+    """The Lease service."""
 
     def lease_grant(self, request: LeaseGrantRequest) -> Response: ...
     def lease_revoke(self, request: LeaseRevokeRequest, raw: bytes) -> Response: ...
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]:
-        """Start the lease's time anew: at once where this member leads, else at the leader.
+        """Renew a lease, locally on the leader and by forwarding on a follower.
 
         Returns:
-            The granted TTL in seconds; 0: there is no such lease.
+            The granted TTL in seconds, or 0 if the lease does not exist.
         """
         ...
 
@@ -93,7 +93,7 @@ class LeasePort(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class LeaseLife:
-    """What is left of a lease. An unknown lease has `remaining_s` -1 and `granted_s` 0."""
+    """A lease's TTL. An unknown lease has `remaining_s` -1 and `granted_s` 0."""
 
     granted_s: int
     remaining_s: int
@@ -101,17 +101,17 @@ class LeaseLife:
 
 
 class AuthPort(Protocol):
-    """Users and roles."""
+    """The Auth service."""
 
     def header(self) -> bytes: ...
     async def read_auth(self) -> AuthStore:
-        """The users and roles, with every change that was acknowledged before the call."""
+        """Return the auth store, after a linearizable read barrier."""
         ...
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes: ...
 
     def change_auth(self, field: str, request: Any) -> Response:
-        """Change users or roles; `field` is the request's in InternalRaftRequest."""
+        """Propose a user or role change. `field` is its name in InternalRaftRequest."""
         ...
 
     async def user_add(self, request: AuthUserAddRequest) -> bytes: ...
@@ -119,14 +119,14 @@ class AuthPort(Protocol):
 
 
 class Caller(NamedTuple):
-    """Who asks, as far as his token or certificate tells."""
+    """The identity that a token or client certificate proves."""
 
     user: bytes
-    """Empty: he has shown neither."""
+    """Empty if anonymous."""
     revision: int | None = None
-    """Of users and roles when a signed token was made; None: what he may do now counts."""
+    """The auth revision in a JWT; None means the current one."""
     is_known: bool = True
-    """False: the token is wrong, or out of date."""
+    """False if the token is invalid or expired."""
 
 
 class GatePort(Protocol):
@@ -145,7 +145,7 @@ class GatePort(Protocol):
         ...
 
     async def admit(self, path: str, request: Any) -> None:
-        """Decide after this member has applied all committed entries. Raises as `admits`."""
+        """Decide after applying all committed entries. Raises a WireError if denied."""
         ...
 
 
@@ -160,43 +160,43 @@ ApiT_co = TypeVar("ApiT_co", covariant=True)
 
 
 class UsersPort(Protocol):
-    """Users and roles, as far as every call looks at them."""
+    """The part of the auth store that every RPC reads."""
 
     enabled: bool
-    """Whether it matters who asks."""
+    """Whether authentication is enabled."""
 
 
 class CallersPort(Protocol[ApiT_co]):
-    """Who asks, and the member as he may use it."""
+    """Authenticates callers and creates their API objects."""
 
     @property
     def users(self) -> UsersPort: ...
 
     def caller(self, token: bytes | None, common_name: bytes) -> Caller:
-        """Who shows this token, or without one this name of a certificate. Renews the token."""
+        """Identify the caller by token, or else by certificate common name. Renews the token."""
         ...
 
     def is_to_come(self, token: bytes | None) -> bool:
-        """Whether an unknown token may be of a login that this member has yet to apply."""
+        """Return whether the token may come from a login that is not applied here yet."""
         ...
 
     def api(self, caller: Callable[[], Caller]) -> ApiT_co:
-        """The member's API for `caller()`, which is asked anew for each thing that he does."""
+        """Return the API for one caller. `caller` is called again for every request."""
         ...
 
     async def wait_linearizable(self) -> None: ...
 
 
 class WatchSink(Protocol):
-    """Where a watch stream puts its responses."""
+    """The receiver of a watch stream's responses."""
 
     def send(self, message: bytes) -> bool:
-        """Take one encoded WatchResponse. False: that is enough for now, wait for `writable`."""
+        """Send an encoded WatchResponse. False is backpressure: wait for `writable`."""
         ...
 
 
 class WatchHandle(Protocol):
-    """One watch stream, fed with the client's requests."""
+    """One watch stream, which receives the client's requests."""
 
     def handle(self, request: WatchRequest) -> None: ...
     def writable(self) -> None: ...
@@ -204,43 +204,43 @@ class WatchHandle(Protocol):
 
 
 class WatchPort(Protocol):
-    """Watch streams."""
+    """The Watch service."""
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle: ...
 
 
 class SnapshotReading(Protocol):
-    """A snapshot of the whole database, in stock etcd's format, read piece by piece."""
+    """A database snapshot in stock etcd's format, read in chunks."""
 
     size_bytes: int
     digest: bytes
-    """SHA-256 of everything, once everything has been read."""
+    """SHA-256 of the snapshot, valid after the last chunk."""
 
     async def read(self) -> bytes:
-        """The next piece; empty: that was all."""
+        """Return the next chunk, or b"" at the end."""
         ...
 
     async def close(self) -> None: ...
 
 
 class SnapshotPort(Protocol):
-    """Snapshots of the whole database."""
+    """The Snapshot RPC."""
 
     async def snapshot(self) -> SnapshotReading:
-        """A snapshot with everything that was acknowledged before the call; to be closed."""
+        """Open a snapshot that includes all acknowledged writes. The caller closes it."""
         ...
 
     def snapshot_version(self) -> str:
-        """The version of the format of what is in it; empty where it is not told."""
+        """Return the storage version, or "" if the emulated version does not report it."""
         ...
 
 
 class MaintenancePort(Protocol):
-    """Care of one member's database."""
+    """Maintenance of one member's database."""
 
     def header(self) -> bytes: ...
     async def defragment(self) -> None:
-        """Write the database anew, without free pages; requests are served meanwhile."""
+        """Defragment the database online: requests are still served."""
         ...
 
     def export_on_shutdown(self) -> None:
@@ -248,50 +248,50 @@ class MaintenancePort(Protocol):
         ...
 
     async def hash_database(self) -> int:
-        """Hash of every row of every bucket, but for those that differ between equal members."""
+        """Hash all buckets, except rows that may differ between consistent members."""
         ...
 
 
 class ServingPort(Protocol):
-    """Whether a member wants to be asked."""
+    """The serving status that gRPC health checks report."""
 
     def is_serving(self) -> bool: ...
     def on_serving_changed(self, told: Callable[[], None]) -> Callable[[], None]:
-        """Have `told` called after each change. Returns what ends that."""
+        """Register a callback for status changes. Returns a function that unregisters it."""
         ...
 
 
 class InfoPort(Protocol):
-    """What a member tells of itself and its cluster."""
+    """Status of the member and its cluster."""
 
     def header(self) -> bytes:
-        """Field 1 (ResponseHeader) of a response at the current revision, encoded."""
+        """Return the encoded field 1 (ResponseHeader) of a response at the current revision."""
         ...
 
     def header_without_revision(self) -> bytes: ...
     def has_leader(self) -> bool: ...
     def status(self) -> dict[str, Any]:
-        """Fields of StatusResponse but the header, by name."""
+        """Return the fields of StatusResponse, without the header."""
         ...
 
     def alarm(self, request: AlarmRequest, raw: bytes) -> Response: ...
     def members(self) -> list[dict[str, Any]]:
-        """Fields of `etcdserverpb.Member`, of each member, by member id."""
+        """Return the fields of `etcdserverpb.Member` for each member, ordered by ID."""
         ...
 
     async def wait_linearizable(self) -> None:
-        """Return when this member has applied everything that was committed before the call."""
+        """Wait until everything committed before the call is applied here."""
         ...
 
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
-        """Hash of the keys at `revision` (0: newest), compaction revision, revision hashed.
+        """Return the KV hash at `revision` (0: current), compact revision and hash revision.
 
-        The last is 0 where the presented version does not tell it.
+        The hash revision is 0 if the emulated version does not report it.
         """
         ...
 
     def versions(self) -> dict[str, str]:
-        """The answer of `GET /version`."""
+        """Return the body of `GET /version`."""
         ...
 
     @property
@@ -299,13 +299,13 @@ class InfoPort(Protocol):
 
 
 class ClusterPort(Protocol):
-    """The members, and changes of them; texts and checks as stock's."""
+    """The Cluster service, with stock etcd's checks and error texts."""
 
     def header_without_revision(self) -> bytes: ...
     def members(self) -> list[dict[str, Any]]: ...
     async def wait_linearizable(self) -> None: ...
     async def member_add(self, peer_urls: Sequence[str], *, is_learner: bool) -> dict[str, Any]:
-        """Add a member. Returns its fields as `members` tells them."""
+        """Add a member and return its fields, in the form of `members`."""
         ...
 
     async def member_remove(self, member_id: int) -> None: ...
@@ -314,41 +314,41 @@ class ClusterPort(Protocol):
 
 
 class LeaderPort(Protocol):
-    """Who leads, and at which version."""
+    """Leadership transfer and downgrade."""
 
     def is_learner(self) -> bool: ...
 
     async def move_leader(self, target_id: int) -> None:
-        """Make another member the leader; this one must be it."""
+        """Transfer leadership. This member must be the leader."""
         ...
 
     async def downgrade(self, request: DowngradeRequest) -> str:
-        """What is asked about going to a lower version. Returns the cluster's version."""
+        """Validate, enable or cancel a downgrade. Returns the cluster version."""
         ...
 
 
 class ProbePort(Protocol):
-    """What tells whether a member is well, and how busy it is."""
+    """The sources of health checks and metrics."""
 
     def has_leader(self) -> bool: ...
     def is_learner(self) -> bool: ...
     def active_alarms(self) -> list[str]:
-        """Names of the active alarms (`NOSPACE`), each once."""
+        """Return the distinct names of the active alarms, such as `NOSPACE`."""
         ...
 
     async def check_read(self, *, linearizable: bool) -> None:
-        """Read as a client would.
+        """Perform a read as a client would.
 
         Raises:
-            WireError: a client could not.
+            WireError: the read failed.
         """
         ...
 
     def versions(self) -> dict[str, str]: ...
     def metrics(self) -> Values:
-        """The values of `metrics.families.MEMBER_FAMILIES`."""
+        """Return the values of `metrics.families.MEMBER_FAMILIES`."""
         ...
 
     def raft_status(self) -> dict[str, Any]:
-        """The state of the consensus, as `/debug/vars` shows it."""
+        """Return the Raft status for `/debug/vars`."""
         ...

@@ -1,4 +1,4 @@
-"""What the peer protocol may ask of a member: all that `peer` knows of it are these Protocols."""
+"""The Protocols between a member's server and the peer transport, in both directions."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ class RemovedSenderError(Exception):
 
 
 class WrongTargetError(Exception):
-    """A message is for another member."""
+    """A message is addressed to another member."""
 
 
 class PeerError(Exception):
-    """Another member could not be asked, or did not do what it was asked. The text says why."""
+    """A request to another member failed."""
 
 
 class PeerRefusedError(PeerError):
-    """Another member answered, with an HTTP status that is an error."""
+    """Another member responded with an HTTP error status."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(f"{status}: {text}")
@@ -36,7 +36,7 @@ class PeerRefusedError(PeerError):
 
 
 class DefragReason(StrEnum):
-    """Why the leader wants a database to be written anew."""
+    """The leader's reason to request a defragmentation."""
 
     SCHEDULE = "schedule"
     FULL = "full"
@@ -44,16 +44,19 @@ class DefragReason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DatabaseState:
-    """How large a member's database is, in bytes, and what is done to it."""
+    """A member's database sizes in bytes, and its maintenance state.
+
+    The field names are sent between members as JSON.
+    """
 
     size: int
     in_use: int
     quota: int
-    """0: it may grow as it likes."""
+    """0 if there is no quota."""
     compacted: int
-    """Up to which revision, -1: none; 0: a compaction is at work."""
+    """The compact revision; -1 if never compacted, 0 while a compaction runs."""
     is_busy: bool
-    """It is being written anew."""
+    """A defragmentation is running."""
 
     @property
     def sizes(self) -> Sizes:
@@ -61,82 +64,82 @@ class DatabaseState:
 
 
 class SnapshotBytes(Protocol):
-    """A database on its way to another member."""
+    """A database being streamed to another member."""
 
     message: Message
-    """What to send before it: the message that was asked for, at the index of this database."""
+    """The MsgSnap that precedes it, updated to this database's index."""
     size_bytes: int
 
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
 
 class RaftPort(Protocol):
-    """Messages of raft, and what becomes of them."""
+    """Receives Raft messages and delivery reports from the transport."""
 
     def process(self, message: Message) -> None:
-        """Take a message of another member.
+        """Step a message from another member.
 
         Raises:
-            RemovedSenderError, WrongTargetError: it is not for this member to take.
+            RemovedSenderError, WrongTargetError: the message is rejected.
         """
         ...
 
     def is_removed(self, member_id: int) -> bool: ...
     def is_member(self, member_id: int) -> bool: ...
     def report_unreachable(self, member_id: int) -> None:
-        """A message to this member was lost."""
+        """Report that a message to this member was lost."""
         ...
 
     def report_disconnected(self, member_id: int) -> None:
-        """The connection to this member broke."""
+        """Report that the connection to this member broke."""
         ...
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Whether a snapshot has arrived at this member."""
+        """Report whether a snapshot reached this member."""
         ...
 
     def removed_from_cluster(self) -> None:
-        """Another member says that this one was removed: it stops."""
+        """Stop, because a peer reports that this member was removed."""
         ...
 
     def snapshot_bytes(self, message: Message) -> AbstractAsyncContextManager[SnapshotBytes]:
-        """The database that belongs to a message with a snapshot, in bbolt's format."""
+        """Open the database for a MsgSnap, in bbolt format."""
         ...
 
     async def receive_snapshot(self, message: Message, path: str) -> None:
-        """Take a snapshot whose database has come whole, as the file `path`; it is moved away.
+        """Accept a snapshot whose database was downloaded to `path`. The file is moved.
 
         Raises:
             RemovedSenderError, WrongTargetError
-            OSError, CorruptionError: it cannot be kept, or it is not what it should be.
+            OSError, CorruptionError: the database cannot be saved or is invalid.
         """
         ...
 
     def snapshot_folder(self) -> str:
-        """Where the database of a snapshot is put while it comes."""
+        """Return the directory that snapshot databases are downloaded to."""
         ...
 
 
 class PeerInfoPort(Protocol):
-    """What one member asks another besides raft."""
+    """The peer HTTP API other than Raft messages."""
 
     def members(self) -> list[dict[str, Any]]: ...
     def versions(self) -> dict[str, str]: ...
     def downgrade_enabled(self) -> bool: ...
 
     async def promote(self, member_id: int, token: bytes | None) -> None:
-        """Make a learner a voter; a member that does not lead asks the one that does.
+        """Promote a learner. A follower forwards the request to the leader.
 
         While authentication is enabled, `token` must belong to a user with the role root.
         """
         ...
 
     async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:
-        """Current revision, hash, compaction revision, revision that was hashed."""
+        """Return the current revision, hash, compact revision and hash revision."""
         ...
 
     async def lease_renew_here(self, lease_id: int) -> int:
-        """Renew a lease; this member must lead. Returns the TTL in seconds.
+        """Renew a lease on the leader. Returns the TTL in seconds.
 
         Raises:
             LeaseNotFoundError, NotLeaderError
@@ -144,75 +147,75 @@ class PeerInfoPort(Protocol):
         ...
 
     async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
-        """What is left of a lease; this member must lead."""
+        """Return a lease's TTL. This member must be the leader."""
         ...
 
     def database(self, reason: DefragReason | None) -> DatabaseState:
-        """How large the database is; given a reason, it is written anew if this member wants it."""
+        """Return the database's state. With a `reason`, start a defragmentation if it is due."""
         ...
 
 
 class PeerTransportPort(Protocol):
-    """What the server asks of the peer protocol."""
+    """The peer transport, as the server uses it."""
 
     def send(self, messages: list[Message]) -> None: ...
     def flush(self) -> None:
-        """Let what was sent leave now: this turn of the loop is going to be a long one."""
+        """Write buffered messages now, before a long event loop iteration."""
         ...
 
     def send_beside(self, messages: list[Message]) -> None:
-        """As `send`, from another thread with a running loop, while the member's own is held."""
+        """Send from another thread's event loop, while the member's loop is blocked."""
         ...
 
     def add_peer(self, member_id: int, urls: Sequence[str]) -> None: ...
     def add_remote(self, member_id: int, urls: Sequence[str]) -> None:
-        """A member that is not known by the log yet: only sent to."""
+        """Add a send-only peer that the Raft log has not introduced yet."""
         ...
 
     def update_peer(self, member_id: int, urls: Sequence[str]) -> None: ...
     def remove_peer(self, member_id: int) -> None: ...
     def active_since(self, member_id: int) -> float | None:
-        """Since when the member has been connected, by the monotonic clock; None: it is not."""
+        """Return the monotonic time at which the peer connected, or None if it is inactive."""
         ...
 
     def stop(self) -> None: ...
 
 
 class NoPeers:
-    """The transport of a member that is alone."""
+    """The no-op transport of a member without a network."""
 
     def send(self, messages: list[Message]) -> None:
         assert not messages, messages
 
     def send_beside(self, messages: list[Message]) -> None:
-        """There is no way to anybody."""
+        """Do nothing."""
 
     def flush(self) -> None:
-        """There is nothing."""
+        """Do nothing."""
 
     def add_peer(self, member_id: int, urls: Sequence[str]) -> None:
-        """There is no way to one."""
+        """Do nothing."""
 
     add_remote = update_peer = add_peer
 
     def remove_peer(self, member_id: int) -> None:
-        """There was none."""
+        """Do nothing."""
 
     def active_since(self, member_id: int) -> float | None:
         return None
 
     def stop(self) -> None:
-        """There is nothing to stop."""
+        """Do nothing."""
 
 
 class PeerQueriesPort(Protocol):
-    """Questions to other members, at any of their peer URLs. All raise `PeerError`."""
+    """The client of the peer HTTP API. Methods try each peer URL and raise `PeerError`."""
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]: ...
     async def versions(self, urls: Sequence[str]) -> dict[str, str]: ...
     async def downgrade_enabled(self, urls: Sequence[str]) -> bool: ...
     async def promote(self, urls: Sequence[str], member_id: int, token: str) -> None:
-        """Have the leader make a learner a voter. `token`: of root, where it matters who asks."""
+        """Ask the leader to promote a learner. `token` is root's, if auth is enabled."""
         ...
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]: ...
@@ -221,20 +224,20 @@ class PeerQueriesPort(Protocol):
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
     ) -> LeaseLife: ...
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
-        """See `PeerInfoPort`. A stock member refuses with the status 404."""
+        """Call `PeerInfoPort.database`. A stock member responds with 404."""
         ...
 
     def close(self) -> None:
-        """Ask nothing more."""
+        """Close the connections."""
         ...
 
 
 class Network(Protocol):
-    """How a server gets its ways to the other members."""
+    """The factory of a server's peer transport and peer API client."""
 
     @property
     def queries(self) -> PeerQueriesPort: ...
 
     def connect(self, port: RaftPort) -> PeerTransportPort:
-        """The transport that feeds `port`."""
+        """Return a transport that delivers received messages to `port`."""
         ...

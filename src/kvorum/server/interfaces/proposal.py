@@ -1,8 +1,8 @@
-"""One request on its way through the log, and whoever waits for its response.
+"""`Proposal`: a request proposed to Raft, and the waiter for its response.
 
-A put and its answer are on the hot path, and a future costs 1 µs there: it takes a turn of the loop
-for each one that waits. So a call of gRPC gives its `waiter`, and the answers of a whole batch come
-in one turn. Everybody else awaits a proposal, or has a future made of it.
+A Future costs 1 µs and one event loop iteration per waiter, which is too much for a put. So a gRPC
+call sets `waiter`, and a whole batch is completed in one iteration. Other callers await the
+proposal, or convert it to a Future.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 ApplyMethod = Callable[[Any], bytes]
-"""Applies a request, and returns the encoded response."""
+"""Applies a request and returns the encoded response."""
 
 
 class Proposal:
-    """See the module.
+    """A pending write.
 
     Attributes:
         method, request: `method(request)` is called when the entry is committed.
-        deadline_s: when to give up, as the monotonic clock counts.
-        is_over: it has been answered, or nobody waits any more.
-        response, error: what came of it; `error` is None when that is the response.
-        asked: for whoever sets `waiter`: what he wants to know of it then.
-        waiter: called once when it is over, if it was not cancelled. Forgotten by then: it knows
-            the proposal, and both would stay in memory, with all that was sent, until Python looks
-            for garbage. That is after thousands of requests.
+        deadline_s: the monotonic time at which it times out.
+        is_over: it has completed or was cancelled.
+        response, error: the result; `response` is valid if `error` is None.
+        asked: context of whoever sets `waiter`.
+        waiter: called once on completion, unless cancelled. It is cleared first: it references the
+            proposal, and the cycle would keep the request in memory until the next garbage
+            collection, thousands of requests later.
     """
 
     __slots__ = (
@@ -52,7 +52,7 @@ class Proposal:
         self.waiter: Callable[[Proposal], None] | None = None
 
     def end(self) -> None:
-        """Tell of `response` or `error`, if anybody still waits."""
+        """Call the waiter, if there still is one."""
         if not self.is_over:
             self.is_over = True
             waiter, self.waiter = self.waiter, None
@@ -60,18 +60,18 @@ class Proposal:
                 waiter(self)
 
     def fail(self, error: BaseException) -> None:
-        """Tell that there will be no response."""
+        """Complete with an error."""
         if not self.is_over:
             self.error = error
             end_all((self,))
 
     def cancel(self) -> None:
-        """Nobody waits any more. The entry is applied all the same, if it is committed."""
+        """Stop waiting. The entry is still applied if it commits."""
         self.is_over = True
         self.waiter = None
 
     def future(self) -> asyncio.Future[bytes]:
-        """A future of the response, which may be there. To cancel it is to cancel the proposal."""
+        """Return a Future of the response. Cancelling it cancels the proposal."""
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
         def settle(_: Proposal) -> None:
@@ -98,7 +98,7 @@ class Proposal:
 
 
 def end_all(proposals: Sequence[Proposal]) -> None:
-    """Tell those who wait for these. One of them that fails does not keep it from the others."""
+    """Complete the proposals. A waiter that raises does not affect the others."""
     for proposal in proposals:
         try:
             proposal.end()

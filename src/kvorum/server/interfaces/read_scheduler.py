@@ -1,26 +1,25 @@
-"""Reads of many keys: the member does them in small steps, in turns, within a budget of memory.
+"""The scheduler of large reads: in small steps, round-robin, within a memory budget.
 
-A read of 400,000 keys needs one second of processor time. If the event loop did it in one go, the
-member would answer nobody for that second, and would lose the lead. So a read of more than some
-hundred keys is done in steps (`mvcc.long_reads`). In each turn of the loop these steps take at most
-`TURN_S`. Everything else comes first: messages of other members, writes, leases, short reads.
+Reading 400,000 keys takes a second of CPU. Done at once, it would block all requests and cost the
+member its leadership. So a read of more than a few hundred keys runs in steps (`mvcc.long_reads`),
+for at most `TURN_S` per event loop iteration. Peer messages, writes, leases and small reads go
+first.
 
-    client ──▶ its queue ──▶ running, at most RUNNING_MAX ──▶ answer, held until it is sent
-               └ clients take turns                └ reads take turns
+    client ──▶ its queue ──▶ running, at most RUNNING_MAX ──▶ response, buffered until sent
+               └ round-robin by client          └ round-robin by read
 
-**Memory.** All reads and their unsent answers together may hold `bytes_max`. Reads of few keys
-have `RESERVE_BYTES` of their own besides, so that no large answer can stop them. When memory is
-used up, only the oldest read of each class goes on, and it waits only for memory that sending will
-free: never for another unfinished read. So reads cannot deadlock, and an answer may be larger than
-the whole budget. A client that holds half of the budget begins no further read of that class. If
-a client reads so slowly that others wait for its memory, its answer is dropped
-(`rpc.grpc.large_responses`).
+**Memory.** All reads and their unsent responses share `bytes_max`. Reads of few keys have
+`RESERVE_BYTES` more, so that no large response can starve them. When memory runs out, only the
+oldest read of each class continues. It waits only for memory that sending will free, never for an
+unfinished read, so reads cannot deadlock and one response may exceed the budget. A client that
+holds half of the budget starts no further read of that class. The response of a client that reads
+so slowly that others wait for its memory is dropped (`rpc.grpc.large_responses`).
 
-**Equal reads** share one answer. After a restart of many clients, or of a Kubernetes API server,
-most of them ask for the same lists. A read that equals a waiting one is not done again.
+**Coalescing.** A read that equals a queued one shares its response. After a restart of many
+clients, or of a Kubernetes API server, most of them list the same ranges.
 
-**Refusals.** A read that made no step for `WAIT_S_MAX` is refused, and the error advises to read
-fewer keys at a time. When too many reads wait, the client with the most waiting reads is refused.
+**Rejection.** A read without progress for `WAIT_S_MAX` is rejected, with the advice to paginate.
+When the queue is full, the client with the most queued reads is rejected.
 """
 
 from __future__ import annotations
@@ -39,30 +38,30 @@ from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.mvcc.store import Store
 
 TURN_S: Final = 0.002
-"""How long the steps of all reads may take in one turn of the loop."""
+"""The time slice of all large reads in one event loop iteration."""
 RUNNING_MAX: Final = 4
-"""Reads that are done by turns, of few keys and of many."""
+"""Concurrent reads in each class (few keys, many keys)."""
 WAITING_MAX: Final = 100_000
-"""Reads that wait, of all clients. A read counts once more for each `PLACE_BYTES` of request."""
+"""Queued reads of all clients. Each `PLACE_BYTES` of a request count as one more."""
 PLACE_BYTES: Final = 1024
 WAIT_S_MAX: Final = 60.0
 FEW_KEYS: Final = 10_000
 RESERVE_BYTES: Final = 64 * 1024 * 1024
-"""Behind the budget, for reads of at most `FEW_KEYS` keys."""
+"""Memory beyond the budget, for reads of at most `FEW_KEYS` keys."""
 BYTES_MAX: Final = 512 * 1024 * 1024
-"""What answers may hold together; see the module."""
+"""The memory budget of all responses."""
 MESSAGE_BYTES_MAX: Final = 2**31 - 1
-"""Of one answer; stock sends no longer ones either."""
+"""The largest response, as in stock."""
 
 
 class LongAnswer:
-    """An encoded response in parts. Its memory counts until nobody refers to it any more.
+    """An encoded response in parts. It counts against the budget until it is unreferenced.
 
     Args:
-        parts: what it consists of.
-        keys: how many are in it.
-        freed: told its size when nobody refers to it any more; on any thread.
-        is_short: whether others wait for its memory.
+        parts: the encoded response.
+        keys: the number of keys in it.
+        freed: called with its size when it is freed, on any thread.
+        is_short: returns whether other reads wait for memory.
     """
 
     __slots__ = ("_freed", "_size", "is_short", "keys", "parts")
@@ -91,14 +90,14 @@ class LongAnswer:
 
 
 class LongRead:
-    """A read that is too long for one turn of the loop. It does nothing before `start`.
+    """A read too large for one event loop iteration. It does nothing until `start`.
 
     Args:
-        reads: where it takes its turn.
-        request: what is read.
-        keys: how many it looks at, by the index.
-        begin: called when its turn has come; returns the header of the answer and the steps. What
-            it raises is the answer.
+        reads: the scheduler.
+        request: the Range or Txn request.
+        keys: the number of keys that it visits, according to the index.
+        begin: called when it is scheduled; returns the response header and the steps. An exception
+            becomes the read's result.
     """
 
     __slots__ = ("begin", "keys", "reads", "request")
@@ -112,22 +111,22 @@ class LongRead:
         self.begin = begin
 
     def start(self, client: object) -> asyncio.Future[LongAnswer]:
-        """Wait for a turn among the reads of all clients. Cancel the future to give it up.
+        """Queue the read. Cancel the Future to abandon it.
 
         Args:
-            client: whose read it is; anything that is one object for one client.
+            client: any object that identifies the client.
 
         Raises:
-            LongReadRefusedError: too many wait already.
+            LongReadRefusedError: the queue is full.
         """
         return self.reads.start(self, client)
 
 
 async def answered(response: Any, client: object) -> bytes | LongAnswer:
-    """An answer for a caller in this process: of whatever a method returned, started if need be.
+    """Resolve any return value of an API method to a response, for an in-process caller.
 
     Args:
-        response: `ports.ReadResponse`, or another awaitable of one.
+        response: a `ReadResponse`, or another awaitable of one.
         client: see `LongRead.start`.
     """
     answer = response if isinstance(response, bytes | LongRead) else await response
@@ -135,11 +134,11 @@ async def answered(response: Any, client: object) -> bytes | LongAnswer:
 
 
 _Lane = tuple[object, bool]
-"""A client, and whether the reads are of few keys. Each lane has a queue of its own."""
+"""A client and a class (True: few keys). Each lane has its own queue."""
 
 
 class _Job:
-    """A read that was started, and all who wait for its answer."""
+    """A started read and its waiters."""
 
     __slots__ = (
         "asked_s",
@@ -159,12 +158,12 @@ class _Job:
         self.read = read
         self.name = name
         self.lane = lane
-        """Whose memory it counts as."""
+        """The lane that its memory is charged to."""
         self.has_few_keys = lane[1]
         self.futures: list[asyncio.Future[LongAnswer]] = []
         self.asked_s = now_s
         self.moved_s = now_s
-        """When it last made a step."""
+        """The time of its last step."""
         self.head = b""
         self.steps: Steps | None = None
         self.held_bytes = 0
@@ -172,7 +171,7 @@ class _Job:
 
     @property
     def is_over(self) -> bool:
-        """Whether nobody waits any more."""
+        """Whether it has no waiter left."""
         return all(future.done() for future in self.futures)
 
     def fail(self, error: Exception) -> None:
@@ -182,12 +181,12 @@ class _Job:
 
 
 class LongReads:
-    """Answers reads of many keys in steps; clients take turns, and answers have a budget of memory.
+    """Runs large reads in steps, fairly between clients and within a memory budget.
 
     Args:
-        store: what is read.
-        ended: told of each read that ended: how long it took, its request, the answer.
-        bytes_max: the budget of memory.
+        store: the MVCC store.
+        ended: called with the duration, request and result of each finished read.
+        bytes_max: the memory budget.
     """
 
     def __init__(
@@ -201,30 +200,30 @@ class LongReads:
         self._bytes_max = bytes_max
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[_Lane, OrderedDict[_Job, None]] = {}
-        """The first lane is the next to begin. A job waits in the lane of each of its clients."""
+        """The first lane starts next. A job is queued in the lane of each of its clients."""
         self._lanes: OrderedDict[_Job, list[_Lane]] = OrderedDict()
-        """The jobs that wait, oldest first."""
+        """The queued jobs, oldest first."""
         self._alike: dict[bytes, _Job] = {}
-        """The same jobs, by their request."""
+        """The same jobs, by request."""
         self._places = 0
         self._running: list[_Job] = []
-        """In the order in which they began."""
+        """In start order."""
         self._steps = 0
         self._lane_bytes: Counter[_Lane] = Counter()
         self._few_bytes = 0
-        """The part of `held_bytes` that reads of few keys hold."""
+        """The share of `held_bytes` that reads of few keys hold."""
         self._may_begin = False
-        """A read has come, or room for one, since nobody who waits could begin."""
+        """A read arrived or capacity was freed since the last failed attempt to start one."""
         self._scheduled = False
         self.held_bytes = 0
         self.refused_total = 0
 
     def __len__(self) -> int:
-        """Reads that have not ended."""
+        """Return the number of queued and running reads."""
         return len(self._running) + len(self._alike)
 
     def start(self, read: LongRead, client: object) -> asyncio.Future[LongAnswer]:
-        """See `LongRead.start`."""
+        """Queue a read, or join an equal queued one."""
         name, lane = _name(read), (client, read.keys <= FEW_KEYS)
         job = self._alike.get(name)
         if job is None:
@@ -242,17 +241,17 @@ class LongReads:
         return future
 
     def is_short(self) -> bool:
-        """Whether reads wait for memory."""
+        """Return whether reads are waiting for memory."""
         return self.held_bytes >= self._bytes_max and len(self) > 0
 
     def expire(self, now_s: float) -> None:
-        """Refuse the reads that could not go on for too long; drop those that nobody waits for."""
+        """Reject reads that made no progress for too long, and drop abandoned ones."""
         for job in tuple(self._running):
             if now_s - job.moved_s >= WAIT_S_MAX:
                 self._refuse(job)
             if job.is_over:
                 self._leave(job)
-        # Only the oldest: there may be very many, and the others leave when their turn comes.
+        # Check only the oldest: the queue may be long, and the rest is dropped when scheduled.
         for job in tuple(takewhile(lambda job: _is_due(job, now_s), self._lanes)):
             self._refuse(job)
             self._take(job)
@@ -260,7 +259,7 @@ class LongReads:
             self._schedule()
 
     def stop(self, error: WireError) -> None:
-        """Answer nobody any more."""
+        """Fail all reads."""
         for job in tuple(self._running):
             job.fail(error)
             self._leave(job)
@@ -269,10 +268,10 @@ class LongReads:
             self._take(job)
 
     def _make_place(self, lane: _Lane) -> None:
-        """Too many wait: refuse the newest read of the client that has most.
+        """Evict the newest read of the client with the longest queue.
 
         Raises:
-            LongReadRefusedError: that is the client of `lane` itself.
+            LongReadRefusedError: that client is the one of `lane`.
         """
         longest = max(self._waiting.values(), key=len)
         if len(self._waiting.get(lane, ())) + 1 >= len(longest):
@@ -303,7 +302,7 @@ class LongReads:
                 return
 
     def _next(self) -> _Job | None:
-        """The read that makes the next step. None: none can until something is sent."""
+        """Return the read to step next, or None if all wait for responses to be sent."""
         while self._may_begin:
             self._may_begin = self._begin()
         ready = [job for job in self._running if self._can_step(job)]
@@ -317,7 +316,7 @@ class LongReads:
         peers = [other for other in self._running if other.has_few_keys == few]
         if job is not peers[0]:
             return False
-        # Unfinished reads free nothing while they wait, so only unsent answers may stop this one.
+        # Unfinished reads free nothing while they wait, so only unsent responses may block this.
         if few:
             return self._few_bytes - sum(peer.held_bytes for peer in peers) < RESERVE_BYTES
         return self.held_bytes - sum(other.held_bytes for other in self._running) < self._bytes_max
@@ -326,7 +325,7 @@ class LongReads:
         return self.held_bytes < self._bytes_max or (few and self._few_bytes < RESERVE_BYTES)
 
     def _begin(self) -> bool:
-        """Let the first read begin that can, of the client whose turn it is. False: none can."""
+        """Start the next eligible read, round-robin by client. Returns False if there is none."""
         running = [job.has_few_keys for job in self._running]
         classes = [
             few for few in (False, True) if running.count(few) < RUNNING_MAX and self._has_room(few)
@@ -334,7 +333,7 @@ class LongReads:
         for lane, queue in self._waiting.items() if classes else ():
             if lane[1] in classes and self._lane_bytes[lane] < self._bytes_max / 2:
                 job = next(iter(queue))
-                self._waiting[lane] = self._waiting.pop(lane)  # behind all other lanes
+                self._waiting[lane] = self._waiting.pop(lane)  # move to the end
                 self._take(job)
                 job.lane, job.has_few_keys = lane, lane[1]
                 job.moved_s = monotonic_s()
@@ -343,7 +342,7 @@ class LongReads:
         return False
 
     def _take(self, job: _Job) -> None:
-        """Take a read out of those that wait."""
+        """Dequeue a read."""
         for lane in self._lanes.pop(job):
             queue = self._waiting[lane]
             del queue[job]
@@ -353,7 +352,7 @@ class LongReads:
         self._places -= _places(job)
 
     def _hold(self, lane: _Lane, size: int) -> None:
-        """Count memory that is taken or, below 0, given back."""
+        """Charge `size` bytes to a lane; a negative size releases them."""
         self.held_bytes += size
         if lane[1]:
             self._few_bytes += size
@@ -368,7 +367,7 @@ class LongReads:
         job.moved_s = monotonic_s()
         try:
             if job.steps is None or job.reloads != self._store.reloads:
-                # A leader's snapshot that took the store's place is a newer state: read that.
+                # A leader's snapshot has replaced the store: restart on the newer state.
                 self._drop(job)
                 job.reloads = self._store.reloads
                 job.head, job.steps = job.read.begin()
@@ -409,7 +408,7 @@ class LongReads:
         self._may_begin = True
 
     def _drop(self, job: _Job) -> None:
-        """Give back what the steps of a read hold."""
+        """Release the memory of an unfinished read."""
         if job.steps is not None:
             job.steps.close()
             job.steps = None
@@ -417,7 +416,7 @@ class LongReads:
         job.held_bytes = 0
 
     def _freed(self, lane: _Lane, size: int) -> None:
-        """See `LongAnswer`: the gateway writes long answers on a thread."""
+        """Release a response's memory. Thread-safe: the gateway encodes on a thread."""
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._give_back, lane, size)
 
@@ -436,7 +435,7 @@ def _is_due(job: _Job, now_s: float) -> bool:
 
 
 def _name(read: LongRead) -> bytes:
-    """Equal for reads that have the same answer at the same moment."""
+    """Return a key that is equal for reads with the same response at the same revision."""
     request = read.request
     name: bytes = type(request).__name__.encode() + request.SerializeToString()
     return name

@@ -1,1 +1,1 @@
-"""What a member does by itself at intervals: compactions, checks, ends of leases."""
+"""Background maintenance: compaction, defragmentation, corruption checks and lease expiry."""

@@ -1,16 +1,14 @@
-"""When history is compacted by itself: by time, or by number of revisions.
+"""Auto-compaction, periodic or by revision count. The clock is injected.
 
-Rules that decide, and a runner that waits and proposes. Both know time only by what is injected.
+Periodic, with retention P: every member samples the current revision every min(P, 1 h) / 10 and
+keeps the samples of the last P, so a new leader needs no handover. The first compaction comes after
+P, later ones every min(P, 1 h), each to the revision of P ago. History younger than P stays
+readable.
 
-Periodic, with a period P: the newest revision is noted every min(P, 1 h) / 10, and the notes of the
-last P are kept. The first compaction comes when P has passed, later ones every min(P, 1 h), each to
-the revision of P ago: what is younger than P can always be read. A member that leads anew goes on
-with its own notes, which it makes whether it leads or not.
+By revision, with retention N: every 5 minutes, to the current revision minus N.
 
-By revisions, with a retention N: every 5 minutes, to the newest revision less N.
-
-A compaction that fails is tried again at the next look. One that would compact nothing new is left
-out: it would only fill the log (3.5.1 does it all the same, later releases do not).
+A failed compaction is retried at the next poll. One that would compact nothing is skipped (3.5.1
+proposes it anyway; later releases do not).
 
 Source: docs/facts/flags.md, "Automatic compaction"; schedule, fields and texts observed on 3.5.1.
 """
@@ -28,44 +26,40 @@ from kvorum.mvcc.retention import PERIODIC, REVISION, Retention
 
 NS_PER_S: Final = 1_000_000_000
 LONG_PERIOD_NS: Final = 3600 * NS_PER_S
-"""Longer periods are looked at as often as this one."""
+"""Longer retention periods are compacted at this interval."""
 LOOKS_PER_INTERVAL: Final = 10
 REVISION_INTERVAL_NS: Final = 300 * NS_PER_S
 
 
 class Rule(Protocol):
-    """Decides what is compacted. `note` and `due` are called by turns, `look_s` apart."""
+    """A compaction policy. `note` and `due` are called alternately, `look_s` apart."""
 
     mode: str
     look_s: float
 
     def note(self, revision: int) -> None:
-        """Hear of the newest revision."""
+        """Sample the current revision."""
         ...
 
     def due(self, revision: int) -> int | None:
-        """The revision to compact to now; None: nothing is due.
-
-        Args:
-            revision: the newest.
-        """
+        """Return the revision to compact to, given the current one, or None if none is due."""
         ...
 
     def permitted(self, revision: int) -> int:
-        """Up to which revision history may go, whether that is due or not; 0 or less: none."""
+        """Return the highest revision that the retention allows to compact; 0 or less: none."""
         ...
 
     def done(self, revision: int) -> None:
-        """The compaction that was due has been made."""
+        """Record a successful compaction."""
         ...
 
     def fields(self) -> dict[str, Any]:
-        """What the log lines tell of the setting."""
+        """Return the log fields that describe the policy."""
         ...
 
 
 class Periodic:
-    """Keeps the history of the last `period_ns`. `clock_ns`: monotonic nanoseconds."""
+    """Retains the history of the last `period_ns`. `clock_ns` is a monotonic clock."""
 
     mode = PERIODIC
 
@@ -78,12 +72,12 @@ class Periodic:
         self._period_ns = period_ns
         self._interval_ns = interval_ns
         self._wait_ns = period_ns
-        """From the last success, or from the start, to the next compaction."""
+        """The delay from the last success, or from startup, to the next compaction."""
         self._since_ns = clock_ns()
         self._notes: deque[tuple[int, int]] = deque(maxlen=period_ns // look_ns + 1)
-        """Revisions, and when each was the newest."""
+        """Samples of the revision, with their times."""
         self._aged = 0
-        """The last revision that left the notes, older than the period."""
+        """The newest sample that is older than the retention period."""
         self._compacted = 0
 
     def note(self, revision: int) -> None:
@@ -113,7 +107,7 @@ class Periodic:
 
 
 class ByRevision:
-    """Keeps the newest `retention` revisions."""
+    """Retains the last `retention` revisions."""
 
     mode = REVISION
     look_s = REVISION_INTERVAL_NS / NS_PER_S
@@ -124,7 +118,7 @@ class ByRevision:
         self._compacted = 0
 
     def note(self, revision: int) -> None:
-        """Only the newest revision matters."""
+        """Do nothing: only the current revision matters."""
 
     def due(self, revision: int) -> int | None:
         target = revision - self._retention
@@ -141,22 +135,22 @@ class ByRevision:
 
 
 def rule_of(retention: Retention, clock_ns: Callable[[], int]) -> Rule:
-    """The rule for a setting."""
+    """Return the policy for a retention setting."""
     if retention.mode == REVISION:
         return ByRevision(retention.amount)
     return Periodic(retention.amount, clock_ns)
 
 
 class Compactor:
-    """Runs a rule: looks, and has compacted what is due.
+    """Polls a policy and proposes the compactions that are due.
 
     Args:
-        rule: decides.
-        revision: the newest revision.
-        leads: whether this member is the leader: only the leader compacts.
-        compact: makes a compaction through the log; raises WireError.
-        sleep: waits seconds.
-        clock_ns: monotonic nanoseconds, for the log.
+        rule: the policy.
+        revision: returns the current revision.
+        leads: returns whether this member is the leader, which alone compacts.
+        compact: proposes a compaction; raises WireError.
+        sleep: waits for a number of seconds.
+        clock_ns: a monotonic clock, for logged durations.
     """
 
     def __init__(
@@ -179,7 +173,7 @@ class Compactor:
         self._log = log
 
     async def run(self) -> None:
-        """Compact what comes due, until cancelled."""
+        """Compact whenever it is due, until cancelled."""
         rule = self._rule
         while True:
             rule.note(self._revision())
@@ -198,7 +192,7 @@ class Compactor:
         try:
             await self._compact(target)
         except CompactedError:
-            pass  # by a client, or by the leader before us
+            pass  # by a client or a previous leader
         except WireError as error:
             retry = duration_text(rule.look_s)
             log.warn(

@@ -1,14 +1,13 @@
-"""Comparing this member's data with the other members'.
+"""Corruption checks: compares this member's KV hash with those of its peers.
 
-initial     before clients are served: a member that differs does not start
-periodic    the leader, every `--corrupt-check-time`: the hash of all keys now
-compaction  the leader, every `--compact-hash-check-time`: the hashes that compactions made
+    initial     before serving clients: a member that differs does not start
+    periodic    on the leader, every `--corrupt-check-time`: the current hash
+    compaction  on the leader, every `--compact-hash-check-time`: the compaction hashes
 
-A member that differs gets the alarm CORRUPT, which the whole cluster hears of; no member takes
-requests for keys then, until the alarm is disarmed.
+A mismatch raises the CORRUPT alarm, and all members reject KV requests until it is disarmed.
 
-Nobody is accused by a hash that is not settled (`HashKV.is_settled`): with no key alive it changes
-while a compaction removes rows, on each member at another time. Stock accuses sound members then.
+An unsettled hash (`HashKV.is_settled`) raises no alarm: without live keys it changes while a
+compaction deletes rows, at a different time on each member. Stock reports false positives then.
 
 Source: etcd server/etcdserver/corrupt.go; docs/facts/peer.md, "Comparing data".
 """
@@ -29,7 +28,7 @@ from kvorum.server.maintenance.key_hashes import Hashed
 
 
 class InconsistentError(KvorumError):
-    """The data is not that of the other members; this one does not start."""
+    """The initial corruption check found a mismatch, so the member does not start."""
 
     def __init__(self, member_id: int) -> None:
         super().__init__(f"{hex_id(member_id)} found data inconsistency with peers")
@@ -37,7 +36,7 @@ class InconsistentError(KvorumError):
 
 @dataclass(frozen=True, slots=True)
 class PeerHash:
-    """What another member told of its keys; `newest` is its newest revision."""
+    """A peer's HashKV response. `newest` is its current revision."""
 
     member_id: int
     value: int
@@ -46,13 +45,13 @@ class PeerHash:
 
 
 class CorruptionChecker:
-    """Compares this member's data with the others', and raises the alarm for who differs.
+    """Compares hashes with peers and raises CORRUPT for members that differ.
 
     Args:
-        hash_here: the hash of this member's keys at a revision; 0: the newest.
-        newest: this member's newest revision.
-        wait_linearizable: returns when everything committed before has been applied.
-        raise_alarm: raises CORRUPT for a member; 0: it is not known for which.
+        hash_here: returns the local KV hash at a revision (0: current).
+        newest: returns the local current revision.
+        wait_linearizable: the linearizable read barrier.
+        raise_alarm: raises CORRUPT for a member ID, or for 0 if the member is unknown.
     """
 
     def __init__(
@@ -82,7 +81,7 @@ class CorruptionChecker:
     # The three checks.
 
     async def check_initially(self) -> None:
-        """Compare before the start.
+        """Run the initial corruption check.
 
         Raises:
             InconsistentError
@@ -114,10 +113,10 @@ class CorruptionChecker:
         self._log.info("initial corruption checking passed; no corruption", local_member_id=name)
 
     async def check_now(self) -> None:
-        """Compare all keys; this member leads.
+        """Run the periodic check. Call it on the leader.
 
         Raises:
-            UnavailableError: this member could not be sure to have the newest state.
+            UnavailableError: the linearizable read failed.
         """
         first = await self._hash_here(0)
         peers = await self._ask(first.revision)
@@ -139,7 +138,7 @@ class CorruptionChecker:
         self._log.info("finished peer corruption check", number_of_peers_checked=len(peers))
 
     async def check_compactions(self) -> None:
-        """Compare the hashes that compactions have made, the newest first; this member leads."""
+        """Compare the compaction hashes, newest first. Call it on the leader."""
         checked = 0
         for ours in self._hashes.newest_first():
             if ours.revision <= self._checked_revision:
@@ -150,7 +149,7 @@ class CorruptionChecker:
         self._log.info("finished compaction hash check", number_of_hashes_checked=checked)
 
     async def _check_compaction(self, ours: CompactionHash) -> bool:
-        """Compare one. True: nothing older needs to be looked at."""
+        """Compare one compaction hash. Returns True if older ones need no check."""
         others = len(self._cluster.members()) - 1
         if not others:
             return False
@@ -176,14 +175,14 @@ class CorruptionChecker:
                     compactRevision=ours.compact_revision,
                 )
                 return True
-            return False  # who was not asked may tell of an older one
+            return False  # the skipped peers may have an older hash
         await self._accuse(ours, by_hash, quorum=(others + 1) // 2 + 1)
         return True
 
     async def _accuse(
         self, ours: CompactionHash, by_hash: dict[int, list[int]], *, quorum: int
     ) -> None:
-        """Raise the alarm for all but the majority; without one, for nobody in particular."""
+        """Raise the alarm for members outside the majority, or for ID 0 without a majority."""
         right = next((value for value, ids in by_hash.items() if len(ids) >= quorum), None)
         if right is None:
             self._log.error(
@@ -209,14 +208,14 @@ class CorruptionChecker:
                 )
                 await self._raise_alarm(member_id)
 
-    # Asking and telling.
+    # Alarms and peer requests.
 
     async def _corrupt(self, member_id: int, reason: str) -> None:
         self._log.warn(reason, corrupted_member_id=hex_id(member_id))
         await self._raise_alarm(member_id)
 
     async def _ask(self, revision: int) -> list[PeerHash]:
-        """The hashes of all other members that tell theirs."""
+        """Fetch the hashes of all peers that respond."""
         others = [one for one in self._cluster.members() if one.id != self._member_id]
         answers = await asyncio.gather(
             *(self._hash_of(member.id, member.peer_urls, revision) for member in others)
@@ -248,7 +247,7 @@ class CorruptionChecker:
 
 
 def _contradiction(theirs: PeerHash, first: Hashed, again: Hashed, newest: int) -> str | None:
-    """What another member cannot have told if its data were ours; None: nothing."""
+    """Return how a peer's response contradicts the leader's data, or None."""
     if theirs.newest > newest:
         return "revision from follower must be less than or equal to leader's"
     if theirs.compact_revision > again.compact_revision:
@@ -263,7 +262,7 @@ def _contradiction(theirs: PeerHash, first: Hashed, again: Hashed, newest: int) 
 
 
 class CheckRound:
-    """Runs a check every so often on the leader, one at a time."""
+    """Runs a check periodically on the leader, one at a time."""
 
     def __init__(
         self, check: Callable[[], Awaitable[None]], leads: Callable[[], bool], log: Logger
@@ -274,7 +273,7 @@ class CheckRound:
         self._task: asyncio.Task[None] | None = None
 
     def round(self) -> None:
-        """It is time for the next check."""
+        """Start the check, unless one is running."""
         if self._leads() and (self._task is None or self._task.done()):
             self._task = asyncio.ensure_future(self._run())
 

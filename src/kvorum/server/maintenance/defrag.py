@@ -1,14 +1,14 @@
-"""Defragmentation of a running member: the database is written anew, beside the one in use.
+"""Online defragmentation: copies the database while the member keeps serving.
 
-A worker process makes the copy (`workers.defrag`); what was changed meanwhile is brought over in
-small pieces between requests; then the copy takes the place of the file (`storage.online_defrag`).
-Requests are served all the time. Commits are held only for the last, small round, and then what is
-written goes into the batch in memory: the log, which is what makes a write durable, is not touched.
+A worker process makes the copy (`workers.defrag`). Concurrent changes are replayed onto it in small
+chunks between requests, and the copy then replaces the file (`storage.online_defrag`). Backend
+commits pause only for the last, small round; writes meanwhile go to the in-memory batch and stay
+durable through the WAL.
 
-A crash at any point leaves one of the two files, whole, under the name; what else is left is
-removed by the next start.
+A crash at any point leaves one complete file under the database's name. The next start removes any
+leftovers.
 
-Stock stops reads and writes for as long as it copies.
+Stock blocks reads and writes for the whole copy.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from kvorum.storage import Backend, CommitFailedError
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
 
 FEW_ROWS: Final = 10_000
-"""So many rows may be left for the round during which commits are held."""
+"""The rows that may be left for the final round, during which commits pause."""
 ROUNDS_MAX: Final = 20
 HOLDS_MAX: Final = 20
-"""So often commits are held, if the batch in memory is full each time before the round ends."""
+"""Attempts at the final round. One fails if the in-memory batch fills up before it ends."""
 WORKER: Final = "kvorum.server.workers.defrag"
 
 
 class Defragmenter:
-    """Defragments when asked to; one at a time.
+    """Runs one defragmentation at a time.
 
     Args:
         backend: the database.
-        workers: run the copying process, and keep the file's name while others open it.
-        counters: for the metrics.
-        log: told what happens.
+        workers: runs the copying process, and guards the file's name while others open it.
+        counters: the member's metrics.
+        log: the logger.
     """
 
     def __init__(
@@ -59,20 +59,19 @@ class Defragmenter:
         self._count = 0
         self._held_s = 0.0
         self.listeners: list[Callable[[], None]] = []
-        """Told when one begins and when it ends."""
+        """Called when a defragmentation starts and when it ends."""
 
     @property
     def is_running(self) -> bool:
         return self._counters.defrags_under_way > 0
 
     async def defragment(self) -> None:
-        """Return when the database has been written anew, which was begun after the call.
+        """Wait for a defragmentation that starts after this call.
 
-        Who comes while one is running waits for the next, together with all others who came. It
-        goes on when nobody waits for it any more.
+        Callers that arrive while one is running share the next. It continues if they all cancel.
 
         Raises:
-            StatusError: it could not be done; the database is as it was.
+            StatusError: it failed, and the database is unchanged.
             StoppedError: the member is stopping.
         """
         if self._next is None:
@@ -81,7 +80,7 @@ class Defragmenter:
         await asyncio.shield(self._next)
 
     async def stop(self) -> None:
-        """Give up what is under way. The workers have been stopped."""
+        """Cancel running and queued defragmentations. Stop the workers first."""
         for task in (self._next, self._running):
             if task is not None:
                 task.cancel()
@@ -149,7 +148,7 @@ class Defragmenter:
             try:
                 await self._workers.run(WORKER, str(rewrite.path))
             except WireError:
-                if rewrite.cancelled:  # the worker was at the database that is no more
+                if rewrite.cancelled:  # a leader's snapshot replaced the worker's source
                     raise RewriteCancelledError from None
                 raise
             await _in_thread(rewrite.open_copy)
@@ -166,7 +165,7 @@ class Defragmenter:
             await _in_thread(rewrite.close)
 
     async def _round(self, rewrite: Rewrite) -> int:
-        """Bring over what is to be brought over now; how many rows that were."""
+        """Replay the pending changes onto the copy. Returns the number of rows."""
         count = 0
         for piece in self._backend.pieces(rewrite):
             if rewrite.cancelled:
@@ -203,7 +202,7 @@ class Defragmenter:
 
 
 async def _in_thread(work: Callable[[], None]) -> None:
-    """Do what blocks in a thread. Who is cancelled waits for its end all the same."""
+    """Run blocking work on a thread, and wait for it to finish even if cancelled."""
     done = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         await asyncio.shield(done)
@@ -213,6 +212,6 @@ async def _in_thread(work: Callable[[], None]) -> None:
 
 
 def _forget(task: asyncio.Task[None]) -> None:
-    """Its error has been logged; nobody may be waiting for it."""
+    """Retrieve the task's error, which is logged already and may have no waiter."""
     if not task.cancelled():
         task.exception()

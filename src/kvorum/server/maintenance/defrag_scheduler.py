@@ -1,8 +1,8 @@
-"""`--kvorum-defrag-schedule` and `--kvorum-defrag-rule`: members defragment by themselves.
+"""Scheduled defragmentation (`--kvorum-defrag-schedule`, `--kvorum-defrag-rule`).
 
-When it is due the leader asks one member after the other, itself last, and each decides by its own
-rule. All serve meanwhile, but the work takes disk and processor: so nobody begins while another
-member is at it, or is away.
+The leader asks one member at a time, itself last, and each applies its own rule. All keep serving,
+but the work costs disk I/O and CPU, so none starts while another member is defragmenting or
+unreachable.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def utc_now() -> datetime:
 
 
 class DefragRounds:
-    """Runs on every member, for anybody may lead when it is due; `look` is called each `LOOK_S`."""
+    """Follows the schedule on every member, since any may be the leader when it is due."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class DefragRounds:
         self._task: asyncio.Task[None] | None = None
 
     def look(self) -> None:
-        """Begin a round if one is due and this member leads."""
+        """Start a round if one is due and this member is the leader."""
         now, before = self._now(), self._looked
         self._looked = now
         if now < before:  # the clock was set back
@@ -63,17 +63,17 @@ class DefragRounds:
             self._task.cancel()
 
     async def round(self) -> None:
-        """Let each member defragment its database if it wants to."""
+        """Ask each member in turn to defragment, if its rule matches."""
         done: list[str] = []
         left: list[str] = []
         try:
             for member in await self._databases.look():
                 if not self._leads():
-                    return  # the next leader goes on when it is due again
+                    return  # the next leader continues at the next scheduled time
                 label = member.name or f"{member.id:x}"
                 did = await self._databases.defragment(member, DefragReason.SCHEDULE)
                 (done if did else left).append(label)
-                await self._databases.look()  # all are there still
+                await self._databases.look()  # raises if a member is unreachable
         except PeerError as error:
             self._log.warn("stopped defragmenting by schedule: a member is away", error=error)
         if done or left:

@@ -1,17 +1,17 @@
-"""Keeps the index of keys beside the database, so that a start is quick (`mvcc.saved_index`).
+"""Saves the key index to `db.keys`, for fast restarts (`mvcc.saved_index`).
 
-It is written when much has changed, behind a compaction, and when the member is stopped, in steps
-of 1 to 2 ms. So after a crash a start reads at most as many revisions as have been made since.
+It is saved after many changes, after a compaction and at shutdown, in steps of 1 to 2 ms. A start
+after a crash reads only the revisions since the last save.
 
-The order that a crash at any point must find:
+Crash safety needs this order:
 
-    1. the file is whole and on the disk, under another name
-    2. the database has its mark, in a transaction that is committed
-    3. the file gets its name
-    4. the marks of other files go
+    1. write and fsync the file under a temporary name
+    2. commit the file's mark to the backend
+    3. rename the file
+    4. delete the marks of other files
 
-Until 3 the old file counts, whose mark is still there; and if a power cut takes the mark back, the
-index is built from the database.
+Until step 3 the old file is valid, since its mark still exists. If a power loss undoes the mark,
+the index is rebuilt from the backend.
 """
 
 from __future__ import annotations
@@ -34,26 +34,28 @@ from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, MARKS
 
 ROWS_MIN: Final = 20_000
-"""So many revisions are read in some 50 ms: nothing is saved for less."""
+"""Smaller databases are not worth saving: this many revisions load in about 50 ms."""
 CHANGES_MIN: Final = 100_000
-"""Revisions behind the saved index after which it is written anew; or half as many as there are
-keys, so that writing them costs a few percent of putting them."""
+"""Revisions since the last save that trigger the next.
+
+It is raised to half the key count, so that saving costs a few percent of the writes.
+"""
 PAUSE_FACTOR: Final = 20
-"""Between two runs it rests so many times as long as the last one took."""
+"""The pause between saves, as a multiple of the last save's duration."""
 PAUSE_S_MIN: Final = 10.0
 WRITE_BYTES: Final = 1 << 20
 COMMIT_POLL_S: Final = 0.02
 
 
 class IndexSaver:
-    """Saves the index of a store when it is due. `round` is called by the clock.
+    """Saves a store's key index when it is due. Call `round` periodically.
 
     Args:
-        store: whose index.
-        path: the file.
-        fsync: whether files are flushed.
-        failed: called with an error that ends the member.
-        log: told what happens.
+        store: the MVCC store.
+        path: the index file.
+        fsync: whether to fsync it.
+        failed: called with a fatal error.
+        log: the logger.
     """
 
     def __init__(
@@ -73,10 +75,10 @@ class IndexSaver:
         self._task: asyncio.Task[None] | None = None
         self._rests_until_s = 0.0
         self._old_rows = store.backend.count(KEY) - store.made_up_rows
-        """Rows of the database at the last save; fewer after a compaction."""
+        """The backend's row count at the last save, lowered by compactions."""
 
     def round(self) -> None:
-        """Begin to save the index if it is due."""
+        """Start a save if one is due."""
         if self._task is None and self._is_due() and monotonic_s() >= self._rests_until_s:
             self._task = asyncio.ensure_future(self._run())
 
@@ -87,7 +89,7 @@ class IndexSaver:
         return store.compact_revision > store.saved_revision and self._is_worth_it()
 
     def _changes(self) -> int:
-        """Rows behind the saved index, at least. One revision may have many."""
+        """Return a lower bound of the rows written since the last save."""
         store = self._store
         rows = store.backend.count(KEY)
         self._old_rows = min(self._old_rows, rows) if store.saved_revision else 0
@@ -101,16 +103,16 @@ class IndexSaver:
             self._task.cancel()
 
     async def save_last(self) -> None:
-        """Save the index of a member that has stopped, if a start would take long without."""
+        """Save the index at shutdown, if the next start would otherwise be slow."""
         if self._task is not None:
             await asyncio.wait((self._task,))
         store = self._store
         if store.backend.is_closed:
-            return  # the member was stopped before
+            return  # already stopped
         try:
             store.backend.commit()
         except CommitFailedError:
-            return  # who closes the database is told again
+            return  # closing the backend raises it again
         behind = self._changes() >= ROWS_MIN
         if (behind or store.compact_revision > store.saved_revision) and self._is_worth_it():
             await self._save(is_last=True)
@@ -127,7 +129,7 @@ class IndexSaver:
             self._task = None
 
     async def _save(self, *, is_last: bool = False) -> None:
-        """Write the file, and let it count. `is_last`: nobody commits batches any more."""
+        """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, begun_s = self._store, monotonic_s()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
@@ -151,7 +153,7 @@ class IndexSaver:
             saving.close()
             work.unlink(missing_ok=True)
         if saving.is_void:
-            return  # the other database does not have the mark
+            return  # the replacement database lacks the mark
         store.saved_revision = saving.revision
         self._old_rows = store.backend.count(KEY)
         for other, _ in store.backend.range(MARKS, b"", None):
@@ -194,5 +196,5 @@ class IndexSaver:
 
 
 def _create(path: Path) -> BinaryIO:
-    """A new file that is its owner's alone, as the database is."""
+    """Create a file with mode 0600, like the database."""
     return open(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600), "wb")

@@ -1,4 +1,4 @@
-"""Hashes of a member's keys, made without holding up its clients."""
+"""HashKV, computed in steps so that it does not block requests."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from kvorum.server.metrics.counters import MemberCounters
 
 
 class Hashed(NamedTuple):
-    """A hash of the keys at `revision`."""
+    """The KV hash at `revision`."""
 
     value: int
     compact_revision: int
     revision: int
     is_settled: bool = True
-    """False: others that hold the same keys may have another one; see `HashKV.is_settled`."""
+    """If False, a consistent peer may have a different hash; see `HashKV.is_settled`."""
 
 
 class _Run:
-    """One walk over the keys, for all who ask for the same hash meanwhile."""
+    """One hash computation, shared by all concurrent callers."""
 
     __slots__ = ("askers", "is_done", "job", "turn")
 
@@ -31,11 +31,11 @@ class _Run:
         self.is_done = False
         self.askers = 0
         self.turn = asyncio.Lock()
-        """Who has it takes the steps; if that one gives up, the next goes on from there."""
+        """Its holder runs the steps. If that one is cancelled, the next continues."""
 
 
 class KeyHashes:
-    """Makes hashes in steps. Who asks for the same hash at the same time shares the work."""
+    """Computes KV hashes in steps, and coalesces equal requests."""
 
     def __init__(self, store: Store, counters: MemberCounters) -> None:
         self._store = store
@@ -43,16 +43,15 @@ class KeyHashes:
         self._runs: dict[tuple[int, int, int], _Run] = {}
 
     async def at(self, revision: int) -> Hashed:
-        """The hash of the keys at a revision; 0: the newest.
+        """Return the KV hash at a revision (0: current).
 
-        Of a revision that was compacted it is the hash that the compaction has made, or is making:
-        what other members compare with theirs.
+        For a compacted revision this is the compaction's hash, which peers compare with theirs.
 
         Raises:
             CompactedError, FutureRevisionError
         """
         store = self._store
-        if revision > 0:  # a compaction may be at 0, which is a revision there and not the newest
+        if revision > 0:  # for a compaction, 0 is a real revision and not "current"
             while any(one.revision == revision and one.is_hashing for one in store.compactions):
                 store.step_compaction()
                 store.backend.maybe_commit_nowait()
@@ -84,5 +83,5 @@ class KeyHashes:
 
 
 async def _next_turn() -> None:
-    """Let the loop serve others before the next step."""
+    """Yield to the event loop."""
     await asyncio.sleep(0)

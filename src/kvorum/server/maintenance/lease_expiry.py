@@ -1,17 +1,16 @@
-"""What the leader does for leases: renews, revokes those that have expired, checkpoints long ones.
+"""Lease expiry, renewal and checkpoints on the leader.
 
-Revokes and checkpoints go through the log, so that all members let go of a lease at the same entry.
-At most `REVOKES_PER_ROUND_MAX` of them wait for the log, so no more than `REVOKES_PER_S_MAX` are
-proposed a second: a hundred thousand leases that expire together must not stop the clients' writes.
+Revokes and checkpoints go through Raft, so all members drop a lease at the same entry. At most
+`REVOKES_PER_ROUND_MAX` are in flight, which caps them at `REVOKES_PER_S_MAX`: 100,000 leases that
+expire together must not starve client writes.
 
-A member that was held up (its process stopped, its machine asleep) may not lead any more and not
-know it yet. Its clients have gone on with another leader meanwhile, so by its clock all leases have
-expired, and what it proposed would be handed on to that leader. So before it revokes it asks the
-others whether it still leads; and before it renews, too, from when it was held up until they have
-said so once. Stock renews without asking.
+A leader that was paused (SIGSTOP, suspend) may have been deposed without knowing it. Its clients
+renewed with the new leader, so by its clock all leases have expired, and its revokes would be
+forwarded to that leader. So it confirms its leadership by ReadIndex before it revokes, and after a
+pause also before it renews. Stock renews without confirming.
 
-A leader may also be behind in what it has applied: only its own disk counts there, and a quorum can
-be quicker. So a lease that it does not know is looked for again when it has caught up.
+A leader's apply can also lag behind a quorum's, because it waits for the local disk. So an unknown
+lease is looked up again after catching up.
 
 Source: docs/facts/client.md, "Limits" and "Leases"; etcd server (LeaseRenew, revokeExpiredLeases;
 etcd issue 15247).
@@ -49,14 +48,14 @@ ProposeOwn = Callable[[bytes, Any], "asyncio.Future[bytes]"]
 
 
 class LeaseKeeper:
-    """Runs on the leader; `round` is called every `ROUND_S`.
+    """Expires and renews leases on the leader. Call `round` every `ROUND_S`.
 
     Args:
         lessor: the leases.
         propose: proposes a request of the member's own.
-        leads_surely: whether nobody else can lead, without asking.
-        wait_linearizable: returns when everything committed before has been applied. This member
-            led at some time after the call if it leads then.
+        leads_surely: returns whether leadership is certain without asking peers.
+        wait_linearizable: the linearizable read barrier. If this member is the leader afterwards,
+            its leadership was confirmed.
     """
 
     def __init__(
@@ -77,27 +76,27 @@ class LeaseKeeper:
         self._timeout_s = options.request_timeout_s
         self._round_s = since_boot_s()
         self._resumed_s = 0.0
-        """When a round last found that the member had been held up."""
+        """When a round last detected a pause."""
         self._confirmed_s = 0.0
-        """When the others were last asked whether this member leads, and said so."""
+        """When the last successful leadership confirmation started."""
         self._under_way = 0
         self._revoking: asyncio.Task[None] | None = None
         self._stopped = False
         self.expired_total = 0
-        """Leases that ran out and were revoked for it."""
+        """Leases revoked because they expired."""
 
-    # By the clock.
+    # Periodic work.
 
     def round(self) -> None:
-        """Propose what has become due."""
+        """Propose the revokes and checkpoints that are due."""
         now_s = since_boot_s()
         if now_s - self._round_s > self._held_up_s and not self._leads_surely():
-            self._resumed_s = now_s  # or it has only just begun to lead: one question more
+            self._resumed_s = now_s  # or it was just elected, which costs one more confirmation
         self._round_s = now_s
         revoking = self._revoking
         if revoking is not None and revoking.done():
             self._revoking = None
-            revoking.result()  # a bug ends the member
+            revoking.result()  # a bug is fatal
         if self._lessor.has_due_expiries and self._revoking is None:
             if self._leads_surely():
                 self._revoke()
@@ -115,7 +114,7 @@ class LeaseKeeper:
         try:
             await self._confirm_lead()
         except WireError:
-            return  # the next round tries again, if we lead then
+            return  # the next round retries
         if self._lessor.is_leader:
             self._revoke()
 
@@ -125,15 +124,15 @@ class LeaseKeeper:
             for lease_id in self._lessor.expired(room):
                 self._send(entries.LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), self._expired)
 
-    # For clients.
+    # Client requests.
 
     def renew(self, lease_id: int) -> int | Awaitable[int]:
-        """Let a lease run its TTL from now on. Returns the TTL in seconds, at once or later.
+        """Renew a lease. Returns its TTL in seconds, or an awaitable of it.
 
-        Both ways it raises:
-            LeaseNotFoundError: there is no such lease, or no more.
-            NotLeaderError: the leader has to be asked.
-            UnavailableError: it could not be done in time.
+        Either form raises:
+            LeaseNotFoundError: the lease does not exist.
+            NotLeaderError: forward the request to the leader.
+            UnavailableError: it timed out.
         """
         if not self._lessor.is_leader:
             raise NotLeaderError
@@ -151,7 +150,7 @@ class LeaseKeeper:
         return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
     async def time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
-        """What is left of a lease. Raises as `renew`."""
+        """Return a lease's granted and remaining TTL. Raises the errors of `renew`."""
         await self._wait_linearizable()
         lessor = self._lessor
         granted_s, remaining_s = lessor.time_to_live(lease_id)
@@ -159,9 +158,9 @@ class LeaseKeeper:
         return LeaseLife(granted_s, remaining_s, keys)
 
     async def _confirm_lead(self) -> None:
-        """Ask the others whether this member leads, and apply everything committed before.
+        """Confirm leadership by ReadIndex, and apply everything committed before.
 
-        Whoever leads answers: it is `lessor.is_leader` that tells who that is.
+        Any leader responds, so the caller must check `lessor.is_leader` afterwards.
         """
         asked_s = since_boot_s()
         await self._wait_linearizable()
@@ -179,10 +178,7 @@ class LeaseKeeper:
         return ttl_s if told is None else _after(told, ttl_s)
 
     async def _wait_end(self, lease_id: int) -> int:
-        """A lease has expired. That it is over is only known when it has been revoked.
-
-        Another leader may have come, which keeps it.
-        """
+        """Wait until an expired lease is revoked: a new leader might still keep it."""
         lessor, deadline_s = self._lessor, monotonic_s() + self._timeout_s
         while lessor.exists(lease_id):
             if not lessor.is_leader:
@@ -195,19 +191,19 @@ class LeaseKeeper:
         raise LeaseNotFoundError
 
     def renewed(self) -> asyncio.Future[bytes] | None:
-        """A client has renewed a lease: what the log says of it must not end it too early.
+        """Reset checkpoints after a renewal, so that they cannot expire the lease early.
 
         Returns:
-            What to wait for before the client is told; None: nothing.
+            The proposal to await before responding, or None.
 
         Raises:
-            TooManyRequestsError: the log cannot be told now.
+            TooManyRequestsError: the proposal queue is full.
         """
         if not self._lessor.has_resets:
             return None
         told = self._checkpoint()
         if told is None:
-            raise TooManyRequestsError  # the next renewal tries again
+            raise TooManyRequestsError  # the next renewal retries
         return told
 
     # Proposing.
@@ -228,7 +224,7 @@ class LeaseKeeper:
         try:
             future = self._propose(tag, request)
         except WireError:
-            return None  # the queue is full; the lessor offers the lease again
+            return None  # the queue is full; the lessor returns the lease again
         self._under_way += 1
         future.add_done_callback(self._done)
         if done is not None:
@@ -244,14 +240,14 @@ class LeaseKeeper:
         if future.cancelled():
             return
         error = future.exception()
-        # Revoked by a client meanwhile, or not applied in time: then it is offered again.
+        # Revoked by a client meanwhile, or timed out, in which case it is retried.
         assert error is None or isinstance(error, LeaseNotFoundError | WireError), error
 
 
 async def _after(told: asyncio.Future[bytes], ttl_s: int) -> int:
-    """The TTL, once the log has taken a checkpoint back.
+    """Return the TTL once the checkpoint reset is applied.
 
-    Others may wait for the same entry, so who gives up does not take it with it.
+    Other renewals may share the proposal, so cancellation must not reach it.
     """
     await asyncio.shield(told)
     return ttl_s

@@ -1,6 +1,6 @@
-"""What keeps a member's data in order, with the rounds in which that is done.
+"""Wires up and schedules a member's background maintenance.
 
-Leases end, history is compacted, pages are freed, data is compared with the other members'.
+That is lease expiry, compaction, defragmentation, corruption checks and saving the key index.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ READER_CHECK_INTERVAL_S: Final = 1.0
 HASH_WORKER: Final = "kvorum.server.workers.hash"
 
 Every = Callable[[float, Callable[[], object]], None]
-"""Does something every so many seconds, until the member stops."""
+"""Runs a callback at an interval in seconds, until the member stops."""
 
 
 class Upkeep:
-    """Looks after the data, by the clock and when a client asks.
+    """A member's maintenance components, driven by timers and by client requests.
 
     Args:
-        workers: processes that read the database beside the member.
-        queries: asks other members; None: there are none.
-        failed: called with an error that ends the member.
+        workers: the processes that read the database.
+        queries: the peer API client; None without a network.
+        failed: called with a fatal error.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Upkeep:
             wait_linearizable=reads.wait_linearizable,
         )
         self.exports_on_shutdown = False
-        """A migration to stock etcd has asked for that."""
+        """Set by a migration to stock etcd."""
         self.defragmenter = Defragmenter(state.backend, workers, counters, log)
         self.index_saver = IndexSaver(
             state.store,
@@ -133,11 +133,11 @@ class Upkeep:
         )
 
     def start(self, every: Every) -> None:
-        """Begin to compare data, and to look after the room, by the clock."""
+        """Start the periodic tasks."""
         options = self._options
         every(INDEX_ROUND_S, self.index_saver.round)
         every(INDEX_ROUND_S, lambda: untrack(self._state.store.index))
-        # LMDB reuses no page while the reader of a killed process is in its lock table.
+        # LMDB reuses no page while a killed process's reader is in its lock table.
         every(READER_CHECK_INTERVAL_S, self._state.backend.forget_dead_readers)
         every(SPACE_LOOK_S, self._space.look)
         if self.defrag_rounds is not None:
@@ -150,7 +150,7 @@ class Upkeep:
             every(options.compact_hash_check_time_s, self._compactions_round.round)
 
     def start_compacting(self) -> None:
-        """Go on with the compaction that the last run left, and begin those by the clock."""
+        """Resume an interrupted compaction and start auto-compaction."""
         self._state.go_on_compacting()
         if self._options.retention is not None:
             self._compaction_rule = rule_of(self._options.retention, monotonic_ns)
@@ -168,7 +168,7 @@ class Upkeep:
         self.index_saver.stop()
 
     async def hash_database(self) -> int:
-        """Hash of every row of every bucket, but for those that differ between equal members."""
+        """Hash all buckets, except rows that may differ between consistent members."""
         begun_s = monotonic_s()
         ignored = sorted(name.decode() for name in self._state.store.rules.hash_ignored_meta)
         value = int(await self._workers.run(HASH_WORKER, *ignored))
@@ -176,7 +176,7 @@ class Upkeep:
         return value
 
     async def _compact(self, rule: Rule) -> None:
-        """Compact what comes due, until cancelled. An error ends the member."""
+        """Run auto-compaction until cancelled. An error is fatal."""
         compactor = Compactor(
             rule,
             revision=lambda: self._state.store.revision,
@@ -195,7 +195,7 @@ class Upkeep:
         await self._state.propose(entries.COMPACTION, CompactionRequest(revision=revision))
 
     def _permitted_compaction(self) -> int:
-        """Up to which revision the retention lets compact what is not compacted; 0: none."""
+        """Return the uncompacted revision that the retention allows to compact to, or 0."""
         store, rule = self._state.store, self._compaction_rule
         revision = 0 if rule is None else rule.permitted(store.revision)
         return revision if revision > store.compact_revision else 0
@@ -205,6 +205,6 @@ class Upkeep:
         await self._state.propose(entries.ALARM, request)
 
     async def _raise_corrupt(self, member_id: int) -> None:
-        """Tell the cluster that a member's data is not that of the others."""
+        """Raise the CORRUPT alarm for a member."""
         request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
         await self._state.propose(entries.ALARM, request)

@@ -1,14 +1,14 @@
-"""`--kvorum-nospace-cure`: a cluster that is full makes room by itself, where that loses nothing.
+"""Automatic recovery from NOSPACE (`--kvorum-nospace-auto-recovery`), without data loss.
 
-While the alarm NOSPACE is raised, the leader takes these steps, one with each look:
+While the alarm is active, the leader takes one of these steps per poll:
 
-1. It compacts what `--auto-compaction-retention` lets go of anyway.
-2. It waits until the room is free on all members.
-3. It has the full ones defragmented, one after the other, itself last.
-4. It takes the alarm back when all databases are below 90 % of their quota.
+1. Compact up to the limit of `--auto-compaction-retention`.
+2. Wait until the compaction has finished on all members.
+3. Defragment the full members one at a time, itself last.
+4. Disarm the alarm once all databases are below 90 % of their quota.
 
-If the data itself fills a quota, or a member cannot be asked, nothing is done. The log says what is
-in the way and what helps, and the leader goes on looking.
+If live data fills a quota or a member is unreachable, the leader logs the reason and the
+remediation, and keeps polling.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from kvorum.server.maintenance.remote_defrag import Databases
 LOOK_S: Final = 5.0
 TOLD_AGAIN_S: Final = 3600.0
 RETRY_S: Final = 60.0
-"""After a defragmentation that made no room."""
+"""The delay after a defragmentation that freed too little."""
 DATA_MAX: Final = 0.85
-"""If data takes more of a quota, a defragmentation would not bring the file well below 90 %."""
+"""With more of the quota in use, defragmentation would not get well below 90 %."""
 
 _FILLED: Final = (
     "delete keys that are not needed (`kvorum keys top` shows what takes the room), or start the "
@@ -45,12 +45,12 @@ _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"
 
 
 class NospaceCure:
-    """Runs on the leader; `look` is called every `LOOK_S`.
+    """Recovers from NOSPACE on the leader. Call `look` every `LOOK_S`.
 
     Args:
-        permitted: up to which revision the retention lets compact now; 0: nothing.
-        compact: does it, through the log.
-        disarm: takes the alarm NOSPACE of a member back.
+        permitted: returns the revision that the retention allows to compact to, or 0.
+        compact: proposes a compaction.
+        disarm: disarms a member's NOSPACE alarm.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class NospaceCure:
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._tried_s = -math.inf
-        """When a defragmentation was last over."""
+        """When the last defragmentation finished."""
         self._told = ""
         self._told_s = -math.inf
 
@@ -91,7 +91,7 @@ class NospaceCure:
         try:
             revision = self._permitted()
             if revision:
-                with suppress(CompactedError):  # by a client meanwhile
+                with suppress(CompactedError):  # a client compacted meanwhile
                     await self._compact(revision)
             await self._go_on(await self._databases.look())
         except PeerError as error:
@@ -112,7 +112,7 @@ class NospaceCure:
             return
         compacted = {state.compacted for state in states.values()}
         if len(compacted) > 1 or 0 in compacted:
-            return  # a compaction is at work
+            return  # a compaction is still running
         for member, state in full.items():
             part = state.in_use / state.quota
             if part >= DATA_MAX:
@@ -123,7 +123,7 @@ class NospaceCure:
             return
         for member in full:
             if not self._leads():
-                return  # the next leader goes on
+                return  # the next leader continues
             if not await self._databases.defragment(member, DefragReason.FULL):
                 self._tell(f"{member.name} runs without --kvorum-nospace-cure", _BY_HAND)
         self._tried_s = monotonic_s()
@@ -135,7 +135,7 @@ class NospaceCure:
         self._log.info("there is room again: the alarm NOSPACE is taken back")
 
     def _tell(self, reason: str, cure: str) -> None:
-        """Say why the alarm stays; the same reason once an hour."""
+        """Log why the alarm stays active, at most hourly for the same reason."""
         if reason == self._told and monotonic_s() < self._told_s + TOLD_AGAIN_S:
             return
         self._told, self._told_s = reason, monotonic_s()

@@ -1,7 +1,7 @@
-"""When the database will be full, by how it has grown; and a warning in time.
+"""Forecasts when the database reaches its quota, and warns in time.
 
-What counts is the room in use at its highest, because compactions free some of it now and then:
-the highest of the younger half of the last hours, against the highest of the older half.
+Compactions make the size in use a sawtooth, so the forecast compares peaks: that of the newer half
+of the samples with that of the older half.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from kvorum.server.metrics.family import Values
 
 LOOK_S: Final = 60.0
 LOOKS_MAX: Final = 360
-"""So many are kept: 6 hours."""
+"""Samples kept: 6 hours."""
 LOOKS_MIN: Final = 10
-"""Fewer say little."""
+"""Samples needed for a forecast."""
 TOLD_AGAIN_S: Final = 86_400.0
 HOUR_S: Final = 3600.0
 
 
 class SpaceWatch:
-    """Looks at the size of a database; `look` is called every `LOOK_S`.
+    """Samples the database size. Call `look` every `LOOK_S`.
 
     Args:
-        sizes: of the database, now.
+        sizes: returns the current sizes.
     """
 
     def __init__(self, sizes: Callable[[], Sizes], log: Logger) -> None:
@@ -40,7 +40,7 @@ class SpaceWatch:
         self._told_s = -math.inf
 
     def look(self) -> None:
-        """Note how much is in use, and warn if it will be too much soon."""
+        """Take a sample, and warn if the quota is near."""
         sizes = self._sizes()
         self._seen.append(sizes.in_use)
         hours = self.hours_until_full()
@@ -59,7 +59,7 @@ class SpaceWatch:
             )
 
     def hours_until_full(self) -> float | None:
-        """Infinite: it does not grow. None: that cannot be told yet, or there is no quota."""
+        """Return the forecast: infinity without growth, None without enough samples or a quota."""
         seen, quota = list(self._seen), self._sizes().quota
         if len(seen) < LOOKS_MIN or math.isinf(quota):
             return None

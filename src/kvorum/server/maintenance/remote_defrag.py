@@ -1,8 +1,8 @@
-"""The databases of all members, as the leader sees them and has them written anew.
+"""The leader's view of all members' databases, and its requests to defragment them.
 
-Each member tells the leader how large its database is, and decides by its own options whether it
-takes part. The leader asks by the peer port; stock members do not know the question. A
-defragmentation can take minutes, so the leader asks again and again whether it is over.
+Each member reports its sizes on the peer port, and decides by its own flags whether to defragment.
+Stock members lack this endpoint. A defragmentation can take minutes, so the leader polls for its
+end.
 """
 
 from __future__ import annotations
@@ -28,12 +28,15 @@ POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
 FREE_BYTES_MIN: Final = 100 << 20
 FREE_PART_MIN: Final = 0.1
-"""By the clock, a database is left as it is if less of it is free than either says. Else a rule
-that always holds (`dbQuotaUsage > 0.7` with so much data) would have it copied for nothing."""
+"""A scheduled defragmentation is skipped if free space is below both limits.
+
+Otherwise a rule that always matches (`dbQuotaUsage > 0.7` with that much data) would copy it in
+vain.
+"""
 
 
 class OwnDatabase:
-    """The database of this member."""
+    """The local member's database."""
 
     def __init__(self, options: ServerOptions, store: Store, defragmenter: Defragmenter) -> None:
         self._options = options
@@ -52,7 +55,7 @@ class OwnDatabase:
         )
 
     def begin(self, reason: DefragReason) -> DatabaseState:
-        """Begin to write the database anew, if this member's options want it for this reason."""
+        """Start a defragmentation if this member's flags allow it for this reason."""
         if self._task is None and self._wants(reason):
             self._task = asyncio.ensure_future(self._defragment())
         return self.state()
@@ -72,7 +75,7 @@ class OwnDatabase:
         try:
             await self._defragmenter.defragment()
         except WireError:
-            pass  # it is in the log, and the database is as it was
+            pass  # already logged, and the database is unchanged
         finally:
             self._task = None
 
@@ -81,8 +84,8 @@ class Databases:
     """The databases of all members.
 
     Args:
-        own: this member's.
-        queries: asks other members; None: there are none.
+        own: the local database.
+        queries: the peer API client; None without a network.
     """
 
     def __init__(
@@ -95,10 +98,10 @@ class Databases:
         self._turn = asyncio.Lock()
 
     async def look(self) -> dict[Member, DatabaseState | None]:
-        """What all members tell, this one last; None: a stock member, which tells nothing.
+        """Fetch each member's database state, this member last; None for a stock member.
 
         Raises:
-            PeerError: a member does not answer.
+            PeerError: a member is unreachable.
         """
         members = sorted(
             self._cluster.members(), key=lambda one: (one.id == self._member_id, one.id)
@@ -106,13 +109,13 @@ class Databases:
         return dict(zip(members, [await self._ask(one) for one in members], strict=True))
 
     async def defragment(self, member: Member, reason: DefragReason) -> bool:
-        """Have a member write its database anew; returns when it is done. False: it does not want.
+        """Ask a member to defragment, and wait for it. Returns False if it declines.
 
-        It begins when no member is at it any more, whoever asked for that: a client, the leader
-        before this one, or another task of this one.
+        It first waits for any running defragmentation, whoever started that: a client, a previous
+        leader or another task.
 
         Raises:
-            PeerError: a member does not answer any more.
+            PeerError: a member became unreachable.
         """
         async with self._turn:
             await self._wait_idle()

@@ -1,1 +1,1 @@
-"""Who belongs to the cluster, who leads it, and which version it has."""
+"""Cluster membership, leadership and the cluster version."""

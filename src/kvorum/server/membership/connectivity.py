@@ -1,4 +1,4 @@
-"""Whom this member is connected to, and since when: what it knows of the others' health.
+"""Peer connectivity, from which a member infers the health of the others.
 
 Source: etcd server (cluster_util, isConnected…Since); docs/facts/peer.md, "Changes of members".
 """
@@ -16,12 +16,11 @@ HEALTHY_S: Final = 5.0
 
 
 class Connectivity:
-    """Judges connections.
+    """Answers which members are connected, and for how long.
 
     Args:
-        own_id: this member, which is always reachable.
-        active_since: since when a member has been connected, by the monotonic clock; None: it is
-            not.
+        own_id: this member, which is always connected.
+        active_since: returns the monotonic time at which a member connected, or None.
     """
 
     def __init__(self, own_id: int, active_since: Callable[[int], float | None]) -> None:
@@ -29,30 +28,30 @@ class Connectivity:
         self._active_since = active_since
 
     def is_reachable(self, member_id: int) -> bool:
-        """Whether the member is connected now."""
+        """Return whether the member is connected now."""
         return member_id == self._own_id or self._active_since(member_id) is not None
 
     def since(self, member_id: int, limit_s: float) -> bool:
-        """Whether the member has been connected since `limit_s` (monotonic) without a break."""
+        """Return whether the member has been connected continuously since `limit_s`."""
         if member_id == self._own_id:
             return True
         since_s = self._active_since(member_id)
         return since_s is not None and since_s <= limit_s
 
     def count_since(self, members: Iterable[Member], limit_s: float) -> int:
-        """How many of them have been connected since `limit_s`."""
+        """Count the members that have been connected since `limit_s`."""
         return sum(self.since(member.id, limit_s) for member in members)
 
     def has_quorum_since(self, voters: list[Member], limit_s: float) -> bool:
-        """Whether a majority of the voters has been connected since `limit_s`."""
+        """Return whether a quorum of the voters has been connected since `limit_s`."""
         return self.count_since(voters, limit_s) >= len(voters) // 2 + 1
 
     def healthy(self, members: Iterable[Member]) -> int:
-        """How many of them have been connected for a while."""
+        """Count the members that have been connected for `HEALTHY_S`."""
         return self.count_since(members, monotonic_s() - HEALTHY_S)
 
     def longest(self, members: Iterable[Member]) -> Member | None:
-        """The one of the others that has been connected longest; None: none is connected."""
+        """Return the peer that has been connected longest, or None."""
         since = {
             member.id: (since_s, member)
             for member in members

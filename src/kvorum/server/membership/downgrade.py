@@ -1,9 +1,8 @@
-"""Taking a cluster to the version before its own: what clients ask, and when it is done.
+"""The Downgrade RPC, and the leader's monitor that detects a finished downgrade.
 
-A downgrade is allowed by an entry of the log. From then on members of the lower version may take
-the places of the present ones, one by one; the leader lowers the cluster's version (`announcing`),
-and the database's format follows: from 3.6 at once, from 3.5 when all members have the lower one.
-When both are done the permission ends.
+A Raft entry enables a downgrade. Members of the previous minor version may then replace the current
+ones, one by one. The leader lowers the cluster version (`publish`) and the storage version follows:
+at once from 3.6, and after all members have moved from 3.5. The leader then disables the downgrade.
 
 Source: docs/facts/peer.md, "Downgrades".
 """
@@ -35,20 +34,20 @@ from kvorum.proto.versions import Version, parse_version
 
 NO_CLUSTER_VERSION = "etcdserver: cluster version not found during downgrade"
 REFUSED_PRECONDITION_SINCE = Version(3, 6)
-"""Some refusals were `Unavailable` before, and are `FailedPrecondition` from here on."""
+"""Since this version some errors are `FailedPrecondition` instead of `Unavailable`."""
 
 Versions = Callable[[], Awaitable[Iterable[Version | None]]]
 
 
 class Downgrading:
-    """Allows members of the version before the cluster's own, and ends that when all have it.
+    """Enables a downgrade, and disables it once all members run the target version.
 
     Args:
-        version: this member's.
+        version: this member's version.
         propose: proposes a request of the member's own.
-        wait_linearizable: returns when everything committed before has been applied.
-        leads: whether this member leads.
-        member_versions: the server version of each member; None for one that does not say.
+        wait_linearizable: the linearizable read barrier.
+        leads: returns whether this member is the leader.
+        member_versions: fetches each member's server version; None if unavailable.
     """
 
     def __init__(
@@ -71,20 +70,20 @@ class Downgrading:
         self._log = log
         self._looking: asyncio.Task[None] | None = None
 
-    # What clients ask. All return the cluster's version.
+    # RPC actions. Each returns the cluster version.
 
     async def validate(self, text: str) -> str:
-        """Whether the cluster could be taken to version `text`.
+        """Check that the cluster can be downgraded to version `text`.
 
         Raises:
             WrongDowngradeVersionError, InvalidDowngradeTargetError, DowngradeInProgressError
-            StatusError: there is no cluster version yet.
+            StatusError: the cluster version is unset.
         """
         current, _ = await self._checked(text)
         return self._shown(current)
 
     async def enable(self, text: str) -> str:
-        """Allow it. Raises as `validate`."""
+        """Validate and enable a downgrade."""
         try:
             _, target = await self._checked(text)
             await self._set(target)
@@ -94,10 +93,10 @@ class Downgrading:
         return self._shown(self._cluster.version)
 
     async def cancel(self) -> str:
-        """Take the permission back.
+        """Cancel a downgrade.
 
         Raises:
-            NoInflightDowngradeError: there is none; from 3.6 on that is only told in the log.
+            NoInflightDowngradeError: none is enabled. Since 3.6 that is only logged.
         """
         await self._wait_linearizable()
         if self._cluster.downgrade_target is None:
@@ -109,7 +108,7 @@ class Downgrading:
         return self._shown(self._cluster.version)
 
     async def _checked(self, text: str) -> tuple[Version, Version]:
-        """The cluster's version and the target."""
+        """Validate a target. Returns the cluster version and the target."""
         try:
             target = parse_version(text).cluster
         except ConfigError:
@@ -128,7 +127,7 @@ class Downgrading:
         return current, target
 
     def _shown(self, version: Version | None) -> str:
-        """The cluster's version as the answer has it: X.Y from 3.6 on."""
+        """Format the cluster version for a response: X.Y since 3.6."""
         assert version is not None
         return version.short if self._version >= REFUSED_PRECONDITION_SINCE else str(version)
 
@@ -138,10 +137,10 @@ class Downgrading:
         )
         await self._propose(entries.DOWNGRADE_INFO_SET, request)
 
-    # When it is done.
+    # The monitor.
 
     def round(self) -> None:
-        """The leader looks whether all members have reached the lower version."""
+        """On the leader, check whether all members run the target version."""
         idle = self._looking is None or self._looking.done()
         if idle and self._leads() and self._cluster.downgrade_target is not None:
             self._looking = asyncio.ensure_future(self._end_when_reached())
@@ -157,10 +156,10 @@ class Downgrading:
         if target is None or not self._leads():
             return
         if self._cluster.version != target:
-            return  # nobody would take it down once the permission has ended
+            return  # the version is only lowered while the downgrade is enabled
         for member, version in zip(members, versions, strict=True):
             if version is None:
-                return  # which has been told
+                return  # already logged
             if version.cluster != target:
                 self._log.warn(
                     "remotes server has mismatching etcd version",

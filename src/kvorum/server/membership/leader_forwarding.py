@@ -1,8 +1,7 @@
-"""What only the leader knows, asked of it on behalf of this member's clients.
+"""Forwards to the leader the requests that only it can serve.
 
-A lease lives at the leader: nobody else has its clock. So does how far a learner is. A member that
-does not lead asks its leader over the peer port, again as long as a request may take: leaders
-change.
+Only the leader knows lease TTLs and a learner's progress. A follower calls it on the peer port, and
+retries until the request timeout, because leaders change.
 
 Source: etcd server (LeaseRenew, LeaseTimeToLive, PromoteMember, waitLeader).
 """
@@ -31,20 +30,20 @@ from kvorum.server.interfaces.clients import LeaseLife
 from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort, PeerRefusedError
 
 RETRY_S: Final = 0.05
-"""Between two questions. Source: etcd (LeaseRenew)."""
+"""The delay between attempts. Source: etcd (LeaseRenew)."""
 ATTEMPT_ELECTIONS: Final = 2
-"""How many election timeouts one question may take: by then there is another leader to ask."""
+"""The timeout of one attempt, in election timeouts: by then there is a new leader."""
 
 T = TypeVar("T")
 
 
 class LeaderCalls:
-    """Asks the leader, again and again if need be, until a request would time out.
+    """Calls the leader, with retries until the request timeout.
 
     Args:
-        leader_id: the leader as this member knows it; 0: there is none.
-        queries: asks members; None: there are none.
-        stopping: set when the member stops.
+        leader_id: returns the leader's ID, or 0.
+        queries: the peer API client; None without a network.
+        stopping: set at shutdown.
     """
 
     def __init__(
@@ -66,11 +65,11 @@ class LeaderCalls:
         self._timeout_s = timeout_s
 
     async def lease_renew(self, lease_id: int) -> int:
-        """Renew a lease at the leader. Returns its TTL in seconds.
+        """Renew a lease on the leader. Returns its TTL in seconds.
 
         Raises:
             LeaseNotFoundError
-            UnavailableError: no leader answered in time.
+            UnavailableError: no leader responded in time.
         """
         return await self._ask(
             lambda queries, leader: queries.lease_renew(leader.peer_urls, lease_id),
@@ -79,7 +78,7 @@ class LeaderCalls:
         )
 
     async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
-        """What is left of a lease, by the leader's clock. Raises as `lease_renew`."""
+        """Fetch a lease's TTL from the leader. Raises the errors of `lease_renew`."""
         return await self._ask(
             lambda queries, leader: queries.lease_time_to_live(
                 leader.peer_urls, lease_id, with_keys=with_keys
@@ -89,11 +88,11 @@ class LeaderCalls:
         )
 
     async def promote(self, member_id: int, token: str = "") -> None:
-        """Have the leader make a learner a voter. With users, it wants a token of root.
+        """Ask the leader to promote a learner. With auth enabled it needs a root token.
 
         Raises:
             MemberNotFoundError, MemberNotLearnerError, LearnerNotReadyError
-            UnavailableError: no leader answered in time.
+            UnavailableError: no leader responded in time.
         """
         await self._ask(
             lambda queries, leader: queries.promote(leader.peer_urls, member_id, token),
@@ -102,7 +101,7 @@ class LeaderCalls:
         )
 
     def stop(self) -> None:
-        """Ask nothing more."""
+        """Close the peer API client."""
         if self._queries is not None:
             self._queries.close()
 
@@ -114,7 +113,7 @@ class LeaderCalls:
     ) -> T:
         queries = self._queries
         if queries is None:
-            raise NoLeaderError  # alone, and not leading
+            raise NoLeaderError  # no peers, and not the leader
         try:
             async with asyncio.timeout(self._timeout_s):
                 while True:
@@ -127,7 +126,7 @@ class LeaderCalls:
                         if final is not None:
                             raise final from None
                     except (PeerError, TimeoutError):
-                        pass  # it is gone, or about to be
+                        pass  # the leader is down, or about to be replaced
                     await asyncio.sleep(RETRY_S)
         except TimeoutError:
             raise (RequestTimeoutError if self._leader_id() else NoLeaderError) from None
@@ -143,7 +142,7 @@ class LeaderCalls:
 
 
 def _lease_refusal(error: PeerRefusedError) -> WireError | None:
-    """The error that ends the asking; None: ask again."""
+    """Return the final error for a response, or None to retry."""
     return LeaseNotFoundError() if error.status == 404 else None
 
 

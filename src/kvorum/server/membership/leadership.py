@@ -1,4 +1,4 @@
-"""Who leads, since when, and how this member hands its lead over.
+"""Leader changes and leadership transfer.
 
 Source: etcd server (MoveLeader, TransferLeadership, parseProposeCtxErr); docs/facts/peer.md,
 "Leadership".
@@ -29,33 +29,35 @@ from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.options import ServerOptions
 
 LEADERLESS_MAX: Final = 3
-"""Looks, an election timeout apart, that find no leader before streams of those who want one end:
-opening them again costs much. Source: etcd api/v3rpc (maxNoLeaderCnt)."""
+"""Election timeouts without a leader before `require-leader` streams are cancelled.
+
+Reopening them is expensive. Source: etcd api/v3rpc (maxNoLeaderCnt).
+"""
 TRANSFER_TOOK_TOO_LONG: Final = "etcdserver: request timed out, leader transfer took too long"
 
 
 class LeadershipPort(Protocol):
-    """What this needs of the member's part in the consensus."""
+    """The part of the Raft node that `Leadership` uses."""
 
     def leader_id(self) -> int:
-        """The leader, as this member knows it; 0: there is none."""
+        """Return the leader's ID, or 0 if none is known."""
         ...
 
     def transfer_leader(self, member_id: int) -> None: ...
     def is_transferring(self) -> bool:
-        """Whether this leader waits for another member to take over."""
+        """Return whether a leadership transfer is in progress."""
         ...
 
     def matched(self) -> dict[int, int]:
-        """How far each member's log is known to agree with this leader's."""
+        """Return each member's match index."""
         ...
 
 
 class Leadership:
-    """Knows who leads since when, and hands the lead to another member.
+    """Tracks the leader and transfers leadership.
 
     Args:
-        ended: whether the member has stopped taking part.
+        ended: returns whether the member has failed.
     """
 
     def __init__(
@@ -80,12 +82,12 @@ class Leadership:
         self._elected_s = 0.0
         self._leaderless = 0
         self.on_leader_lost: Callable[[], None] = _nothing
-        """Called when there has been no leader for `LEADERLESS_MAX` election timeouts."""
+        """Called after `LEADERLESS_MAX` election timeouts without a leader."""
 
     def note(self, term: int) -> None:
-        """The leader may be another now, in `term`.
+        """Record a possible leader change in `term`.
 
-        Source: raft (node.run), whose log lines operators look for.
+        Source: raft (node.run), whose log lines operators search for.
         """
         before, leader_id = self._leader_id, self._port.leader_id()
         if leader_id == before:
@@ -101,7 +103,7 @@ class Leadership:
         self._log.info(f"raft.node: {hex_id(self._own_id)} {change} at term {term}")
 
     def count_leaderless(self) -> None:
-        """An election timeout has passed."""
+        """Count an election timeout, if there is no leader."""
         if self._port.leader_id():
             self._leaderless = 0
             return
@@ -109,10 +111,10 @@ class Leadership:
         if self._leaderless == LEADERLESS_MAX:
             self.on_leader_lost()
 
-    # Why a request has taken too long.
+    # The cause of a timeout.
 
     def timeout_error(self, begun_s: float) -> WireError:
-        """The refusal of a request that was begun then and has not been answered in time."""
+        """Return the most specific timeout error for a request that started at `begun_s`."""
         elected_s, window_s = self._elected_s, 2 * self._options.election_timeout_s
         if elected_s - window_s < begun_s < elected_s:
             return TimeoutLeaderFailError()
@@ -124,15 +126,15 @@ class Leadership:
             connected = not leader_id or connectivity.since(leader_id, begun_s)
         return RequestTimeoutError() if connected else TimeoutConnectionLostError()
 
-    # Handing over.
+    # Leadership transfer.
 
     async def move(self, target_id: int) -> None:
-        """Make another member the leader, as a client asks.
+        """Transfer leadership at a client's request (MoveLeader).
 
         Raises:
-            NotLeaderError: this member does not lead.
-            BadLeaderTransfereeError: the target is no voter.
-            StatusError: it took too long.
+            NotLeaderError: this member is not the leader.
+            BadLeaderTransfereeError: the target is not a voter.
+            StatusError: the transfer timed out.
         """
         if self._port.leader_id() != self._own_id:
             raise NotLeaderError
@@ -143,7 +145,7 @@ class Leadership:
             raise StatusError(Code.UNKNOWN, TRANSFER_TOOK_TOO_LONG)
 
     async def hand_over(self) -> None:
-        """Make the voter that has been connected longest the leader: this member leaves."""
+        """Before shutdown, transfer leadership to the longest-connected voter."""
         if self._port.leader_id() != self._own_id:
             return
         heir = self._connectivity.longest(self._cluster.voters())
@@ -157,19 +159,19 @@ class Leadership:
             )
 
     def give_way_if_stuck(self, waited_s: float) -> None:
-        """Let another member lead when the log's disk takes nothing. Called at a leader's ticks.
+        """Transfer leadership if the WAL's disk is stalled. Called on each tick of a leader.
 
-        Nothing can be proposed here meanwhile, but heartbeats go on: nobody else would ever lead.
-        Stock's wait for the disk as well, so the others elect another leader (3.5.1: after 1.2 s).
+        Nothing can be proposed meanwhile, yet heartbeats continue, so no other member would
+        campaign. Stock's heartbeats block on the disk, which causes an election (3.5.1: after 1.2
+        s).
 
         Args:
-            waited_s: how long the disk has been at the write under way. It is given the time that
-                the others give to a leader.
+            waited_s: how long the current write has taken. The limit is one election timeout.
         """
         if waited_s < self._options.election_timeout_s:
             return
         if self._port.is_transferring():
-            return  # raft gives that up after an election timeout
+            return  # Raft aborts it after an election timeout
         matched = self._port.matched()
         heirs = [
             member.id
@@ -178,7 +180,7 @@ class Leadership:
         ]
         if not heirs:
             return
-        # Whose disk is stuck as well has not got so far.
+        # A member whose disk is stalled too has a lower match index.
         heir = max(heirs, key=lambda member_id: matched.get(member_id, 0))
         self._log.warn(
             "the disk of the log takes no writes: another member is asked to lead",
@@ -189,9 +191,9 @@ class Leadership:
         self._port.transfer_leader(heir)
 
     async def _transfer(self, target_id: int) -> bool:
-        """Ask the target to take over, and wait. False: it has not in time, or it has gone."""
+        """Transfer leadership and wait. Returns False on a timeout or an unreachable target."""
         if not self._connectivity.is_reachable(target_id):
-            # Raft takes no proposals while it waits for a target.
+            # Raft would drop proposals while it waits for the transferee.
             return False
         own, target = hex_id(self._own_id), hex_id(target_id)
         self._log.info(
@@ -205,7 +207,7 @@ class Leadership:
         while self._port.leader_id() != target_id and not self._ended():
             late = monotonic_s() - begun_s > self._options.request_timeout_s
             if late or not self._connectivity.is_reachable(target_id):
-                return False  # it may be stopping as well
+                return False  # it may be shutting down too
             await asyncio.sleep(self._options.heartbeat_interval_s)
         self._log.info(
             "leadership transfer finished",
@@ -218,4 +220,4 @@ class Leadership:
 
 
 def _nothing() -> None:
-    """Until somebody wants to know."""
+    """Do nothing."""

@@ -1,7 +1,4 @@
-"""A member's part in its cluster: who belongs to it, who leads it, and which version it has.
-
-The parts are here together, with what they need of raft and of the other members.
-"""
+"""`ClusterMembership`: wires up publishing, reconfiguration, leadership and downgrade."""
 
 from __future__ import annotations
 
@@ -26,18 +23,18 @@ from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
 
 Every = Callable[[float, Callable[[], object]], None]
-"""Does something every so many seconds, until the member stops."""
+"""Runs a callback at an interval in seconds, until the member stops."""
 
 
 class ClusterMembership:
-    """Announces the member, changes the members, follows the leader, lowers the version.
+    """A member's cluster-level components. It keeps the transport's peers up to date.
 
     Args:
-        transport: sends messages to the members that there are.
-        queries: asks other members; None: there are none.
-        client_urls: what this member advertises to clients.
-        stopping: set when the member stops.
-        has_failed: whether the member has ended by an error.
+        transport: the peer transport.
+        queries: the peer API client; None without a network.
+        client_urls: this member's advertised client URLs.
+        stopping: set at shutdown.
+        has_failed: returns whether the member had a fatal error.
     """
 
     def __init__(
@@ -106,7 +103,7 @@ class ClusterMembership:
             transport.add_peer(member.id, member.peer_urls)
 
     def start(self, every: Every) -> None:
-        """Begin what is done by the clock."""
+        """Start the periodic tasks."""
         every(self._options.election_timeout_s, self.leadership.count_leaderless)
         if self._options.downgrade_check_time_s:
             every(self._options.downgrade_check_time_s, self.downgrading.round)
@@ -118,12 +115,12 @@ class ClusterMembership:
         self.leader_calls.stop()
 
     def changed(self, change: ConfChange, before: Member | None, refusal: Exception | None) -> None:
-        """A configuration change has been done, or refused: reach the members there are now.
+        """Update the transport after a configuration change was applied or rejected.
 
         Args:
-            change: what was asked for.
-            before: the member as it was.
-            refusal: why the change was not done; None: it was.
+            change: the configuration change.
+            before: the member before it.
+            refusal: the error if it was rejected.
         """
         if refusal is None and change.node_id:
             member = self._cluster.member(change.node_id)
@@ -134,7 +131,7 @@ class ClusterMembership:
         self.reconfiguration.applied(change, before, refusal)
 
     def restored(self) -> None:
-        """A leader's snapshot has taken the place of the state: reach the members that it names."""
+        """Update the transport to the membership of a leader's snapshot."""
         for member in self._cluster.members():
             self._reach(member)
         for member_id in self._cluster.removed_ids():

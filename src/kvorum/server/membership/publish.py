@@ -1,8 +1,7 @@
-"""What a member says of itself and of the cluster through the log: its name and URLs, the version.
+"""Publishes a member's attributes (name, client URLs) and the cluster version through Raft.
 
-Members from 3.5 on have requests of their own for both; older ones know only writes of the
-version-2 store, and stop at an entry that they do not know. So the older form is used until the
-cluster is known to have left 3.4.
+Since 3.5 both have their own request types. Older members know only v2 store writes, and crash on
+an unknown entry. So the v2 form is used until the cluster version is known to be above 3.4.
 
 Source: docs/facts/peer.md, "Publishing" and "Cluster version".
 """
@@ -34,22 +33,22 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.proposals import Proposals
 
 LOG_ATTRIBUTES_SINCE: Final = MEMBERSHIP_REQUESTS.since
-"""From here on members publish themselves by requests of their own, not by the v2 store's."""
+"""Since this version members publish with dedicated requests instead of v2 writes."""
 V2_DROPPED_SINCE: Final = Version(3, 7)
-"""From here on members ignore the older form."""
+"""Since this version members ignore the v2 form."""
 
 PUBLISH_RETRY_S: Final = 0.5
 VERSION_INTERVAL_S: Final = 4.0
-"""How often a leader asks the others for their versions. Source: etcd (monitorVersionInterval)."""
+"""How often the leader polls member versions. Source: etcd (monitorVersionInterval)."""
 
 
 class Announcer:
-    """Publishes this member, and as the leader the cluster's version.
+    """Publishes this member's attributes and, on the leader, the cluster version.
 
     Args:
-        state: proposes, and knows how what is proposed is applied.
-        leads: whether this member leads.
-        queries: asks other members; None: there are none.
+        state: proposes and applies the requests.
+        leads: returns whether this member is the leader.
+        queries: the peer API client; None without a network.
     """
 
     def __init__(
@@ -81,10 +80,10 @@ class Announcer:
     # This member.
 
     async def publish(self, stopping: asyncio.Event) -> None:
-        """Make this member's name and URLs known, however long that takes.
+        """Publish this member's name and client URLs, retrying until it succeeds.
 
         Raises:
-            WireError: the member stops.
+            WireError: the member is stopping.
         """
         options = self._options
         while True:
@@ -106,13 +105,13 @@ class Announcer:
             publish_timeout=f"{options.request_timeout_s:g}s",
         )
         if self._agreeing is not None:
-            # Else the first clients would be told that the version is not decided.
+            # Otherwise the first clients would see the cluster version as not decided.
             await asyncio.wait((self._agreeing,))
 
     def restored(self) -> None:
-        """A leader's snapshot has taken the place of the state.
+        """Complete a pending publish whose entry is covered by a leader's snapshot.
 
-        What this member published may be in it; it does not come through the log any more then.
+        That entry will never be applied here.
         """
         publishing, member = self._publishing, self._cluster.member(self._member_id)
         if publishing is None or publishing.done() or member is None:
@@ -132,20 +131,20 @@ class Announcer:
         return self._state.propose(entries.CLUSTER_MEMBER_ATTR_SET, request)
 
     def _knows_log_attributes(self) -> bool:
-        """Whether every member understands the newer requests."""
+        """Return whether every member understands the dedicated requests."""
         version = self._cluster.version
         if version in {None, MIN_CLUSTER_VERSION} and self._options.version >= V2_DROPPED_SINCE:
             return True
         if version is None:
-            # Nobody has said anything yet. A member that is alone knows all there is to know.
+            # No version yet: only a single member knows the versions of the whole cluster.
             is_alone = len(self._cluster.members()) <= 1
             return is_alone and self._options.version >= LOG_ATTRIBUTES_SINCE
         return min(version, self._options.version) >= LOG_ATTRIBUTES_SINCE
 
-    # The cluster's version.
+    # The cluster version.
 
     def start_agreeing(self) -> None:
-        """See to the cluster's version, now and from now on: this member has become the leader."""
+        """Start monitoring the cluster version. Called when this member becomes the leader."""
         if self._round is not None:
             self._round.cancel()
         self._round = asyncio.get_running_loop().call_later(VERSION_INTERVAL_S, self.start_agreeing)
@@ -159,7 +158,7 @@ class Announcer:
             self._agreeing.cancel()
 
     async def _agree(self) -> None:
-        """Propose the version that all members can have, if it is another."""
+        """Propose a new cluster version if all members support it."""
         versions = await self.member_versions()
         current = self._cluster.version
         version = next_cluster_version(current, versions, self._cluster.downgrade_target)
@@ -177,7 +176,7 @@ class Announcer:
             self._log.info("cluster version is updated", cluster_version=version.short)
 
     async def member_versions(self) -> list[Version | None]:
-        """The server version of each member, by member id; None for one that does not say."""
+        """Fetch each member's server version, ordered by ID; None if unavailable."""
         return await asyncio.gather(*map(self._version_of, self._cluster.members()))
 
     async def _version_of(self, member: Member) -> Version | None:

@@ -1,8 +1,7 @@
-"""Changes of the members that clients ask for: checked, proposed, and waited for.
+"""Runtime reconfiguration: member add, remove, update and promote.
 
-Two kinds of checks. Here, before anything is proposed, what only this member knows: whom it is
-connected to, how far a learner is. When the entry is applied, what every member decides alike
-(`Cluster.validate`).
+Checks of local knowledge (connectivity, a learner's progress) run here, before the proposal. Checks
+that all members must decide alike run at apply (`Cluster.validate`).
 
 Source: docs/facts/peer.md, "Changes of members".
 """
@@ -42,14 +41,18 @@ from kvorum.raft import ProposalDroppedError
 from kvorum.server.membership.connectivity import Connectivity
 
 READY_PERCENT: Final = 90
-"""How much of the leader's log a learner must have to be promoted. Source: etcd (readyPercent)."""
+"""The share of the leader's Raft log that a learner needs. Source: etcd (readyPercent)."""
 IN_SYNC_S_MAX: Final = 1.0
-"""How long a promotion waits for a learner that has started: it serves clients a moment before its
-leader has heard how far it is. Stock refuses."""
+"""How long a promotion waits for a learner that has just started.
+
+It serves clients shortly before the leader knows its match index. Stock rejects at once.
+"""
 RETRY_S: Final = 0.1
 COUNTS_NEW_MEMBER_SINCE: Final = Version(3, 6)
-"""From here on a member may be added while a voter is away, as long as the quorum with the new one
-is connected. Before, every voter must be. Source: etcd (mayAddMember)."""
+"""Since this version an add needs only the new quorum connected, not every voter.
+
+Source: etcd (mayAddMember).
+"""
 
 
 TELLS_ROLE_SINCE: Final = Version(3, 6)
@@ -62,25 +65,25 @@ _RAFT_NAMES: Final[dict[int, str]] = {
 
 
 class ReconfigurationPort(Protocol):
-    """What a change of the members needs of raft."""
+    """The part of the Raft node that `Reconfiguration` uses."""
 
     def propose_conf_change(self, change: ConfChange) -> None: ...
     def next_id(self) -> int: ...
     def matched(self) -> dict[int, int]:
-        """How far each member's log is known to agree with the leader's; this member leads."""
+        """Return each member's match index. Only valid on the leader."""
         ...
 
 
 class Reconfiguration:
-    """Changes the members, as clients ask.
+    """Validates, proposes and awaits membership changes.
 
     Args:
         own_id: this member.
-        strict: refuse changes that would cost the cluster its quorum (`--strict-reconfig-check`).
-        version: which rules apply.
-        timeout_s: how long a change may take.
-        timeout_error: why what was begun at a time has taken too long.
-        log: refusals are told.
+        strict: reject changes that risk the quorum (`--strict-reconfig-check`).
+        version: the emulated version, which selects the rules.
+        timeout_s: the timeout of a change.
+        timeout_error: returns the error for a change that started at a given time.
+        log: receives changes and rejections.
     """
 
     def __init__(
@@ -108,10 +111,10 @@ class Reconfiguration:
         self._waiting: dict[int, asyncio.Future[None]] = {}
 
     async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> Member:
-        """Add a member; it gets its id here.
+        """Add a member, with a newly generated ID.
 
         Raises:
-            RequestError, UnavailableError: as stock words them.
+            RequestError, UnavailableError: with stock's texts.
         """
         urls = checked_urls(peer_urls)
         if self._strict:
@@ -122,10 +125,10 @@ class Reconfiguration:
         return member
 
     def _free_id(self, urls: Sequence[str]) -> int:
-        """An id for a new member.
+        """Generate an ID that was never used.
 
-        It is made from the time in seconds, which may not have gone on since a member with these
-        URLs was added and removed; and an id never comes back.
+        IDs derive from the URLs and the time in seconds, so a member that is removed and added
+        again within one second would collide.
         """
         unix_s = unix_ms() // 1000
         while self._cluster.is_removed(member_id := added_member_id(urls, unix_s)):
@@ -133,7 +136,7 @@ class Reconfiguration:
         return member_id
 
     async def remove(self, member_id: int) -> None:
-        """Remove a member for good."""
+        """Remove a member permanently."""
         if self._cluster.member(member_id) is None:
             raise MemberNotFoundError
         if self._strict:
@@ -141,17 +144,17 @@ class Reconfiguration:
         await self._change(lambda request_id: remove_change(request_id, member_id))
 
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> None:
-        """Give a member other peer URLs.
+        """Update a member's peer URLs.
 
-        Stock takes any text here, and ends when it applies one that is no URL.
+        Stock accepts any text here, and crashes when it applies an invalid URL.
         """
         urls = checked_urls(peer_urls)
         await self._change(lambda request_id: update_change(request_id, member_id, urls))
 
     async def promote(self, member_id: int) -> None:
-        """Make a learner a voter. This member leads: nobody else knows how far the learner is.
+        """Promote a learner. Call it on the leader, which alone knows the learner's progress.
 
-        Stock says `not in sync` of any member that is behind, and only then that one is no learner.
+        As in stock, `not in sync` takes precedence over `not a learner`.
         """
         member = self._cluster.member(member_id)
         if member is None:
@@ -174,19 +177,19 @@ class Reconfiguration:
         return theirs * 100 >= ours * READY_PERCENT
 
     def applied(self, change: ConfChange, before: Member | None, error: Exception | None) -> None:
-        """A committed change has been done, or refused. Called from apply.
+        """Complete a committed change. Called from apply.
 
         Args:
-            change: what was asked for.
-            before: the member as it was.
-            error: why it was refused; None: it was done.
+            change: the configuration change.
+            before: the member before it.
+            error: the error if it was rejected.
         """
         if error is None and change.node_id:
             self._tell(change, before)
         self._end(change.id, error)
 
     def fail_all(self, error: WireError) -> None:
-        """The member stops."""
+        """Fail all pending changes, at shutdown."""
         for change_id in list(self._waiting):
             self._end(change_id, error)
 
@@ -200,7 +203,7 @@ class Reconfiguration:
             future.set_exception(error)
 
     def _tell(self, change: ConfChange, before: Member | None) -> None:
-        """The log line of a change. Source: those of 3.5.1 and 3.6.16."""
+        """Log a change. Source: the log lines of 3.5.1 and 3.6.16."""
         log = self._log.bound(
             cluster_id=hex_id(self._cluster.id), local_member_id=hex_id(self._own_id)
         )
@@ -249,7 +252,7 @@ class Reconfiguration:
         )
 
     async def _propose(self, change: ConfChange) -> None:
-        """Propose, again while there is no leader to take it."""
+        """Propose, retrying while there is no leader."""
         while True:
             try:
                 self._port.propose_conf_change(change)
@@ -261,7 +264,7 @@ class Reconfiguration:
     # Checks of `--strict-reconfig-check`.
 
     def _check_add(self, peer_urls: Sequence[str], *, is_learner: bool) -> None:
-        """Refuse a new member that the quorum might be lost with.
+        """Reject an add that risks the quorum.
 
         Raises:
             MemberNotEnoughStartedError, UnhealthyClusterError
@@ -286,7 +289,7 @@ class Reconfiguration:
             raise refusal
 
     def _check_remove(self, member_id: int) -> None:
-        """Refuse a removal that leaves fewer connected voters than the new quorum.
+        """Reject a removal that leaves fewer connected voters than the new quorum.
 
         Raises:
             MemberNotEnoughStartedError, UnhealthyClusterError
@@ -299,7 +302,7 @@ class Reconfiguration:
         member = self._cluster.member(member_id)
         assert member is not None, member_id
         if member.is_learner or not self._connectivity.is_reachable(member_id):
-            return  # whoever is gone anyway is no loss
+            return  # removing it costs no live vote
         voters = self._cluster.voters()
         if self._connectivity.healthy(voters) - 1 < (len(voters) - 1) // 2 + 1:
             refusal = UnhealthyClusterError()
@@ -310,7 +313,7 @@ class Reconfiguration:
             raise refusal
 
     def _check_promote(self, member_id: int) -> None:
-        """Refuse a promotion that leaves too few started voters for the new quorum.
+        """Reject a promotion that leaves too few started voters for the new quorum.
 
         Raises:
             MemberNotEnoughStartedError
@@ -331,7 +334,7 @@ class Reconfiguration:
 
 
 def checked_urls(peer_urls: Sequence[str]) -> tuple[str, ...]:
-    """Peer URLs that a client gave, sorted as etcd keeps them.
+    """Validate a client's peer URLs and sort them, as etcd stores them.
 
     Raises:
         MemberBadUrlsError

@@ -1,1 +1,1 @@
-"""What a member counts of itself, and the names under which it is told."""
+"""A member's Prometheus metrics and slow-request log."""

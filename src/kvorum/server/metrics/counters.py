@@ -1,7 +1,6 @@
-"""What a member counts that has no better place: plain attributes, changed where it happens.
+"""The server's own counters and histograms: plain attributes, updated in place.
 
-What the store, the leases and the files do is counted by themselves (`Store.counters`,
-`Lessor.statistics`, `Wal.figures`, `Backend.figures`, …). `api.figures` puts everything together.
+The store, lessor, WAL and backend keep theirs themselves. `api.metrics` collects them all.
 """
 
 from __future__ import annotations
@@ -23,10 +22,7 @@ from kvorum.server.metrics.family import Values
 
 
 class ApplyTimes(dict[Any, Histogram]):
-    """How long requests of one outcome took to be applied, by the class of the request.
-
-    A look-up of a class that was seen before takes 30 ns.
-    """
+    """Apply latency histograms, by request class. A lookup takes 30 ns."""
 
     def __missing__(self, kind: Any) -> Histogram:
         histogram = self[kind] = Histogram(SHORT_SECONDS)
@@ -34,7 +30,7 @@ class ApplyTimes(dict[Any, Histogram]):
 
 
 class MemberCounters:
-    """The counts and times of one member. They start with the process."""
+    """One member's counters and histograms since the process started."""
 
     __slots__ = (
         "applied",
@@ -67,7 +63,7 @@ class MemberCounters:
         self.slow_applies = 0
         """Applies and reads that took longer than `ServerOptions.warning_apply_duration_s`."""
         self.slow_reads = 0
-        """Reads that got no index in time."""
+        """ReadIndex requests that timed out."""
         self.reads_failed = 0
         """Reads that found no leader."""
         self.heartbeat_send_failures = 0
@@ -78,7 +74,7 @@ class MemberCounters:
         self.defrags_under_way = 0
         self.applied = ApplyTimes()
         self.refused = ApplyTimes()
-        """As `applied`, of requests that an error was the answer to."""
+        """Apply latency of rejected requests."""
         self.ranges_s = Histogram(SHORT_SECONDS)
         self.ranges_failed_s = Histogram(SHORT_SECONDS)
         self.hash_s = Histogram(HASH_SECONDS)
@@ -90,12 +86,12 @@ class MemberCounters:
         self.loop_held_s: defaultdict[str, Histogram] = defaultdict(
             partial(Histogram, STALL_SECONDS)
         )
-        """How long the event loop was held, by what; see `server.replication.heartbeat_thread`."""
+        """Event loop stalls, by source; see `server.replication.heartbeat_thread`."""
         self.sources: list[Callable[[], Values]] = []
-        """Who else has values to show; asked at each scrape."""
+        """Further collectors, called at each scrape."""
 
     def note_leader(self, leader: int) -> None:
-        """Note which leader is known now; 0: none."""
+        """Record the current leader (0: none) and count changes."""
         if leader and leader != self.last_leader:
             self.leader_changes += 1
         self.last_leader = leader

@@ -1,7 +1,7 @@
-"""The metrics of a member: `etcd_*`, as stock 3.4 to 3.6 have them together.
+"""A member's metric families: the union of `etcd_*` in stock 3.4 to 3.6, and `kvorum_*`.
 
-Names, types, labels and buckets are a contract with dashboards and alert rules; the test
-`tests/interop/test_metrics_superset.py` holds them against stock's.
+Names, types, labels and buckets are a contract with dashboards and alert rules.
+`tests/interop/test_metrics_superset.py` compares them with stock's.
 
 Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.4.23 and 3.5.1.
 """
@@ -13,7 +13,7 @@ from kvorum.server.metrics.family import Family, counter, gauge, histogram
 
 ROUND_TRIP_SECONDS = doubling(0.0001, 16)
 LONG_SECONDS = doubling(0.1, 13)
-"""A defragmentation."""
+"""Buckets for defragmentation."""
 SNAPSHOT_SECONDS = doubling(0.01, 17)
 HASH_SECONDS = doubling(0.01, 15)
 TRANSFER_SECONDS = doubling(0.1, 10)
@@ -253,8 +253,10 @@ ABSENT: tuple[Family, ...] = (
     counter("etcd_grpc_proxy_events_coalescing_total", "Events coalesced by a grpc-proxy."),
     gauge("etcd_grpc_proxy_watchers_coalescing_total", "Watchers coalesced by a grpc-proxy."),
 )
-"""Of parts of etcd that a member does not have: always 0. Known, because stock shows them. Those of
-a grpc-proxy are shown by `etcd grpc-proxy` as well, with what they are."""
+"""Metrics of components that a member lacks: always 0, but exported because stock does.
+
+`etcd grpc-proxy` reports real values for its own.
+"""
 
 TLS: tuple[Family, ...] = (
     gauge(
@@ -264,14 +266,14 @@ TLS: tuple[Family, ...] = (
         "path",
     ),
 )
-"""What stock does not have: see `embed.tls`."""
+"""Kvorum only: see `embed.tls`."""
 
 LONG_READS: tuple[Family, ...] = (
     gauge("kvorum_long_reads_pending", "Large reads queued or running."),
     gauge("kvorum_long_reads_buffered_bytes", "Unsent response bytes of large reads."),
     counter("kvorum_long_reads_rejected_total", "Large reads rejected."),
 )
-"""What stock does not have: see `server.interfaces.read_scheduler`."""
+"""Kvorum only: see `server.interfaces.read_scheduler`."""
 
 SPACE: tuple[Family, ...] = (
     gauge(
@@ -279,7 +281,7 @@ SPACE: tuple[Family, ...] = (
         "Forecast of the hours until the database reaches its quota; +Inf if it is not growing.",
     ),
 )
-"""What stock does not have: see `server.maintenance.quota_forecast`."""
+"""Kvorum only: see `server.maintenance.quota_forecast`."""
 
 MEMBER_FAMILIES: tuple[Family, ...] = (
     *SERVER,

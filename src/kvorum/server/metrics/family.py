@@ -1,4 +1,4 @@
-"""What a metric is: its name, type, labels and buckets, and how its values are handed over."""
+"""Metric families (name, type, labels, buckets) and the types of their values."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvorum.histogram import Histogram
 
 
 class Kind(Enum):
-    """The types of Prometheus, by their names in its text format."""
+    """Prometheus metric types, by their names in the text format."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -21,13 +21,13 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """One metric. Types are etcd's, also where they are odd (gauges named `_total`)."""
+    """A metric family. Types are etcd's, even where they are odd (gauges named `_total`)."""
 
     name: str
     kind: Kind
     help: str
     labels: tuple[str, ...] = ()
-    """In alphabetical order, as they are written."""
+    """In alphabetical order, as they are exported."""
     bounds: tuple[float, ...] = ()
     """Upper bounds of a histogram's buckets."""
     alias_of: str = ""
@@ -35,7 +35,7 @@ class Family:
 
 
 class Summary(NamedTuple):
-    """Quantiles of some values, their sum and number."""
+    """The quantiles, sum and count of a summary."""
 
     quantiles: tuple[tuple[float, float], ...]
     sum: float
@@ -44,9 +44,9 @@ class Summary(NamedTuple):
 
 Value = float | Histogram | Summary
 Labelled = Mapping[tuple[str, ...], Value]
-"""Values by those of the family's labels. Empty: the metric is not shown."""
+"""Values by label values. If empty, the family is not exported."""
 Values = Mapping[str, Value | Labelled]
-"""By the name of the family."""
+"""Values by family name."""
 
 
 def alias(name: str, family: Family) -> Family:

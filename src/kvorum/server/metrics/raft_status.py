@@ -1,6 +1,6 @@
-"""The state of the consensus as etcd's `/debug/vars` shows it.
+"""The Raft status in the form of etcd's `/debug/vars`.
 
-Source: `raft.status` of 3.5.1; names of states as etcd's raft prints them.
+Source: `raft.status` of 3.5.1; state names as etcd's raft prints them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _PROGRESS = {
 
 
 def describe_raft(raw: RawNode, applied_index: int) -> dict[str, Any]:
-    """The status as an object of JSON, keys in etcd's order. Ids are hex."""
+    """Return the status as a JSON object, with etcd's key order and hex IDs."""
     status = Status.of(raw.raft)
     role = "".join(part.capitalize() for part in status.role.name.split("_"))
     return {

@@ -1,4 +1,4 @@
-"""Requests as etcd's log shows them: compact text of protobuf, without the values of keys.
+"""Formats requests as etcd logs them: compact protobuf text, with values redacted.
 
     put:<key:"a" value_size:1 >
 
@@ -24,7 +24,7 @@ from kvorum.proto.rpc_pb2 import (
 
 TXN_PARTS_MAX = 512
 QUOTED_BYTES_MAX = 1024
-"""A log line shows no more of a transaction and of a key: it is made on the event loop."""
+"""Transactions and keys are truncated, because log lines are built on the event loop."""
 _ESCAPES = {byte: f"\\{byte:03o}" for byte in range(256) if not 0x20 <= byte < 0x7F} | {
     ord("\n"): "\\n",
     ord("\r"): "\\r",
@@ -36,7 +36,7 @@ _SECRET_FIELDS = frozenset({"password", "hashedPassword", "token", "simple_token
 
 
 def entry_text(entry: InternalRaftRequest) -> str:
-    """An entry of the log."""
+    """Format a Raft entry."""
     head = f"header:<{compact(entry.header)}>"
     if entry.HasField("put"):
         return f"{head} put:<{put_text(entry.put)}>"
@@ -51,7 +51,7 @@ def entry_text(entry: InternalRaftRequest) -> str:
 
 
 def request_text(request: Any) -> str:
-    """A request of a client."""
+    """Format a client request."""
     if isinstance(request, PutRequest):
         return put_text(request)
     if isinstance(request, TxnRequest):
@@ -69,7 +69,7 @@ def _lease_text(request: LeaseGrantRequest | LeaseRevokeRequest) -> str:
 
 
 def txn_text(request: TxnRequest, room: Iterator[int] | None = None) -> str:
-    """A transaction, up to `TXN_PARTS_MAX` compares and operations: one per item of `room`."""
+    """Format up to `TXN_PARTS_MAX` compares and operations, one per item of `room`."""
     room = room or iter(range(TXN_PARTS_MAX))
     compares = " ".join(_compare_text(one) for one, _ in zip(request.compare, room, strict=False))
     success, failure = (
@@ -92,7 +92,7 @@ def _operation_text(operation: RequestOp, room: Iterator[int]) -> str:
 
 
 def _with_size(message: Any, hidden: str) -> str:
-    """As `compact`, with the size of one field in place of its bytes."""
+    """Format a message, with the size of the field `hidden` instead of its bytes."""
     return "".join(
         f"{hidden}_size:{len(value)} " if field.name == hidden else _field_text(field, value)
         for field, value in message.ListFields()
@@ -100,7 +100,7 @@ def _with_size(message: Any, hidden: str) -> str:
 
 
 def compact(message: Any) -> str:
-    """A message as Go's compact text: `key:"a" range_end:"b" `. Passwords are left out."""
+    """Format a message as Go's compact text (`key:"a" range_end:"b" `), without secrets."""
     return "".join(_field_text(field, value) for field, value in message.ListFields())
 
 
@@ -126,6 +126,6 @@ def _value_text(field: Any, value: Any) -> str:
 
 
 def quoted(text: bytes) -> str:
-    """Bytes in quotes; what is no printable ASCII in octal."""
+    """Quote bytes, with octal escapes for all but printable ASCII."""
     shown = text[:QUOTED_BYTES_MAX].decode("latin-1").translate(_ESCAPES)
     return f'"{shown}"' if len(text) <= QUOTED_BYTES_MAX else f'"{shown}"...({len(text)} bytes)'

@@ -1,4 +1,4 @@
-r"""Warnings of what took too long: the line that operators of etcd look for first.
+r"""The slow-request log: "apply request took too long".
 
     {"level":"warn",…,"msg":"apply request took too long","took":"119.457ms",
      "expected-duration":"100ms","prefix":"read-only range ","request":"key:\"a\" ",
@@ -28,9 +28,9 @@ READ_RANGE, READ_TXN = "read-only range ", "read-only txn "
 
 
 class SlowRequests:
-    """Counts and tells requests that took longer than `limit_s`.
+    """Counts and logs requests that took longer than `limit_s`.
 
-    The caller compares, so that a request that did not costs one comparison.
+    Callers check the limit themselves, so a fast request costs one comparison.
     """
 
     __slots__ = ("_counters", "_log", "limit_s")
@@ -41,7 +41,7 @@ class SlowRequests:
         self._log = log
 
     def applied(self, took_s: float, data: bytes, response: bytes | BaseException) -> None:
-        """An entry of the log took too long to apply. `response`: or the error."""
+        """Log a slow apply, with its response or error."""
         self._tell(took_s, "", lambda: _entry_text(data), response, _size_text)
 
     def read(
@@ -50,7 +50,7 @@ class SlowRequests:
         request: RangeRequest | PlainGet | TxnRequest,
         response: bytes | LongAnswer | BaseException,
     ) -> None:
-        """A range, or a transaction that only reads, took too long. Waiting counts."""
+        """Log a slow range or read-only transaction. `took_s` includes waiting."""
         if isinstance(request, RangeRequest | PlainGet):
             self._tell(took_s, READ_RANGE, lambda: compact(request), response, range_response_text)
         else:
@@ -62,19 +62,19 @@ class SlowRequests:
         request: RangeRequest | TxnRequest,
         answer: LongAnswer | WireError,
     ) -> None:
-        """A read in steps has ended: count it, and tell of it if it was slow."""
+        """Record a finished large read, and log it if it was slow."""
         failed = isinstance(answer, WireError)
         (self._counters.ranges_failed_s if failed else self._counters.ranges_s).observe(took_s)
         if took_s > self.limit_s:
             self.read(took_s, request, answer)
 
     def held(self, took_s: float, by: str) -> None:
-        """One piece of work has held the event loop: nothing else was done meanwhile."""
+        """Record and log an event loop stall."""
         self._counters.loop_held_s[by].observe(took_s)
         self._log.warn("the event loop was held", took=duration_text(took_s), by=by)
 
     def no_read_index(self, waited_s: float, *, has_leader: bool) -> None:
-        """A read waited `waited_s` for an index from the leader, and is given up."""
+        """Record and log a ReadIndex timeout."""
         if has_leader:
             self._counters.slow_reads += 1
         else:
@@ -129,7 +129,7 @@ def range_response_text(response: bytes | LongAnswer) -> str:
 
 
 def txn_response_text(response: bytes | LongAnswer) -> str:
-    if isinstance(response, LongAnswer):  # too long to be read back for a line of the log
+    if isinstance(response, LongAnswer):  # too large to parse for a log line
         return range_response_text(response)
     parts = [
         f"range_response_count:{len(one.response_range.kvs)}"

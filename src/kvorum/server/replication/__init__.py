@@ -1,1 +1,1 @@
-"""From a proposal to a committed entry: raft, the log's disk, reads, the cut of the log."""
+"""From proposal to committed entry: the Raft node, the WAL thread, ReadIndex and snapshots."""

@@ -1,29 +1,26 @@
-"""The pulse: signs of life that a member sends while its event loop is busy with one long step.
+"""The heartbeat thread: keeps a member's Raft heartbeats going while its event loop is blocked.
 
-Some work must be done in one turn of the loop. For example, deleting 300,000 keys takes more than a
-second. All members do this at the same time, and an election timeout is one second as well. Without
-a pulse, the cluster would lose its leader at that moment.
+Some work must be done in one event loop iteration. Deleting 300,000 keys takes over a second, on
+all members at once, and the election timeout is one second too. Without this thread the cluster
+would lose its leader at that moment.
 
-So a thread watches the ticks of the loop. When ticks are missing, the thread sends the messages
-that the next tick would have sent: a leader sends heartbeats, a follower answers them. The messages
-go by POST, because every version of etcd accepts that.
+The thread watches the loop's ticks. When they stop, it sends what the next tick would have sent:
+heartbeats on a leader, heartbeat responses on a follower. They go by pipeline (POST), which every
+etcd version accepts.
 
-The messages are safe. The loop made them at its last tick, so for the receiver they are old
-messages that arrive late, and raft allows any number of those:
+This is safe. The loop built the messages at its last tick, so they are merely delayed duplicates,
+which Raft tolerates:
 
-- A receiver that knows a higher term answers with that term.
-- The commit index in a heartbeat is one that the receiver is known to have.
-- No read is confirmed by such a message.
-- A leader that was replaced or removed in the meantime does not stop others from following the new
-  leader.
+- A receiver with a higher term responds with that term.
+- A heartbeat's commit index is one that the receiver is known to have.
+- They confirm no ReadIndex request.
+- A leader that was replaced or removed meanwhile cannot keep others from following the new one.
 
-The pulse ends when the member cannot work any more: after `HOLD_S_MAX`, or at once when the loop
-waits for the disk of the log. Then the others elect another leader. The thread counts its own
-turns, not the time on the clock: if the whole process was paused, the loop was not busy, and the
-thread sends nothing.
+The thread stops sending when the member cannot make progress: after `HOLD_S_MAX`, or at once if the
+loop waits for a WAL fsync. The others then elect a new leader. It counts its own wake-ups, not
+clock time: if the whole process was paused, the loop was not busy and nothing is sent.
 
-The thread also finds out which code keeps the loop busy: it looks at the stack of the loop's
-thread. This costs a request nothing.
+The thread also samples the loop's stack to attribute the stall, at no cost to requests.
 """
 
 from __future__ import annotations
@@ -39,33 +36,37 @@ from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Message
 
 HOLD_S_MAX: Final = 20.0
-"""How long a pulse goes on without the loop. To delete 300,000 keys takes a second; it took nine on
-two cores that ten others wanted. A loop that is away for much longer will not be back."""
+"""The longest stall that is bridged.
+
+Deleting 300,000 keys takes one second, or nine on an overloaded machine. A loop that is blocked
+much longer will not recover.
+"""
 MISSED_TICKS: Final = 2
-"""So many ticks must be missing before the thread speaks."""
+"""Missed ticks before the thread starts to send."""
 TOLD_S: Final = 0.1
-"""A hold is told from this on, or from a heartbeat interval on if that is longer."""
+"""The shortest stall that is reported, unless the heartbeat interval is longer."""
 UNSEEN: Final = "unseen"
-"""What held the loop, when the thread did not run either: the process was paused, or a call into C
-kept the interpreter to itself."""
+"""The source of a stall during which the thread did not run either: the process was paused, or a C
+call held the GIL.
+"""
 
 _APPLIER: Final = "kvorum.server.apply.applier"
 _LOOP: Final = frozenset({"_run_once", "run_forever"})
-"""asyncio's own functions: what is outside of them is whoever started the loop."""
+"""asyncio's own frames. Those above them belong to whoever started the loop."""
 
 
 class Pulse:
-    """Sends a member's signs of life from a thread while the event loop is held.
+    """Sends heartbeats from a thread while the event loop is blocked.
 
-    All but `_run` and `_watch` is called on the loop that is watched.
+    All methods but `_run` and `_watch` are called on the watched loop.
 
     Args:
-        interval_s: how often `beat` is going to be called.
-        signs: makes the messages; see `RawNode.signs_of_life`.
-        send: sends messages without the loop; called on the thread, in a loop of its own.
-        is_idle: whether the member can do nothing, so that another should lead.
-        stopping: set when there are no more ticks because there should be none.
-        told: called after a hold with how long it was, and by what.
+        interval_s: the interval at which `beat` is called.
+        signs: builds the messages; see `RawNode.signs_of_life`.
+        send: sends messages; called on the thread, in its own event loop.
+        is_idle: returns whether the member cannot make progress, so that another should lead.
+        stopping: set when ticks stop because of a shutdown.
+        told: called after a stall, with its duration and source.
     """
 
     def __init__(
@@ -87,19 +88,19 @@ class Pulse:
         self._told_s = max(TOLD_S, interval_s)
         self._loop_thread = threading.get_ident()
         self._signs: list[Message] = []
-        """Replaced, never changed: the thread reads it at any time."""
+        """Replaced, never mutated: the thread may read it at any time."""
         self._beats = 0
         self._beat_s = monotonic_s()
         self._seen: list[str] = []
-        """What the loop was at when the thread looked, since the last beat."""
+        """Stack samples of the loop since the last beat."""
 
     def start(self) -> None:
-        """Begin to watch. The thread ends by itself, an interval after `stopping` was set."""
+        """Start the thread. It exits one interval after `stopping` is set."""
         self._beat_s = monotonic_s()
         threading.Thread(target=self._run, name="pulse", daemon=True).start()
 
     def beat(self) -> None:
-        """The loop has ticked."""
+        """Record a tick of the loop, and report a stall if it came late."""
         self.renew()
         self._beats += 1
         seen, self._seen = self._seen, []
@@ -108,11 +109,11 @@ class Pulse:
         self._beat_s = now_s
         if late_s >= self._told_s:
             looked_s = len(seen) * self._interval_s
-            is_seen = looked_s > min(late_s, HOLD_S_MAX) / 4  # it may be late as well
+            is_seen = looked_s > min(late_s, HOLD_S_MAX) / 4  # the thread may have been delayed too
             self._told(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
 
     def renew(self) -> None:
-        """The member's part is another now: what it would say has changed."""
+        """Rebuild the messages, after a tick or a change of role."""
         self._signs = self._make_signs()
 
     # On the thread.
@@ -136,9 +137,9 @@ class Pulse:
 
 
 def work_of(frame: FrameType | None) -> str:
-    """What a stack of the loop's thread is at: the innermost module of ours, as `mvcc.compaction`.
+    """Name the code that a stack is in: the innermost Kvorum module, such as `mvcc.compaction`.
 
-    For a request of the log it is the request, as `apply.delete_range`.
+    While an entry is applied, name the request instead, such as `apply.delete_range`.
     """
     found = ""
     while frame is not None and frame.f_code.co_name not in _LOOP:

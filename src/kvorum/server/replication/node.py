@@ -1,18 +1,18 @@
-"""The node loop: drives the consensus core and owns all of its I/O.
+"""The Raft node loop: drives the Raft core and performs all of its I/O.
 
-    propose ──▶ queue ──▶ core ──▶ log writer (thread) ──▶ core ──▶ apply ──▶ the caller's future
+    propose ──▶ queue ──▶ core ──▶ WAL thread ──▶ core ──▶ apply ──▶ the caller's future
 
-A leader's proposals wait in a queue while a write is under way and form the next batch: one write,
-one sync, one pass through the core for all of them. A follower sends them on in every turn: its
-disk is busy with what the leader sends, and they are not for it. Nothing waits for a timer. When a
-write is done, the next one is handed to the writer *before* the committed entries are applied, so
-the disk and the processor work at the same time.
+On a leader, proposals queue up while a WAL write is in flight and form the next batch (group
+commit): one write, one fsync, one pass through the core. A follower forwards them in every loop
+iteration, because its own WAL does not delay them. Nothing waits for a timer. When a write
+completes, the next is submitted *before* the committed entries are applied, so disk and CPU
+overlap.
 
-A state record that only moves the commit index (every batch makes one) is not worth a wake-up of
-the writer: it is kept and goes into the file with the next entries, or at the next tick. Losing it
-loses nothing: the commit index is learnt again after a restart.
+A HardState that only advances the commit index (each batch has one) is not worth waking the WAL
+thread. It is written with the next entries, or at the next tick. Losing it is harmless: the commit
+index is relearned after a restart.
 
-Everything here runs on the event loop's thread, but for `DiskWriter`.
+Everything here runs on the event loop, except `DiskWriter`.
 """
 
 from __future__ import annotations
@@ -53,41 +53,40 @@ LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
 
 READ_RETRY_S: Final = 0.5
-"""How long an answer about a read may take before it is asked for again. Source: etcd
-(readIndexRetryTime)."""
+"""The retry interval of ReadIndex requests. Source: etcd (readIndexRetryTime)."""
 
 MAX_INFLIGHT_MESSAGES: Final = 512
 MAX_SIZE_PER_MESSAGE: Final = 1024 * 1024
 APPLY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Committed entries handed out at once; bounds how long one pass of apply holds the loop."""
+"""Committed entries per Ready; bounds how long one apply pass blocks the loop."""
 assert MAX_SIZE_PER_MESSAGE <= APPLY_BYTES_MAX, "what comes in one message is applied in one pass"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProposalLimits:
-    """Bounds of the proposals that wait for the node loop. At a bound the caller is refused."""
+    """Limits of the proposal queue. Proposals beyond them are rejected."""
 
     count_max: int = 50_000
     size_bytes_max: int = 256 * 1024 * 1024
 
 
 class Transport(Protocol):
-    """Takes messages to other members. May drop any of them."""
+    """Sends messages to other members. It may drop any of them."""
 
     def send(self, messages: list[Message]) -> None: ...
 
 
 class IndexWaiter(Protocol):
-    """A read that waits for the index at which it sees everything committed before it."""
+    """A read that waits for its read index."""
 
     def indexed(self, index: int) -> None: ...
     def is_over(self) -> bool:
-        """Whether nobody waits any more."""
+        """Return whether the read has completed or was cancelled."""
         ...
 
 
 class _Round:
-    """A round of reads that was asked for: who waits, and when it was asked last."""
+    """One ReadIndex request in flight: its waiters, and when it was last sent."""
 
     __slots__ = ("asked_s", "waiters")
 
@@ -97,19 +96,19 @@ class _Round:
 
 
 class Node:
-    """One member's part in the consensus.
+    """A member's Raft node.
 
     Args:
-        raw: the core, in the mode of asynchronous storage writes.
-        storage: the part of the log that is kept in memory; the core reads from it.
-        disk: writes the log.
-        proposals: know who waits for an entry, and are told when the core refuses one.
-        apply: called with committed entries, in order, each once.
-        save_snapshot: makes a snapshot that the leader sent durable; called on the log's thread.
-        restore: called when it is, to let it take the place of the applied state.
-        role_changed: called when the leader or this member's role is another.
-        failed: called with what went wrong when it must not go on: a write that failed, a broken
-            invariant. The node takes no part any more then.
+        raw: the Raft core, with asynchronous storage writes.
+        storage: the in-memory Raft log, which the core reads.
+        disk: the WAL writer.
+        proposals: tracks the waiters of entries; notified when the core drops one.
+        apply: called with the committed entries, in order, exactly once.
+        save_snapshot: makes a leader's snapshot durable; called on the WAL thread.
+        restore: called afterwards, to replace the applied state with that snapshot.
+        role_changed: called when the leader or this member's role changes.
+        failed: called with a fatal error, such as a failed write or a broken invariant. The node
+            has stopped by then.
     """
 
     def __init__(
@@ -128,12 +127,14 @@ class Node:
     ) -> None:
         self.raw = raw
         self.read_index_nowait = raw.read_index_now
-        """The commit index for a linearizable read, where no other member needs to be asked; None:
-        ask with `read_index`. No method of its own, since every read calls it."""
+        """Returns the read index if no peer has to confirm it, else None: use `read_index`.
+
+        Bound directly, because every read calls it.
+        """
         self._storage = storage
         self.disk = disk
         self.transport: Transport = NoPeers()
-        """Reaches the other members. Set once, before the start: each needs the other."""
+        """Set once before the start: node and transport reference each other."""
         self._apply = apply
         self._save_snapshot = save_snapshot
         self._restore = restore
@@ -142,55 +143,55 @@ class Node:
         self._dropped = proposals.dropped
         self._is_awaited = proposals.pending.is_awaited
         self._leaderless = False
-        """Proposals have waited for a leader; some may have been given up."""
+        """Proposals have waited for a leader, so some may have timed out."""
         self._failed = failed
         self._limits = limits or ProposalLimits()
         self._loop = asyncio.get_running_loop()
         self._proposals: list[bytes] = []
         self._proposals_bytes = 0
         self.led_term = 0
-        """The term in which this member last put proposals into the log as the leader, …"""
+        """The last term in which this member appended proposals as the leader."""
         self.led_last = b""
-        """… and the last of them."""
+        """The last proposal that it appended in that term."""
         self._reads: list[IndexWaiter] = []
         self._reads_asked: dict[bytes, _Round] = {}
         self.read_rounds = 0
         self._appends_under_way = 0
-        """Jobs at the log's writer whose `done` has not run. A leader proposes only at 0."""
+        """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
         self._late_state: HardState | None = None
         self._saving: set[int] = set()
-        """Indexes of a leader's snapshots that are on their way to the disk."""
+        """Indexes of the leader's snapshots that are being saved."""
         self._scheduled = False
         self._draining = False
         self._stopped = False
 
-    # Who leads.
+    # Leadership.
 
     def leads(self) -> bool:
-        """Whether this member leads, as far as it knows."""
+        """Return whether this member considers itself the leader."""
         return self.raw.raft.role is StateRole.LEADER
 
     def leader_id(self) -> int:
-        """The leader, as this member knows it; 0: there is none."""
+        """Return the leader's ID, or 0 if none is known."""
         return self.raw.raft.lead
 
     def is_transferring(self) -> bool:
-        """Whether this leader waits for another member to take over."""
+        """Return whether a leadership transfer is in progress."""
         return self.raw.raft.lead_transferee != 0
 
     def matched(self) -> dict[int, int]:
-        """How far each member's log is known to agree with ours; this member leads."""
+        """Return each member's match index. Only valid on the leader."""
         progress = self.raw.raft.tracker.progress
         return {member_id: one.match for member_id, one in progress.items()}
 
-    # Asking for something.
+    # Requests.
 
     def propose(self, data: bytes) -> None:
-        """Queue a proposal. It comes back through `apply`, or through `dropped`.
+        """Queue a proposal. It comes back through `apply` or `dropped`.
 
         Raises:
             TooManyRequestsError: the queue is full; nothing was queued.
-            StoppedError: the node takes no part any more.
+            StoppedError: the node has stopped.
         """
         if self._stopped:
             raise StoppedError
@@ -207,7 +208,7 @@ class Node:
             self._loop.call_soon(self._pump)
 
     def propose_all(self, batch: Sequence[bytes]) -> bool:
-        """As `propose`, of many. False: none was queued; `propose` tells why."""
+        """Queue all proposals or none. After False, `propose` raises the reason."""
         if self._stopped:
             return False
         limits, size_bytes = self._limits, self._proposals_bytes + sum(map(len, batch))
@@ -222,22 +223,22 @@ class Node:
         return True
 
     def propose_conf_change(self, change: ConfChange) -> None:
-        """Propose a change of the members.
+        """Propose a membership change.
 
         Raises:
-            ProposalDroppedError: there is no leader, or another change is under way.
+            ProposalDroppedError: there is no leader, or another change is in progress.
         """
         self.raw.propose_conf_change(change)
         self._schedule()
 
     def read_index(self, waiter: IndexWaiter) -> None:
-        """Tell `waiter` a commit index at or behind everything that was committed before the call.
+        """Request a read index for `waiter`: it covers everything committed before the call.
 
-        Reads share a round through the members: those that are asked for while one is under way
-        go with the next. One that is never answered is given up by whoever asks, in its own time.
+        Reads that arrive while a ReadIndex request is in flight share the next one. The caller is
+        responsible for the timeout.
 
         Raises:
-            StoppedError: the node takes no part any more.
+            StoppedError: the node has stopped.
         """
         if self._stopped:
             raise StoppedError
@@ -246,14 +247,14 @@ class Node:
             self._schedule()
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """Take a committed change into effect. Called from `apply`."""
+        """Apply a committed configuration change to the core. Called from `apply`."""
         return self.raw.apply_conf_change(change)
 
     def start(self, *, at_once: bool) -> None:
-        """Apply what is known to be committed; a member that is alone elects itself.
+        """Apply the entries known to be committed.
 
         Args:
-            at_once: do not wait out the election timeout first: nobody else could win.
+            at_once: in a single-member cluster, campaign without waiting for the election timeout.
         """
         self._drain()
         tracker = self.raw.raft.tracker
@@ -262,7 +263,7 @@ class Node:
             self._drain()
 
     def tick(self) -> None:
-        """One heartbeat interval has passed."""
+        """Advance the Raft clock by one heartbeat interval."""
         self.raw.tick()
         self.flush_state()
         if self._reads_asked:
@@ -270,23 +271,23 @@ class Node:
         self._schedule()
 
     def flush_state(self) -> None:
-        """Hand the state record that waits to the log's writer."""
+        """Submit the deferred HardState to the WAL writer."""
         state = self.take_late_state()
         if state is not None:
             self.disk.submit(AppendJob((), state, False, nothing))
 
     def step(self, message: Message) -> None:
-        """A message of another member has come.
+        """Step a message from another member.
 
         Raises:
-            RaftError: the core does not take it; nothing has changed.
+            RaftError: the core rejected it; nothing has changed.
         """
         if self._stopped:
             return
         try:
             self.raw.step(message)
         except (ProposalDroppedError, PeerNotFoundError):
-            return  # forwarded to us who do not lead, or from somebody who is no member any more
+            return  # a proposal forwarded to a non-leader, or a sender that was removed
         except Exception as error:
             if isinstance(error, RaftError) and not isinstance(error, LogDamagedError):
                 raise
@@ -294,43 +295,43 @@ class Node:
         self._schedule()
 
     def report_unreachable(self, member_id: int) -> None:
-        """A message to a member was lost: it gets less at a time until it answers."""
+        """Report a lost message: the member is probed until it responds."""
         if not self._stopped:
             self.raw.report_unreachable(member_id)
 
     def report_disconnected(self, member_id: int) -> None:
-        """The connection to a member broke."""
+        """Report that the connection to a member broke."""
         if not self._stopped:
             self.raw.report_disconnected(member_id)
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """A snapshot has arrived at a member, or failed to."""
+        """Report whether a snapshot reached a member."""
         if not self._stopped:
             self.raw.report_snapshot(member_id, ok)
             self._schedule()
 
     def transfer_leader(self, member_id: int) -> None:
-        """Ask a member to take over from this one."""
+        """Start a leadership transfer."""
         self.raw.transfer_leader(member_id)
         self._schedule()
 
     def campaign(self) -> None:
-        """Stand for election now."""
+        """Start an election now."""
         self.raw.campaign()
         self._schedule()
 
     def snapshots_under_way(self) -> set[int]:
-        """Indexes of a leader's snapshots that are going to take the place of the log."""
+        """Return the indexes of received snapshots that are about to replace the Raft log."""
         snapshot = self.raw.raft.log.unstable.snapshot
         return self._saving if snapshot is None else self._saving | {snapshot.metadata.index}
 
     def take_late_state(self) -> HardState | None:
-        """The state record that still waits, for whoever closes the log."""
+        """Return and clear the deferred HardState, for the caller to write."""
         state, self._late_state = self._late_state, None
         return state
 
     def stop(self) -> None:
-        """Take no more part. Who waits is told by those who asked."""
+        """Stop the node. Pending requests are failed by their owners."""
         self._stopped = True
         self._reads.clear()
         self._reads_asked.clear()
@@ -347,7 +348,7 @@ class Node:
         if self._stopped:
             return
         try:
-            # All that came since the last turn, or the last write, is one batch.
+            # Everything queued since the last iteration or write forms one batch.
             if self._may_propose():
                 self._propose_queued()
             if self._reads and not self._reads_asked:
@@ -357,12 +358,12 @@ class Node:
             self._end(error)
 
     def _end(self, error: Exception) -> None:
-        """No answer may leave a member whose log or state cannot be trusted."""
+        """Stop after a fatal error: the Raft log or the state cannot be trusted."""
         self.stop()
         self._failed(error)
 
     def _may_propose(self) -> bool:
-        """Proposals wait while a leader writes, and while there is none to take them."""
+        """Return False while there is no leader, or while the leader's WAL write is in flight."""
         raft = self.raw.raft
         if not self._proposals or (self._appends_under_way and raft.role is StateRole.LEADER):
             return False
@@ -376,7 +377,7 @@ class Node:
         self._proposals = []
         self._proposals_bytes = 0
         if self._leaderless:
-            # Who was told meanwhile that it timed out must not find it written later.
+            # Do not write proposals whose clients already got a timeout.
             self._leaderless = False
             batch = [data for data in batch if self._is_awaited(data)]
             if not batch:
@@ -391,7 +392,7 @@ class Node:
 
     def _ask_reads(self) -> None:
         reads, self._reads = self._reads, []
-        # The leader keeps reads of all members by their contexts, so these must be unlike others'.
+        # The leader keys the reads of all members by context, so it must be unique in the cluster.
         self.read_rounds += 1
         context = self.next_id().to_bytes(8, "big")
         self._reads_asked[context] = _Round(reads, self._loop.time())
@@ -406,20 +407,20 @@ class Node:
             self._schedule()
 
     def _ask_again(self) -> None:
-        """Ask once more for reads whose question or answer may have been lost on the way."""
+        """Retry ReadIndex requests whose message or response may have been lost."""
         now_s = self._loop.time()
         for context, read in list(self._reads_asked.items()):
             if all(waiter.is_over() for waiter in read.waiters):
-                # Who waited has given up. Others may have come meanwhile: the tick goes on to them.
+                # All waiters gave up. The tick goes on to reads that arrived meanwhile.
                 del self._reads_asked[context]
             elif now_s - read.asked_s >= READ_RETRY_S:
                 read.asked_s = now_s
                 self.raw.read_index(context)
 
     def _drain(self) -> None:
-        """Do what the core wants done until it wants nothing more."""
+        """Process Ready after Ready until the core has none."""
         if self._draining:
-            # `apply` may propose or step; the outer round sees it.
+            # Reentered: `apply` may propose or step. The outer call handles it.
             self._schedule()
             return
         self._draining = True
@@ -431,7 +432,8 @@ class Node:
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
                     for read in self._reads_asked.values():
-                        read.asked_s = -READ_RETRY_S  # at the next tick: the old one may be gone
+                        # Retry at the next tick: the old leader may be gone
+                        read.asked_s = -READ_RETRY_S
                 others: list[Message] = []
                 committed: Message | None = None
                 for message in ready.messages:
@@ -454,7 +456,7 @@ class Node:
             self._draining = False
 
     def _append(self, message: Message, must_sync: bool) -> None:
-        """Have what the core wants stored written; `_stored` follows when it is durable."""
+        """Persist a MsgStorageAppend. `_stored` is called once it is durable."""
         state = None
         if message.term or message.vote or message.commit:
             state = HardState(message.term, message.vote, message.commit)
@@ -465,7 +467,7 @@ class Node:
             self._append_snapshot(message, message.snapshot, state)
             return
         if not (entries or must_sync):
-            # The answers wait for what is being written, not for a commit index to be.
+            # The responses wait for writes in flight, but not for a commit index.
             self._late_state = state
             if not message.responses:
                 return
@@ -476,7 +478,7 @@ class Node:
             self.disk.submit(AppendJob((), None, False, lambda: self._appended(message)))
             return
         self._late_state = None
-        # A lone proposal is not worth a thread, while the disk is quick.
+        # On a fast disk, a single entry is not worth the thread handoff.
         is_alone = self.raw.raft.tracker.is_singleton
         if len(entries) == 1 and self.disk.write_now(entries, state, is_alone=is_alone):
             self._stored(message)
@@ -487,10 +489,10 @@ class Node:
     def _append_snapshot(
         self, message: Message, snapshot: Snapshot, state: HardState | None
     ) -> None:
-        """Let a snapshot take the place of the log, on the disk and then in memory.
+        """Replace the Raft log with a snapshot, on disk and then in memory.
 
-        The snapshot and the log's record of it come first: a commit index in the log that nothing
-        before it reaches could not be started from.
+        The snapshot file and its WAL record come first: a WAL with a commit index beyond its
+        entries could not be restarted from.
         """
 
         def stored() -> None:
@@ -513,7 +515,7 @@ class Node:
         assert self._appends_under_way > 0, "the log's record of a snapshot comes behind it"
 
     def _appended(self, message: Message) -> None:
-        """On the loop: the writer has written `message`."""
+        """Handle the completed write of `message`, on the event loop."""
         self._appends_under_way -= 1
         assert self._appends_under_way >= 0, "a write was finished twice"
         if self._stopped:
@@ -521,20 +523,20 @@ class Node:
         try:
             self._stored(message)
             if self._may_propose():
-                # Before the core hands out what is to be applied: the next write starts first.
+                # Submit the next write before the committed entries are applied.
                 self._propose_queued()
             self._drain()
         except Exception as error:
             self._end(error)
 
     def _stored(self, message: Message) -> None:
-        """The entries of `message` are durable."""
+        """Add the durable entries of `message` to the storage and deliver its responses."""
         if message.entries:
             self._storage.append(message.entries)
         self._deliver(message.responses)
 
     def _deliver(self, messages: list[Message]) -> None:
-        """Messages to this member itself go into the core, all others over the network."""
+        """Step local messages and send all others."""
         own = self.raw.raft.id
         outgoing = []
         for message in messages:
@@ -547,7 +549,7 @@ class Node:
 
 
 def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
-    """The core of a member: it has applied the log up to where the database is."""
+    """Create the Raft core, with the backend's consistent index as its applied index."""
     return RawNode(
         RaftConfig(
             id=opened.member_id,

@@ -1,7 +1,7 @@
-"""Proposals of this member: each waits until its entry is applied.
+"""A member's pending proposals: each waits until its entry is applied.
 
-They are found by the very bytes of the entry: each holds a request id that no other has, and the
-bytes come back from the core as the same object, so a look-up costs one hash.
+They are keyed by the entry's bytes. These contain a unique request ID, and the core returns the
+same object, so a lookup costs one hash.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Propose = Callable[[bytes, bytes, ApplyMethod, Any], "asyncio.Future[bytes]"]
 
 
 def canonical(request: Any, raw: bytes) -> bytes:
-    """As `entries.canonical`. Raises StatusError: other members could not read the request."""
+    """Return the canonical encoding of a request. Raises StatusError if peers cannot parse it."""
     try:
         return entries.canonical(request, raw)
     except DecodeError as error:
@@ -51,14 +51,14 @@ def _plain_timeout(_: float) -> WireError:
 
 
 class PendingTable:
-    """Proposals by the bytes of their entries, oldest first."""
+    """Pending proposals, keyed by their entry's bytes, oldest first."""
 
     __slots__ = ("_by_data", "failed", "pop")
 
     def __init__(self) -> None:
         self._by_data: dict[bytes, Proposal] = {}
         self.failed = 0
-        """Proposals that were refused or given up; not those of a member that stops."""
+        """Proposals that were dropped or timed out, except at shutdown."""
         self.pop = self._by_data.pop
 
     def __len__(self) -> int:
@@ -68,22 +68,22 @@ class PendingTable:
         self._by_data[data] = proposal
 
     def is_awaited(self, data: bytes) -> bool:
-        """Whether anybody still waits for `data`: it has not been given up or cancelled."""
+        """Return whether `data` still has a waiter."""
         pending = self._by_data.get(data)
         return pending is not None and not pending.is_over
 
     def fail(self, data: bytes, error: WireError) -> None:
-        """Tell the one who waits for `data` that it will not come."""
+        """Fail the proposal of `data`."""
         pending = self._by_data.pop(data, None)
         if pending is not None:
             pending.fail(error)
 
     def expire(self, now_s: float, error_of: Callable[[float], WireError] = _plain_timeout) -> None:
-        """Give up what has waited past its deadline: it may be applied yet, or never.
+        """Time out proposals past their deadline. Their entries may still be applied.
 
         Args:
-            now_s: the time, as deadlines count it.
-            error_of: what to tell about a deadline.
+            now_s: the monotonic time.
+            error_of: returns the error for a deadline.
         """
         expired = []
         for data, pending in self._by_data.items():
@@ -95,7 +95,7 @@ class PendingTable:
             self.fail(data, error_of(deadline_s))
 
     def fail_through(self, last: bytes, error: WireError) -> None:
-        """Give up the oldest proposals, up to `last`; none if that is not here any more."""
+        """Fail the oldest proposals up to `last`, or none if `last` is not pending."""
         if last not in self._by_data:
             return
         lost = []
@@ -112,17 +112,17 @@ class PendingTable:
             self.fail(data, error)
 
     def change_methods(self, change: Callable[[ApplyMethod], ApplyMethod]) -> None:
-        """Apply what waits now in another way."""
+        """Replace the apply method of every pending proposal."""
         for pending in self._by_data.values():
             pending.method = change(pending.method)
 
 
 class Proposals:
-    """Proposes requests, and answers them when they are applied.
+    """Proposes requests and completes them when they are applied.
 
     Attributes:
-        node: takes the entries. Set once, before the first proposal: each needs the other.
-        applied_index: how far the log has been applied here. It only grows.
+        node: the Raft node. Set once before the first proposal: the two reference each other.
+        applied_index: this member's applied index. It never decreases.
     """
 
     def __init__(self, options: ServerOptions, ids: RequestIds, applied_index: int) -> None:
@@ -135,13 +135,13 @@ class Proposals:
         self._left: Iterator[Entry] = iter(())
         self._last_index = applied_index
         self.judged: Callable[[ApplyMethod], ApplyMethod] | None = None
-        """Makes the method of a proposal that nobody has signed, once authentication is enabled."""
+        """Wraps the method of an anonymous proposal in the RBAC check, once auth is enabled."""
         self.on_applied: Callable[[int], None] = _nothing
-        """Told how far the log has been applied, after each batch."""
+        """Called with the applied index after each batch."""
         self.limit_to(options.version)
 
     def limit_to(self, version: Version) -> None:
-        """From now on, refuse requests that members of `version` could not apply."""
+        """Reject from now on the requests that members of `version` cannot apply."""
         self._version = version
         self._checked_tags = frozenset(
             entries.tag_of(field.name)
@@ -150,7 +150,7 @@ class Proposals:
         )
 
     def next_id(self) -> int:
-        """An id that no other request of the cluster has."""
+        """Return a request ID that is unique in the cluster."""
         return self._ids.next()
 
     def propose(
@@ -161,13 +161,13 @@ class Proposals:
         request: Any,
         signed: bytes = b"",
     ) -> asyncio.Future[bytes]:
-        """Propose a request; the future gets what `method(request)` returns when it is applied.
+        """Propose a request. The Future gets the result of `method(request)` at apply.
 
-        `signed` says who asked, see `entries.signature`.
+        `signed` is the encoded auth header (`entries.signature`).
 
         Raises:
             RequestTooLargeError, TooManyRequestsError: nothing was proposed.
-            StatusError: other members could not read the request, or are too old for it.
+            StatusError: other members cannot parse the request, or are too old for it.
         """
         return self.ask_canonical(tag, canonical(request, raw), method, request, signed).future()
 
@@ -180,7 +180,7 @@ class Proposals:
         signed: bytes = b"",
         original: bytes = b"",
     ) -> Proposal:
-        """As `propose`, for the hot path: of bytes that are as `canonical` gives them.
+        """Propose a canonically encoded request, without allocating a Future.
 
         If `raw` is an envelope, the size limit applies to the `original` request inside it.
         """
@@ -206,10 +206,10 @@ class Proposals:
         method: ApplyMethod,
         parse: Callable[[bytes], Any],
     ) -> list[Proposal]:
-        """As `ask_canonical`, of many that came together.
+        """Propose a batch of canonically encoded requests.
 
         Returns:
-            None of them: nothing was proposed, each is to be asked by itself.
+            The proposals. If empty, nothing was proposed: propose each separately.
         """
         node, next_id, add = self.node, self._ids.next, self.pending.add
         batch = [entries.encode(tag, raw, next_id()) for raw in raws]
@@ -226,39 +226,39 @@ class Proposals:
         return proposals
 
     def propose_data(self, data: bytes, method: ApplyMethod, request: Any) -> asyncio.Future[bytes]:
-        """As `propose`, of an entry that is encoded already."""
+        """Propose an entry that is already encoded."""
         self.node.propose(data)
         proposal = Proposal(method, request, monotonic_s() + self._timeout_s)
         self.pending.add(data, proposal)
         return proposal.future()
 
     def dropped(self, batch: list[bytes], error: Exception) -> None:
-        """The core refused these entries."""
+        """Fail the proposals that the core dropped."""
         self.pending.failed += len(batch)
         for data in batch:
             self.pending.fail(data, NoLeaderError())
 
     def note_term(self, term: int) -> None:
-        """The first entry of `term` has been applied.
+        """Handle the first applied entry of `term`.
 
-        What this member put into the log as the leader of an earlier term, and has not been applied
-        by now, was overwritten. A member that was paused takes such proposals when it goes on.
+        Entries that this member appended as the leader of an earlier term and that are still
+        unapplied were overwritten. A leader that resumes after a pause accepts such proposals.
         """
         if self.node.led_term < term:
             self.pending.fail_through(self.node.led_last, TimeoutLeaderFailError())
 
     def applying(self, batch: list[Entry]) -> Iterator[Entry]:
-        """The entries of a batch, for apply to go through."""
+        """Return an iterator over the batch, from which `applying_index` is derived."""
         self._left, self._last_index = iter(batch), batch[-1].index
         return self._left
 
     @property
     def applying_index(self) -> int:
-        """Of the entry that is being applied. Counted from the end: a put pays nothing for it."""
+        """The index of the entry being applied. Derived on demand, so puts pay nothing."""
         return self._last_index - length_hint(self._left)
 
     def note_applied(self, index: int) -> None:
-        """The log has been applied up to `index`. Called once for each batch."""
+        """Advance the applied index. Called once per batch."""
         assert index > self.applied_index, f"{index} is applied after {self.applied_index}"
         self.applied_index = index
         self.on_applied(index)

@@ -1,8 +1,8 @@
-"""Reads that must be linearizable: each waits until everything committed before it is applied here.
+"""Linearizable reads by ReadIndex: each waits until all earlier commits are applied here.
 
-Where this member alone is the quorum the newest applied state is that, and a read is answered at
-once. Otherwise the leader is asked for its commit index; reads of all clients share the question.
-A waiting read is no task and has no timer: that took 5 µs of each.
+In a single-member cluster the applied state is current, and reads are served at once. Otherwise the
+leader confirms its commit index, in one request shared by the reads of all clients. A waiting read
+has no task and no timer, which would cost 5 µs each.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvorum.server.replication.proposals import Proposals
 
 
 class _Read:
-    """One read that waits. See `node.IndexWaiter`."""
+    """A waiting read; implements `node.IndexWaiter`."""
 
     __slots__ = ("answer", "asked_s", "future", "reads", "request")
 
@@ -48,14 +48,14 @@ class _Read:
 
 
 class Reads:
-    """Answers each read when the state here is as new as the read demands.
+    """Serves each read once the local state is recent enough for it.
 
     Args:
-        node: knows the index, or asks for it.
-        proposals: know how far the log has been applied, and tell of it.
+        node: provides the read index.
+        proposals: provides the applied index.
         timeout_s: how long a read may wait.
-        slow: told of reads that took long, or got no answer.
-        long: reads of so many keys that they are answered in steps.
+        slow: logs slow and timed-out reads.
+        long: the scheduler of large reads.
     """
 
     def __init__(
@@ -73,19 +73,19 @@ class Reads:
         self.long = long
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[_Read] = deque()
-        """Those that have waited longest first; some are answered already."""
+        """Oldest first. Some have completed already."""
         self._behind: list[tuple[int, _Read]] = []
-        """Reads that know the index they wait for."""
+        """Reads that have their read index and wait for apply."""
         proposals.on_applied = self._applied
 
     def read(
         self, serializable: bool, answer: Callable[[Any], bytes | LongRead], request: Any
     ) -> ReadResponse:
-        """Call `answer(request)` when the state is new enough for it: at once, or later.
+        """Call `answer(request)` now, or once the read index has been applied.
 
-        The future raises what `answer` raises, or:
-            UnavailableError: no leader answered in time.
-            StoppedError: the member stops. This may also be raised at once.
+        The Future raises what `answer` raises, or:
+            UnavailableError: no leader responded in time.
+            StoppedError: the member is stopping. This may also be raised directly.
         """
         if serializable:
             return answer(request)
@@ -101,29 +101,29 @@ class Reads:
         return read.future
 
     def is_new_enough(self) -> bool:
-        """Whether a linearizable read can be answered now."""
+        """Return whether a linearizable read can be served without waiting."""
         index = self._node.read_index_nowait()
         return index is not None and index <= self._proposals.applied_index
 
     async def wait_linearizable(self) -> None:
-        """Return when everything committed before the call has been applied here.
+        """Wait until everything committed before the call is applied here.
 
         Raises:
-            UnavailableError: no leader answered in time.
+            UnavailableError: no leader responded in time.
         """
         waiting = self.read(False, _nothing, None)
         if isinstance(waiting, asyncio.Future):
             await waiting
 
     def answer_at(self, index: int, read: _Read) -> None:
-        """Answer a read once everything up to `index` has been applied."""
+        """Serve a read once `index` has been applied."""
         if self._proposals.applied_index < index:
             self._behind.append((index, read))
         else:
             self._answer(read)
 
     def expire(self, now_s: float) -> None:
-        """Give up the reads that have waited too long."""
+        """Time out the reads that have waited too long."""
         waiting = self._waiting
         while waiting and (
             waiting[0].future.done() or now_s - waiting[0].asked_s >= self._timeout_s
@@ -136,16 +136,16 @@ class Reads:
         self.long.expire(now_s)
 
     def deny_waiting(self) -> None:
-        """Deny the reads of keys that were admitted before authentication was enabled.
+        """Deny the waiting reads that were admitted before authentication was enabled.
 
-        They would see later writes. On this error clients log in and try again.
+        They would see later writes. On this error, clients log in and retry.
         """
         for read in self._waiting:
             if read.request is not None and not read.future.done():
                 read.future.set_exception(UserEmptyError())
 
     def fail_all(self, error: WireError) -> None:
-        """Tell all who wait that there will be no answer."""
+        """Fail all waiting reads."""
         while self._waiting:
             future = self._waiting.popleft().future
             if not future.done():
@@ -162,7 +162,7 @@ class Reads:
     def _answer(self, read: _Read) -> None:
         future, request = read.future, read.request
         if future.done():
-            return  # nobody waits any more
+            return  # cancelled or timed out
         begun_s = monotonic_s()
         try:
             response = read.answer(request)
@@ -174,9 +174,9 @@ class Reads:
         if (
             ended_s - read.asked_s > limit_s >= ended_s - begun_s
             and request is not None
-            and isinstance(response, bytes)  # a long read tells of itself
+            and isinstance(response, bytes)  # a long read logs itself
         ):
-            self._slow.read(ended_s - read.asked_s, request, response)  # else `answer` told of it
+            self._slow.read(ended_s - read.asked_s, request, response)  # else `answer` logged it
 
 
 def _nothing(_: None) -> bytes:

@@ -1,17 +1,16 @@
-"""Raft snapshots: what allows the front of the log to be thrown away.
+"""Triggers Raft snapshots (`--snapshot-count`), compacts the Raft log and purges the WAL.
 
-A snapshot at index I says: everything up to I is in the database. It holds the membership only, for
-readers of older versions; keys stay in `member/snap/db`. The order that a crash at any point must
-find:
+A snapshot at index I states that the backend has everything up to I. It holds only the membership,
+for older versions; keys stay in `member/snap/db`. Crash safety needs this order:
 
-    1. the database's transaction with consistent index I is committed and on the disk
-    2. the `.snap` file is written and on the disk
-    3. the log's record of it is written and on the disk
-    4. segments of the log that only hold entries before I are let go of
+    1. commit and fsync the backend transaction with consistent index I
+    2. write and fsync the `.snap` file
+    3. write and fsync the WAL's snapshot record
+    4. release the WAL segments that hold only entries before I
 
-1 is the committer's work, in its ordinary round: what the snapshot must say is noted when the batch
-is sealed (`sealing`), and used once that batch is down (`go_on`). 2 to 4 run on the log's thread,
-between appends, which wait for them: a flush of the database there would hold all writes up.
+The committer does step 1 in its normal round: the snapshot's metadata is captured when the batch is
+sealed (`sealing`) and used once that batch is durable (`go_on`). Steps 2 to 4 run on the WAL thread
+and delay appends, which is why the backend's fsync must not happen there.
 
 Source: docs/facts/disk.md, "Reading the log" and "Raft snapshots".
 """
@@ -32,16 +31,17 @@ from kvorum.server.replication.wal_thread import DiskJob
 from kvorum.wal import WalSnapshot
 
 TRIMMED_SINCE: Final = Version(3, 6)
-"""From here on `--snapshot-count` is about the disk alone. Source: etcd (memorySnapshotCount)."""
+"""Since this version `--snapshot-count` concerns only the disk. Source: etcd (memorySnapshotCount).
+"""
 SPARE_ENTRIES: Final = 10_000
-"""Stay in memory beyond `--snapshot-catchup-entries`: what the default count leaves at most."""
+"""Entries kept in memory beyond `--snapshot-catchup-entries`: the default snapshot count."""
 TRIM_ENTRIES: Final = 1_000
-"""So many go at a time."""
+"""The fewest entries that are trimmed at once."""
 
 
 class _Sealed(NamedTuple):
     batch: int
-    """The batch of the database that it waits for; see `Backend.settled_count`."""
+    """The backend batch that must be durable first; see `Backend.settled_count`."""
     last_index: int
     term: int
     conf_state: ConfState
@@ -50,10 +50,10 @@ class _Sealed(NamedTuple):
 
 
 class Snapshotter:
-    """Decides when to snapshot, and does it. Called on the loop's thread.
+    """Decides when to take a Raft snapshot, and takes it. Called on the event loop.
 
     Args:
-        holds_log: whether another member is being brought up and needs the log as it is.
+        holds_log: returns whether a member that is catching up needs the Raft log uncompacted.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Snapshotter:
     ) -> None:
         self._options = options
         self._index = opened.snapshot_index
-        """Of the newest snapshot. It never falls: the log in front of it is gone."""
+        """The index of the newest snapshot. It never decreases."""
         self._files = opened.snapshot_files
         self._wal = opened.wal
         self._storage = opened.storage
@@ -80,39 +80,39 @@ class Snapshotter:
         self._sealed: _Sealed | None = None
         self._writing = False
         self.conf_state = opened.storage.initial_state()[1]
-        """The configuration that has been applied."""
+        """The applied configuration."""
 
     def applied(self, index: int) -> None:
-        """The member has applied the log up to `index`. Called once for each batch."""
-        # One that is sealed counts from its own index on, and not before it is down.
+        """Record the applied index and request a snapshot if one is due. Called once per batch."""
+        # A sealed snapshot resets the count to its own index, but only once it is durable.
         if self._sealed is None and index - self._index > self._options.snapshot_count:
             self._wanted = True
         self._applied_index = index
 
     def _trim(self, node: Node) -> None:
-        """Forget old entries in memory, between two snapshots."""
+        """Compact the in-memory Raft log between two snapshots."""
         storage, index = self._storage, self._applied_index
         keep_from = index - self._options.snapshot_catchup_entries - SPARE_ENTRIES
-        if node.leads():  # or a slow member would be sent the database again and again
+        if node.leads():  # else a slow follower would be sent one snapshot after another
             keep_from = min([keep_from, *node.matched().values()])
         if keep_from - storage.first_index() < TRIM_ENTRIES or self._holds_log():
             return
-        # Below `index`: the snapshot for the disk may come there, and must be the newer one.
+        # Stay below `index`: an on-disk snapshot may be taken there and must be the newer one.
         if index - 1 > storage.snapshot().metadata.index:
             storage.create_snapshot(index - 1, self.conf_state, None)
         storage.compact(keep_from)
 
     def want(self, *, leave_log: bool = False) -> None:
-        """Make one as soon as can be, whatever the count of entries.
+        """Request a snapshot as soon as possible, regardless of the entry count.
 
         Args:
-            leave_log: keep nothing of the log before it for members that are behind.
+            leave_log: keep no entries before it for slow followers.
         """
         self._wanted = True
         self._leaves_log = self._leaves_log or leave_log
 
     def sealing(self, index: int, term: int, cluster: Cluster) -> None:
-        """A batch of the database that covers `index` is being sealed."""
+        """Capture a requested snapshot's metadata as the batch that covers `index` is sealed."""
         if self._wanted and self._sealed is None and not self._writing and term:
             self._wanted = False
             self._backend.flush_batch()
@@ -121,14 +121,14 @@ class Snapshotter:
             self._sealed = _Sealed(batch, index, term, self.conf_state, data, leaves_log)
 
     def restored(self, snapshot: Snapshot) -> None:
-        """A leader's snapshot has taken the place of the state."""
+        """Reset after a leader's snapshot has replaced the state."""
         self._wanted = False
         self._sealed = None
         self._index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
 
     def go_on(self, node: Node) -> None:
-        """Take the next step, if its time has come. Called every round of the committer."""
+        """Write the sealed snapshot once its batch is durable. Called every commit interval."""
         sealed = self._sealed
         if self._trims and sealed is None and not self._writing:
             self._trim(node)
@@ -136,19 +136,19 @@ class Snapshotter:
             return
         self._sealed = None
         if node.snapshots_under_way():
-            return  # a leader's: an older snapshot must not come into the log behind it
+            return  # an older snapshot must not follow a leader's in the WAL
         assert sealed.last_index >= self._index, (sealed.last_index, self._index)
         self._writing = True
         self._index = sealed.last_index
         self._log.info("triggering snapshot", snapshot_index=sealed.last_index)
-        # The log's record of a snapshot counts only up to the commit index that the log knows.
+        # A WAL snapshot record is only valid up to the commit index in the WAL.
         node.flush_state()
         metadata = SnapshotMetadata(sealed.conf_state, sealed.last_index, sealed.term)
         snapshot = Snapshot(sealed.data, metadata)
         node.disk.submit(DiskJob(lambda: self._write(snapshot), lambda: self._written(sealed)))
 
     def _write(self, snapshot: Snapshot) -> None:
-        """On the log's thread."""
+        """Save the snapshot and purge old files. Runs on the WAL thread."""
         metadata = snapshot.metadata
         self._files.save(snapshot)
         self._wal.save_snapshot(WalSnapshot(metadata.index, metadata.term, metadata.conf_state))
@@ -159,7 +159,7 @@ class Snapshotter:
     def _written(self, sealed: _Sealed) -> None:
         self._writing = False
         if sealed.last_index <= self._storage.snapshot().metadata.index:
-            return  # a leader's has come meanwhile
+            return  # a leader's snapshot arrived meanwhile
         self._storage.create_snapshot(sealed.last_index, sealed.conf_state, sealed.data)
         self._log.info("saved snapshot to disk", snapshot_index=sealed.last_index)
         kept = 0 if sealed.leaves_log else self._options.snapshot_catchup_entries

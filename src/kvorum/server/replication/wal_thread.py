@@ -1,20 +1,17 @@
-"""The thread that writes the log: everything that waits is written together, then synced once.
+"""The WAL thread: writes all queued appends together, with one fsync (group commit).
 
-The loop hands over jobs and goes on; a job's `done` runs on the loop when its bytes are as durable
-as it asked for. Jobs are finished in the order they were handed over.
+The event loop submits jobs and continues. A job's `done` runs on the loop once its bytes are as
+durable as requested. Jobs complete in submission order.
 
-Why a thread: a sync takes 0.1 ms on a good disk and 100 ms on a bad one, and heartbeats, reads and
-watches must not wait for it. Python lets other threads run while the system call is under way.
+An fsync takes 0.1 ms on a good disk and 100 ms on a bad one. Heartbeats, reads and watches must not
+wait for it, and Python releases the GIL during the call.
 
-Why not always: handing a lone entry to a thread and back takes as long as a quick disk's sync. So
-while the disk has been quick and the thread has nothing to do, `write_now` writes it on the loop
-(one client, p50 of a put, two runs each: 470 and 515 µs by the thread, 436 and 370 without). One
-slow sync, and the thread has it again.
+But the handoff to a thread and back takes as long as a fast disk's fsync, and milliseconds on a
+busy machine. So while the disk is fast and the thread is idle, `write_now` writes a single entry on
+the loop. One slow fsync moves writes back to the thread.
 
-A busy machine takes long to wake two threads: p50 of a put 5.0, 6.4 and 8.1 ms by the thread, 3.0,
-4.0 and 5.7 without (load average 15, syncs of 2 ms). A member that is alone holds up nothing else
-with its loop while hardly anybody reads, and so it may wait for a slower disk (`LONE_SYNC_S`). One
-of several must not: a disk that stalls for once would cost it the lead.
+A single-member cluster with hardly any reads blocks nothing else, so it tolerates a slower disk
+(`LONE_SYNC_S`). A member with peers must not: one disk stall would cost it the leadership.
 """
 
 from __future__ import annotations
@@ -30,17 +27,17 @@ from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal
 
 QUICK_SYNC_S: Final = 0.0005
-"""A disk whose writes take less than this on average may be waited for on the loop."""
+"""The mean write latency up to which the event loop may write inline."""
 LONE_SYNC_S: Final = 0.003
-"""The same of a member that is alone, while there are hardly any reads beside the writes."""
+"""The same limit for a single-member cluster with hardly any reads."""
 READS_BESIDE_MAX: Final = 10
-"""So many since the last lone write are hardly any: one client that reads what it writes."""
-_WEIGHT: Final = 0.2  # of the newest write in the average
-_SLOW_FACTOR: Final = 4  # one write that takes so many times QUICK_SYNC_S counts by itself
+"""Reads since the last inline write that count as hardly any: a client reading its own writes."""
+_WEIGHT: Final = 0.2  # of the newest write in the moving average
+_SLOW_FACTOR: Final = 4  # a write this many times slower than QUICK_SYNC_S resets the average
 
 
 class AppendJob:
-    """Entries and state to append, and what to do then."""
+    """Entries and HardState to append, and the completion callback."""
 
     __slots__ = ("done", "entries", "hard_state", "must_sync")
 
@@ -58,7 +55,7 @@ class AppendJob:
 
 
 class DiskJob:
-    """Work on the log's files that must come between appends: a snapshot, a release."""
+    """Other work on the WAL's files, ordered between appends: a snapshot or a release."""
 
     __slots__ = ("done", "work")
 
@@ -68,13 +65,13 @@ class DiskJob:
 
 
 class DiskWriter:
-    """Owns the log while the member runs.
+    """Owns the WAL while the member runs.
 
     Args:
         wal: opened for appending.
-        loop: where `done` runs.
-        failed: called on the loop when a write failed. The log is not touched any more then:
-            what a failed sync left on the disk is unknown, so the member has to stop.
+        loop: runs the `done` callbacks.
+        failed: called on the loop if a write fails. The WAL is not touched again: the disk's state
+            after a failed fsync is unknown, so the member must stop.
     """
 
     def __init__(
@@ -84,38 +81,38 @@ class DiskWriter:
         failed: Callable[[BaseException], None],
     ) -> None:
         self._wal = wal
-        self._save: Callable[..., None] = wal.save  # tests put a slow disk here
+        self._save: Callable[..., None] = wal.save  # tests substitute a slow disk
         self._loop = loop
         self._failed = failed
         self._queue: SimpleQueue[AppendJob | DiskJob | None] = SimpleQueue()
         self._handed_over = 0
-        """Jobs whose `done` has not run. While there are any, the thread owns the log's files."""
+        """Jobs whose `done` has not run. While there are any, the thread owns the WAL's files."""
         self.reads_count: Callable[[], int] | None = None
-        """How many reads the member has answered. Set once; without it there may be many."""
+        """Returns the number of reads served. If unset, many are assumed."""
         self._reads_seen = 0
-        self._write_s = 2 * LONE_SYNC_S  # by the thread until the disk has shown itself quick
+        self._write_s = 2 * LONE_SYNC_S  # use the thread until the disk has proved fast
         self._begun_s = 0.0
-        """When the work under way on the disk began; 0: there is none."""
+        """When the current disk operation started; 0 if idle."""
         self._writer = threading.Thread(target=self._run, name="wal", daemon=True)
         self._writer.start()
 
     def submit(self, job: AppendJob | DiskJob) -> None:
-        """Hand a job over. Its `done` runs on the loop."""
+        """Queue a job for the thread. Its `done` runs on the loop."""
         self._handed_over += 1
         self._queue.put(job)
 
     def write_now(
         self, entries: Sequence[Entry], hard_state: HardState | None, *, is_alone: bool
     ) -> bool:
-        """Write and sync on the calling thread, the loop's, where that is the quicker way.
+        """Write and fsync on the event loop, if that is faster than the handoff.
 
-        `is_alone`: the cluster has no other member.
+        `is_alone` is true in a single-member cluster.
 
         Returns:
-            False: it was not done; hand it over.
+            False if nothing was written: submit a job instead.
 
         Raises:
-            Exception: the write failed; the log must not be touched any more.
+            Exception: the write failed, and the WAL must not be touched again.
         """
         if self._handed_over or self._write_s > self._patience_s(is_alone):
             return False
@@ -123,22 +120,21 @@ class DiskWriter:
         return True
 
     def _patience_s(self, is_alone: bool) -> float:
-        """How long the loop may wait for the disk."""
+        """Return the write latency that the event loop may block for."""
         if not is_alone or self.reads_count is None:
             return QUICK_SYNC_S
         seen, self._reads_seen = self._reads_seen, self.reads_count()
         return LONE_SYNC_S if self._reads_seen - seen <= READS_BESIDE_MAX else QUICK_SYNC_S
 
     def waited_s(self) -> float:
-        """How long the disk has been at the work that is under way."""
+        """Return how long the current disk operation has been running."""
         begun_s = self._begun_s
         return monotonic_s() - begun_s if begun_s else 0.0
 
     def is_stuck(self, limit_s: float) -> bool:
-        """Whether the disk keeps the member from its work. Any thread may ask.
+        """Return whether the disk blocks the member. Thread-safe.
 
-        It does while the loop waits for it in `write_now`, and when it has been at something for
-        `limit_s`.
+        It does while the loop waits in `write_now`, and once an operation has taken `limit_s`.
         """
         return self._begun_s > 0 and (not self._handed_over or self.waited_s() >= limit_s)
 
@@ -155,7 +151,7 @@ class DiskWriter:
             self._write_s += _WEIGHT * (took_s - self._write_s)
 
     async def stop(self, last_state: HardState | None) -> None:
-        """Finish what was handed over, write `last_state` behind it, then close the log."""
+        """Finish the submitted jobs, write `last_state` and close the WAL."""
         if last_state is not None:
             self.submit(AppendJob((), last_state, False, nothing))
         self._queue.put(None)
@@ -184,10 +180,10 @@ class DiskWriter:
         self._call_on_loop(self._finish, job.done)
 
     def _append(self, first: AppendJob) -> tuple[list[AppendJob], DiskJob | None]:
-        """Write `first` and every append that waits behind it, with one sync.
+        """Write `first` and all appends queued after it, with one fsync.
 
         Returns:
-            What was written, and the job that ended the row and is still to be done.
+            The written jobs, and the dequeued job of another kind that is still to be run.
         """
         jobs, other = [first], None
         while not self._queue.empty():
@@ -219,7 +215,7 @@ class DiskWriter:
         try:
             self._loop.call_soon_threadsafe(callback, argument)
         except RuntimeError:
-            # The loop is closed: the process is on its way out and nobody waits any more.
+            # The loop is closed: the process is exiting and nothing waits.
             return
 
 

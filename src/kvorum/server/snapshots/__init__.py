@@ -1,1 +1,1 @@
-"""The whole database on its way from one member to another."""
+"""Database snapshot transfer. Raft snapshots are taken in `replication.snapshot_trigger`."""

@@ -1,17 +1,17 @@
-"""A snapshot that a leader sent, from the file it came as to the member's state.
+"""Receives and installs a leader's snapshot.
 
-A member too far behind gets the whole database, and serves on from what it has meanwhile: what
-takes long is done before, by a process (the format) and in steps (the index of the keys), so that
-to take its place is all that is left for one turn of the loop.
+A follower that is too far behind gets the whole database, and serves its old state meanwhile. The
+slow parts come first: a process converts the file to LMDB, and the key index is built in steps. The
+swap then takes one event loop iteration.
 
-The order that a crash at any point must find:
+Crash safety needs this order:
 
-    1. the database is there whole, as `member/snap/<index>.snap.db`, in our format   (`take`)
-    2. the `.snap` file and the log's record of it are durable                        (`save`)
-    3. the new database has taken the place of `member/snap/db`                       (`restore`)
+    1. the converted database is complete, as `member/snap/<index>.snap.db`   (`take`)
+    2. the `.snap` file and the WAL's snapshot record are durable             (`save`)
+    3. the new database replaces `member/snap/db`                             (`restore`)
 
-Between 2 and 3 a start finds a snapshot that is newer than the database, and does 3 then
-(`opening`). Files of 1 that never came to 2 are removed by a start.
+After a crash between 2 and 3, the next start finds a snapshot newer than the database and does step
+3 (`server.bootstrap`). It deletes files of step 1 that never reached step 2.
 
 Source: docs/facts/peer.md, "Sending a snapshot"; docs/facts/disk.md, "Versions of a directory".
 """
@@ -47,13 +47,13 @@ from kvorum.storage.files import open_database
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 
 TEMPORARY_PREFIX: Final = "tmp"
-"""Of a file that is being received. Source: docs/facts/disk.md, "Data directory"."""
+"""The prefix of a download in progress. Source: docs/facts/disk.md, "Data directory"."""
 _CONVERSION_WORKER: Final = "kvorum.server.workers.conversion"
 _HEX_16: Final = "[0-9a-f]" * 16
 
 
 def received_database(folder: Path, index: int) -> Path:
-    """Where the database of a received snapshot is until it is used.
+    """Return the path of a received database that is not installed yet.
 
     Source: docs/facts/disk.md, "Data directory".
     """
@@ -61,12 +61,12 @@ def received_database(folder: Path, index: int) -> Path:
 
 
 def use_database(backend: Backend, cluster: Cluster, database: Path, snapshot: Snapshot) -> None:
-    """Put a received database in its place, and make it say what the snapshot says.
+    """Write the snapshot's metadata into a received database, and install it.
 
-    It says so before it takes the place: a crash leaves one of the two databases, and either whole.
+    The metadata comes first, so a crash leaves one of the two databases complete.
 
     Raises:
-        CorruptionError: the database or the snapshot is damaged.
+        CorruptionError: the database or the snapshot is corrupt.
     """
     with Backend.open(database, lock_wait_s=0) as received:
         _complete(received, snapshot)
@@ -76,10 +76,10 @@ def use_database(backend: Backend, cluster: Cluster, database: Path, snapshot: S
 
 
 def _complete(received: Backend, snapshot: Snapshot) -> None:
-    """Add what only the snapshot says.
+    """Add the metadata that only the Raft snapshot has.
 
-    A stock member's database may be behind in that: before 3.6 the rows of members are not kept up
-    to date, and the configuration may be one from before it was restored.
+    A stock member's database may be stale: before 3.6 its member rows are not kept current, and its
+    configuration may predate a restore.
     """
     metadata = snapshot.metadata
     received.put(META, CONF_STATE, encode_conf_state(metadata.conf_state))
@@ -90,17 +90,17 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
 
 
 def remove_unused(folder: Path) -> None:
-    """Remove what came and was never used, or not whole. Called by a start."""
+    """Delete partial and uninstalled downloads, at startup."""
     for pattern in ("*.snap.db", "*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
         for path in folder.glob(pattern):
             path.unlink()
 
 
 def remove_unfinished(folder: Path, newest_index: int) -> None:
-    """Remove the raft snapshots above the newest one that counts. Called by a start.
+    """Delete the Raft snapshots newer than the last valid one, at startup.
 
-    A crash came before the log could say that such a one is committed. What the log says later
-    might make it count after all, and its database is gone.
+    A crash came before the WAL recorded them as committed. Later WAL records could make one valid,
+    although its database is gone.
     """
     for path in folder.glob(f"{_HEX_16}-{_HEX_16}.snap"):
         if int(path.stem[17:], 16) > newest_index:
@@ -108,17 +108,15 @@ def remove_unfinished(folder: Path, newest_index: int) -> None:
 
 
 Replaced = Callable[[Path, Snapshot, StoredIndex | None], KeyIndex]
-"""Given the database, its snapshot, and the index of its keys if that has been made already;
-returns the index that was used until then."""
+"""Installs a database, given its snapshot and, if built, its key index. Returns the old index."""
 
 
 class SnapshotInstaller:
-    """Brings a leader's snapshots into the log, and into the place of the state.
+    """Converts, persists and installs a leader's snapshots.
 
     Args:
         folder: `member/snap`.
-        replaced: lets the database at a path take the place of the member's, and everything that
-            was read from it be read anew. Called on the loop.
+        replaced: replaces the member's database and reloads the state. Called on the loop.
     """
 
     def __init__(
@@ -136,18 +134,18 @@ class SnapshotInstaller:
         self._replaced = replaced
         self._workers = workers
         self._indexes: dict[int, StoredIndex] = {}
-        """Of the databases that have been taken and are not used yet."""
+        """The key indexes of converted databases that are not installed yet."""
 
     async def take(self, received: Path, index: int) -> None:
-        """Bring a received file, which is in bbolt's format, into ours, at its place.
+        """Convert a downloaded bbolt file to LMDB and build its key index.
 
         Raises:
-            StatusError: it is damaged, or cannot be kept.
-            CorruptionError: it holds what no store writes.
+            StatusError: it is corrupt or cannot be saved.
+            CorruptionError: it has invalid rows.
             StoppedError: the member is stopping.
         """
         target = received_database(self.folder, index)
-        # The worker of a member that was killed lives a little longer, and removes what it made.
+        # Unique by PID: a killed member's worker briefly outlives it, and deletes its output.
         work = self.folder / f"{index:016x}.{os.getpid()}.snap.db.tmp"
         work.unlink(missing_ok=True)
         try:
@@ -171,7 +169,7 @@ class SnapshotInstaller:
                 await asyncio.sleep(0)
 
     def forget_unused(self, wanted: Collection[int]) -> None:
-        """Remove the databases of all snapshots but those at the indexes that raft wants."""
+        """Delete all received databases, except those at the indexes that Raft still needs."""
         for index in self._indexes.keys() - set(wanted):
             self._let_go(self._indexes.pop(index).index)
         kept = [received_database(self.folder, index) for index in wanted]
@@ -180,18 +178,18 @@ class SnapshotInstaller:
                 path.unlink()
 
     def save(self, snapshot: Snapshot) -> None:
-        """Make the snapshot a part of the log. Called on the log's thread."""
+        """Persist the snapshot and its WAL record. Runs on the WAL thread."""
         metadata = snapshot.metadata
         self._files.save(snapshot)
         self._wal.save_snapshot(WalSnapshot(metadata.index, metadata.term, metadata.conf_state))
         self._wal.release_to(metadata.index)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Let the snapshot take the place of the state."""
+        """Replace the state with the snapshot."""
         index = snapshot.metadata.index
         database = received_database(self.folder, index)
         self._let_go(self._replaced(database, snapshot, self._indexes.pop(index, None)))
 
     def _let_go(self, index: KeyIndex) -> None:
-        """Free an index without anybody waiting for it."""
+        """Free a key index in the background."""
         asyncio.get_running_loop().run_in_executor(None, take_apart, index)

@@ -1,15 +1,13 @@
-"""Whole-database snapshots for others: what a client saves, what a slow member is sent.
+"""Streams database snapshots, for `snapshot save` and for slow followers.
 
-`SnapshotSources.open` answers with a `SnapshotSource`: the member's database in bbolt format, read
-piece by piece. It is built by another process (`workers.snapshot`) out of one transaction of the
-database, so that neither the loop nor the interpreter lock feels it. The pipe between the two is
-the back-pressure: while nobody reads here, the worker stands still.
+`SnapshotSources.open` returns a `SnapshotSource`: the member's database in bbolt format, read in
+chunks. A worker process (`workers.snapshot`) builds it from one read transaction, so it needs
+neither the event loop nor the GIL. The pipe provides backpressure.
 
-Everything that was applied before `open` is in it: the batch under way is sealed at once, and the
-worker is started when that is committed. While a worker lives, pages that are given up meanwhile
-cannot be used again, so the file grows by what is written. So clients have `CLIENTS_MAX` places,
-and whoever reads too slowly loses his. Members that need the database are not counted: each is sent
-one at a time.
+It includes everything applied before `open`: the current batch is sealed, and the worker starts
+once that is committed. While a worker runs, LMDB cannot reuse freed pages, so the file grows with
+every write. Clients are therefore limited to `CLIENTS_MAX`, and slow ones are disconnected.
+Followers do not count: each gets one snapshot at a time.
 """
 
 from __future__ import annotations
@@ -37,21 +35,23 @@ from kvorum.storage import Backend
 from kvorum.storage.snapshot_stream import TRAILER_BYTES
 
 CLIENTS_MAX: Final = 4
-"""Clients that read at the same time. Each costs a process, its share of a core, and pages."""
+"""Concurrent client snapshots. Each costs a process, CPU time and pinned pages."""
 PIECE_BYTES: Final = 128 * 1024
-"""At most so much is read at a time, and twice as much is held unread."""
+"""The largest chunk. Twice as much is buffered."""
 PACE_BYTES: Final = 1024 * 1024
 PACE_S: Final = 60.0
-"""A reader that takes less than `PACE_BYTES` in such a time is given up, unless it waits for us."""
+"""A reader that takes less than `PACE_BYTES` in this time is dropped, unless it is waiting."""
 assert PIECE_BYTES <= PACE_BYTES, "a reader that takes one piece would count as too slow"
 LOG_HELD_S: Final = 30.0
-"""How long the log is kept after a snapshot was sent, for its receiver to go on from there. Source:
-etcd (releaseDelayAfterSnapshot)."""
+"""How long the Raft log stays uncompacted after a snapshot, so that its receiver can catch up.
+
+Source: etcd (releaseDelayAfterSnapshot).
+"""
 _MODULE: Final = "kvorum.server.workers.snapshot"
 
 
 class SnapshotSource:
-    """One snapshot. Read it to its end, or not; `close` it in any case."""
+    """One snapshot stream. Always `close` it."""
 
     def __init__(
         self,
@@ -65,28 +65,28 @@ class SnapshotSource:
         self._left = 0
         self._loop = asyncio.get_running_loop()
         self._taken_bytes = 0
-        """Since the pace was looked at."""
+        """Bytes read since the last rate check."""
         self._is_reading = False
         self._pace: asyncio.TimerHandle | None = None
         self._too_slow = False
         self._closing: asyncio.Task[None] | None = None
         self.size_bytes = 0
-        """Bytes of the database."""
+        """The size of the database."""
         self.consistent_index = 0
         self.term = 0
-        """Index and term of the last log entry in it."""
+        """The term of the entry at `consistent_index`."""
         self.conf_state = b""
-        """The configuration at that index, as the bucket `meta` has it."""
+        """The configuration at that index, as stored in the bucket `meta`."""
         self.membership = b""
-        """The members at that index, as a raft snapshot's data."""
+        """The membership at that index, as Raft snapshot data."""
         self.digest = b""
-        """SHA-256 of the database, once all of it has been read."""
+        """SHA-256 of the database, valid after the last chunk."""
 
     async def start(self) -> None:
-        """Wait until the worker knows the size.
+        """Wait for the worker's header, which has the size.
 
         Raises:
-            StatusError: it failed.
+            StatusError: the worker failed.
         """
         head = await self._exactly(HEAD.size)
         self.size_bytes, self.consistent_index, self.term, *lengths = HEAD.unpack(head)
@@ -95,16 +95,16 @@ class SnapshotSource:
         self._pace = self._loop.call_later(PACE_S, self._check_pace)
 
     async def read(self) -> bytes:
-        """The next piece of the database; empty: that was all, and `digest` is known.
+        """Return the next chunk, or b"" at the end, when `digest` is valid.
 
         Raises:
-            StatusError: the worker failed; what was read so far is worth nothing.
+            StatusError: the worker failed; discard what was read.
             StoppedError: the member is stopping.
         """
         if self._left == 0:
             if not self.digest:
                 self.digest = await self._exactly(TRAILER_BYTES)
-                await self.close()  # whoever has not got all of it yet needs no worker for that
+                await self.close()  # buffered data needs no worker
             return b""
         self._is_reading = True
         piece = await self._reader.read(min(PIECE_BYTES, self._left))
@@ -116,7 +116,7 @@ class SnapshotSource:
         return piece
 
     async def close(self) -> None:
-        """End the worker, whatever it is doing, and wait until it is gone."""
+        """Kill the worker and wait for it to exit."""
         await asyncio.shield(self._end_worker())
 
     def _check_pace(self) -> None:
@@ -154,7 +154,7 @@ class SnapshotSource:
             raise await self._failure() from None
 
     async def _failure(self) -> WireError:
-        """Why the worker has ended before its work was done."""
+        """Return the error for a worker that exited early."""
         if self._too_slow:
             return StatusError(
                 Code.DEADLINE_EXCEEDED,
@@ -169,13 +169,13 @@ class SnapshotSource:
 
 
 class SnapshotSources:
-    """The snapshots that are being read from one member.
+    """A member's open snapshot streams.
 
     Args:
-        backend: its database.
-        log: where it is told what is sent.
-        times_s: how long those that were read to their end took.
-        gate: passed by each worker while it opens the database.
+        backend: the database.
+        log: the logger.
+        times_s: records the duration of completed streams.
+        gate: held by each worker while it opens the database.
     """
 
     def __init__(
@@ -191,17 +191,17 @@ class SnapshotSources:
         self._log = log
         self._open: set[SnapshotSource] = set()
         self._clients: set[object] = set()
-        """Places that are taken."""
+        """The occupied client slots."""
         self._members = 0
-        """Members that are being sent the database."""
+        """The number of followers that are receiving a snapshot."""
         self._log_held_until_s = 0.0
         self._stopped = False
 
     async def open_for_client(self) -> SnapshotSource:
-        """As `open`, if there is a place.
+        """Open a snapshot in a free client slot.
 
         Raises:
-            StatusError: too many clients are reading already, or the worker failed.
+            StatusError: no slot is free, or the worker failed.
             StoppedError: the member is stopping.
         """
         if len(self._clients) >= CLIENTS_MAX:
@@ -219,7 +219,7 @@ class SnapshotSources:
 
     @asynccontextmanager
     async def for_member(self) -> AsyncIterator[SnapshotSource]:
-        """As `open`, for a member that goes on from the log when it has the database."""
+        """Open a snapshot for a follower, and retain the Raft log for its catch-up."""
         self._members += 1
         try:
             source = await self.open()
@@ -232,14 +232,14 @@ class SnapshotSources:
             self._log_held_until_s = monotonic_s() + LOG_HELD_S
 
     def holds_log(self) -> bool:
-        """Whether the log must stay as it is, for a member that is being brought up."""
+        """Return whether a follower that is catching up needs the Raft log uncompacted."""
         return self._members > 0 or monotonic_s() < self._log_held_until_s
 
     async def open(self, ended: Callable[[], None] | None = None) -> SnapshotSource:
-        """A snapshot with everything that was applied before this call.
+        """Open a snapshot that includes everything applied before this call.
 
         Args:
-            ended: called when its worker is gone.
+            ended: called when its worker has exited.
 
         Raises:
             StatusError: the worker failed.
@@ -258,7 +258,7 @@ class SnapshotSources:
         return source
 
     async def stop(self) -> None:
-        """End every worker."""
+        """Kill all workers."""
         self._stopped = True
         for source in tuple(self._open):
             await source.close()

@@ -1,1 +1,1 @@
-"""Long work on a database, in processes of their own."""
+"""Worker processes for CPU-heavy work on the database."""

@@ -1,11 +1,10 @@
-"""Brings a received database into our format: `python -m kvorum.server.workers.conversion FROM TO`.
+"""Worker that converts bbolt to LMDB: `python -m kvorum.server.workers.conversion FROM TO`.
 
-FROM is in bbolt's format and is walked whole first; TO must not exist, and is there whole and
-durable when the exit code is 0. See `workers.pool`, and `snapshots.receiving` for what it is part
-of.
+FROM is verified first. TO must not exist, and is complete and durable if the exit code is 0. See
+`workers.pool` and `snapshots.receiver`.
 
-In a process of its own because it is nothing but work: 660 MB take 3 s of a core, and a member that
-lent its interpreter to that stood still for 0.1 s now and then.
+It is a process because it is CPU-bound: 660 MB take 3 s, and on a thread it would stall the member
+for 0.1 s at a time.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from kvorum.storage.bulk import copy_database
 from kvorum.storage.files import open_database
 
 NICENESS: Final = 10
-"""The member goes first; yet the leader keeps its log until the receiver has the database."""
+"""Lower priority than the member, but not lowest: the leader retains its Raft log meanwhile."""
 
 
 def main(arguments: list[str]) -> int:

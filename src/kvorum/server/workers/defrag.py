@@ -1,8 +1,7 @@
-"""Copies the database beside its member, without free pages: `... .defrag_worker DB COPY`.
+"""Worker that copies a live database compactly: `python -m kvorum.server.workers.defrag DB COPY`.
 
-After the rows of one transaction it copies those that were added to the bucket `key` meanwhile, as
-often as that were many: what is left for the member to bring over is small. See
-`workers.pool` and `kvorum.storage.online_defrag`.
+It copies one read transaction, then the rows added to the bucket `key` meanwhile, until few are
+left for the member to replay. See `workers.pool` and `kvorum.storage.online_defrag`.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.lmdb_file import LmdbFile
 
 NICENESS: Final = 10
-"""The member goes first; yet the file grows until the copy is made."""
+"""Lower priority than the member, but not lowest: the file grows until the copy is done."""
 FEW_ROWS: Final = 10_000
 PASSES_MAX: Final = 10
 _MIB: Final = 1 << 20
@@ -31,7 +30,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
-    check()  # a member that was killed may be back, and has tidied up already
+    check()  # a killed member may have restarted and cleaned up already
     with BulkWriter(copy) as writer:
         with LmdbFile.open(used, live=True) as source:
             tell_ready()
@@ -55,7 +54,7 @@ def _check_room(source: LmdbFile) -> None:
 
 
 def _copy_all(source: LmdbFile, writer: BulkWriter, check: Callable[[], None]) -> bytes:
-    """Copy every row; the highest key of the bucket `key`."""
+    """Copy every row. Returns the highest key of the bucket `key`."""
     newest = b""
     for bucket in TABLES:
         for rows in source.rows(bucket.name):
@@ -69,7 +68,7 @@ def _copy_all(source: LmdbFile, writer: BulkWriter, check: Callable[[], None]) -
 def _copy_added(
     used: Path, newest: bytes, writer: BulkWriter, check: Callable[[], None]
 ) -> tuple[int, bytes]:
-    """Copy the rows behind `newest`; how many there were, and the highest key now."""
+    """Copy the rows after `newest`. Returns their count and the new highest key."""
     count = 0
     with LmdbFile.open(used, live=True) as source:
         for rows in source.rows(KEY.name, newest + b"\0"):

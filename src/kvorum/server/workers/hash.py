@@ -1,7 +1,6 @@
-"""Hashes the database beside its member: `python -m kvorum.server.workers.hash DB IGNORED...`.
+"""Worker that hashes a live database: `python -m kvorum.server.workers.hash DB IGNORED...`.
 
-Writes the hash of every row of every bucket, but for the named keys of the bucket `meta`, to
-standard output. See `workers.pool`.
+It prints the hash of all buckets, without the named keys of the bucket `meta`. See `workers.pool`.
 """
 
 from __future__ import annotations

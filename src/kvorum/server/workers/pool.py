@@ -1,12 +1,10 @@
-"""Other processes that read the member's database beside it: to copy it, to hash it.
+"""Runs the worker processes that copy or hash a member's live database.
 
-A worker is a module that is run with the file's path. It writes one byte to standard output as soon
-as it reads one transaction of the file, then its result, if it has one; the exit code is 0, or the
-reason is the last line on standard error. Its standard input is held open by the member and never
-written: when it ends, so should the worker.
+A worker is a module, run with the file's path. It writes one byte to stdout once it has opened its
+read transaction, then its result. On failure the last line of stderr has the reason. The member
+holds its stdin open, and the worker exits at EOF.
 
-A worker that reads keeps the pages of its transaction from being used again, so the file grows by
-what is written meanwhile.
+While a worker reads, LMDB cannot reuse freed pages, so the file grows with every write.
 """
 
 from __future__ import annotations
@@ -30,10 +28,10 @@ OUTPUT_BYTES_MAX: Final = 64 * 1024
 
 
 async def wait_committed(backend: Backend, is_stopped: Callable[[], bool]) -> None:
-    """Return when everything that was applied before the call is committed.
+    """Wait until everything applied before the call is committed to the backend.
 
     Raises:
-        StatusError: it could not be written.
+        StatusError: the commit failed.
         StoppedError: the member is stopping.
     """
     try:
@@ -50,29 +48,28 @@ async def wait_committed(backend: Backend, is_stopped: Callable[[], bool]) -> No
 
 
 class Worker(NamedTuple):
-    """A worker that runs. Whoever started it closes `transport` and ends the process."""
+    """A running worker. Its owner closes `transport` and kills the process."""
 
     process: subprocess.Popen[bytes]
     output: asyncio.StreamReader
     transport: asyncio.BaseTransport
-    """Of the output."""
+    """The transport of `output`."""
 
 
 async def start_worker(
     module: str, *arguments: str, output_bytes_max: int = OUTPUT_BYTES_MAX
 ) -> Worker:
-    """Start a module's process. It finds its modules where this one has them.
+    """Run a module in a new process, with this process's `sys.path`.
 
-    Costs 1 to 2 ms on the loop: by vfork, so a large member pays no more than a small one.
-    Twice `output_bytes_max` is held of what it writes and nobody has read.
+    Blocks the loop for 1 to 2 ms, regardless of the member's size (vfork). Up to twice
+    `output_bytes_max` of its output is buffered.
     """
-    # Not by `connect_read_pipe`: uvloop 0.24 closes the descriptor of a pipe, and Python's file
-    # closes the same number again, after a cancellation much later. Meanwhile it is another file's:
-    # a segment of the log, or the database.
+    # Not `connect_read_pipe`: uvloop 0.24 closes a pipe's descriptor, and the file object closes it
+    # again much later, when the number may belong to a WAL segment or the database.
     ours, written = socket.socketpair()
     with written:
         process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
-            # -P: what lies in the working directory is none of its modules.
+            # -P: never import from the working directory.
             [sys.executable, "-P", "-m", module, *arguments],
             stdin=subprocess.PIPE,
             stdout=written.fileno(),
@@ -92,17 +89,17 @@ async def start_worker(
 
 
 def failure_reason(process: subprocess.Popen[bytes]) -> str:
-    """Why a worker, which has ended, did so before its work was done."""
+    """Return the error message of a worker that has exited."""
     assert process.stderr is not None
     text = process.stderr.read(ERROR_BYTES_MAX).decode("utf-8", "replace").strip()
     return text.rsplit("\n", 1)[-1] or f"its process ended with {process.returncode}"
 
 
 class OpeningGate:
-    """Keeps the database file under its name while another process opens it.
+    """A readers-writer lock that keeps the database's path stable while a worker opens it.
 
-    A worker opens the file and its table of readers by their names. Both must be of one file, so
-    the names may not move to another file in between: many may be opening, or one be replacing.
+    A worker opens the data file and its lock table by name, and both must belong to the same
+    database.
     """
 
     def __init__(self) -> None:
@@ -112,7 +109,7 @@ class OpeningGate:
 
     @asynccontextmanager
     async def opening(self) -> AsyncIterator[None]:
-        """From before a process is started until it has opened the file."""
+        """Hold from before a worker starts until it has opened the file."""
         async with self._changed:
             await self._changed.wait_for(lambda: not self._replacing)
             self._opening += 1
@@ -125,7 +122,7 @@ class OpeningGate:
 
     @asynccontextmanager
     async def replacing(self) -> AsyncIterator[None]:
-        """While another file takes the name. Who wants to open next waits for it."""
+        """Hold exclusively while the file is replaced."""
         async with self._changed:
             await self._changed.wait_for(lambda: not self._replacing)
             self._replacing = True
@@ -140,11 +137,7 @@ class OpeningGate:
 
 
 class DatabaseWorkers:
-    """The workers of one member, and the gate for all who open its database.
-
-    Args:
-        backend: the database.
-    """
+    """One member's worker processes, and the gate for opening its database."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
@@ -153,10 +146,10 @@ class DatabaseWorkers:
         self.gate = OpeningGate()
 
     async def run(self, module: str, *arguments: str) -> str:
-        """Run a worker to its end, with everything in it that was applied before the call.
+        """Run a worker on the database, once everything applied so far is committed.
 
         Returns:
-            What it wrote.
+            Its output.
 
         Raises:
             StatusError: it failed.
@@ -166,7 +159,7 @@ class DatabaseWorkers:
         return await self._run(module, os.fspath(self._backend.path), *arguments)
 
     async def run_beside(self, module: str, *arguments: str) -> str:
-        """Run a worker that does not read the member's database; as `run`."""
+        """Run a worker that does not read the member's database, and return its output."""
         if self._stopped:
             raise StoppedError
         return await self._run(module, *arguments)
@@ -192,7 +185,7 @@ class DatabaseWorkers:
         return output.decode()
 
     async def stop(self) -> None:
-        """End every worker."""
+        """Kill all workers."""
         self._stopped = True
         for process in tuple(self._running):
             process.kill()

@@ -1,13 +1,10 @@
-"""Builds a snapshot beside a member: `python -m kvorum.server.workers.snapshot DB`.
+"""Worker that streams a snapshot: `python -m kvorum.server.workers.snapshot DB`.
 
-It opens the member's database as a reader of its own, at a low priority, and writes to standard
-output: `HEAD` and its blocks, the database in bbolt format, its SHA-256. The exit code is 0 only
-after all of it; else one line of the reason is on standard error.
+It opens the member's database read-only and writes to stdout: `HEAD` and its blocks, the database
+in bbolt format, and its SHA-256. Exit code 0 means all of it was written; otherwise stderr has the
+reason.
 
-Standard input is held open by the member and never written: when it ends, so does the member, or
-it does not want the snapshot any more, and the worker goes too. So no reader outlives its member.
-
-It imports no more than it needs: 60 ms from start to the reader.
+It exits at EOF on stdin, so no reader outlives its member. Imports are minimal: it starts in 60 ms.
 """
 
 from __future__ import annotations
@@ -35,11 +32,13 @@ from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import SnapshotStream
 
 HEAD: Final = Struct("<QQQII")
-"""Size of the database in bytes, consistent index, term; lengths of the two blocks that follow it:
-the configuration (JSON, as in the bucket `meta`), the membership (as in a raft snapshot)."""
+"""Database size, consistent index, term, and the lengths of the two blocks that follow.
+
+These are the configuration (JSON, as in the bucket `meta`) and the membership (as in a Raft
+snapshot).
+"""
 NICENESS: Final = 10
-"""With 19, it would get nothing of a machine that is always busy, and a member that needs the
-database would wait for ever."""
+"""Not 19: it would starve on a busy machine, and a slow follower would wait forever."""
 
 
 def main(arguments: list[str]) -> int:
@@ -66,7 +65,7 @@ def _write(source: LmdbFile) -> None:
 
 
 class _Buckets:
-    """The buckets of a file, for `MembershipReader` to read."""
+    """Adapts a database file to `MembershipReader`."""
 
     def __init__(self, source: LmdbFile) -> None:
         self._source = source
@@ -80,7 +79,7 @@ class _Buckets:
 
 
 def _membership(source: LmdbFile) -> bytes:
-    """Who is in the cluster by this database, and not by what came after it."""
+    """Return the membership as of this read transaction."""
     store = MembershipReader(_Buckets(source))
     return v2store.encode(store.members(), store.removed_ids(), store.version())
 

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T", bound=Any)
 
 STEP_ITEMS: Final = 2000
-"""Items per turn of the event loop: a few milliseconds."""
+"""Items per event loop iteration: a few milliseconds."""
 
 
 async def in_steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
@@ -24,6 +24,6 @@ async def in_steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
 
 
 async def sorted_in_steps(items: Iterable[T]) -> list[T]:
-    """As `sorted`. `items` must not change meanwhile."""
+    """Sort without blocking the event loop. `items` must not change meanwhile."""
     runs = [sorted(batch) async for batch in in_steps(items)]
     return [item async for batch in in_steps(merge(*runs)) for item in batch]

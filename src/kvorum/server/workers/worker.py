@@ -1,6 +1,6 @@
-"""What the programs have in common that read the member's database beside it.
+"""The process side of the worker protocol; see `workers.pool`.
 
-They import no more than they need: 60 ms from start to the reader. See `workers.pool`.
+Imports are minimal, so that a worker starts in 60 ms.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ STDIN, STDOUT = 0, 1
 
 
 class NotWantedError(Exception):
-    """The member has ended, or does not want the result any more."""
+    """The member has exited or cancelled the work."""
 
 
 def run_worker(work: Callable[[], None], niceness: int) -> int:
-    """Do the work at a low priority. Returns the exit code; the reason is on standard error."""
+    """Run `work` at low priority. Returns the exit code; errors go to stderr."""
     os.nice(niceness)
     try:
         work()
@@ -35,7 +35,7 @@ def run_worker(work: Callable[[], None], niceness: int) -> int:
 
 
 def watch_input() -> Callable[[], None]:
-    """What raises NotWantedError once standard input has ended. Costs 1 µs a call."""
+    """Return a check that raises NotWantedError at EOF on stdin. It costs 1 µs."""
     poll = select.poll()
     poll.register(STDIN, select.POLLIN | select.POLLHUP)
 
@@ -47,5 +47,5 @@ def watch_input() -> Callable[[], None]:
 
 
 def tell_ready() -> None:
-    """The file has been opened, and its transaction is held."""
+    """Signal that the read transaction is open."""
     os.write(STDOUT, READY)
