@@ -1,5 +1,5 @@
-"""The multi-version store of keys, etcd's requests on it, and the watchers of its changes.
+"""The MVCC key-value store, etcd's requests on it, and its watchers.
 
-`store.Store` is the way in; `checks`, `requests` and `txn` are what clients ask for; `compaction`
-and `hashing` are the long jobs, done in steps; `watch` tells of changes.
+Start at `store.Store`. `checks`, `requests` and `txn` implement the KV API; `compaction` and
+`hashing` are long jobs that run in steps; `watch` delivers events.
 """

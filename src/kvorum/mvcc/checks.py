@@ -1,10 +1,10 @@
-"""Checks of requests that need no look at the data; made before anything is proposed.
+"""Request validation that needs no data, done before a proposal.
 
-What is refused here never reaches the log. The order of the checks is stock's, since a request can
-break more than one.
+A request rejected here never reaches Raft. The checks run in stock's order, since a request can
+fail several.
 
 Source: docs/facts/client.md, "Reading keys", "Changing keys" and "Transactions"; order and quirks
-as stock 3.5.1 and 3.4.23 answer.
+as in stock 3.5.1 and 3.4.23.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ MAX_TXN_OPS_DEFAULT = 128
 """Source: etcd --max-txn-ops."""
 
 WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
-"""What a transaction does, as bits of a number."""
+"""Bit flags that classify a transaction."""
 Look = Compare | RangeRequest
-"""What a transaction looks at."""
+"""A read of a transaction: a compare or a range."""
 NESTED_INLINE_BYTES_MAX = 4096
-"""A larger transaction with nested ones is not checked on the event loop: see `check_txn`."""
+"""A larger transaction with nested ones is validated on a thread: see `check_txn`."""
 SINGLE_KEYS_MAX = 16
-"""Single keys that a transaction may read without counting its work, however large they are."""
+"""Single keys that a transaction may read, of any size, without its work being counted."""
 
 _SORT_ORDERS = range(3)
 _SORT_TARGETS = range(5)
@@ -54,7 +54,7 @@ _BY_VALUE: Final = Compare.VALUE
 
 
 def check_range(request: RangeRequest, rules: Rules = V3_6) -> None:
-    """Refuse a range without a key, or (from 3.6 on) with an unknown way to sort.
+    """Reject a range without a key or, since 3.6, with an unknown sort option.
 
     Raises:
         EmptyKeyError, InvalidSortOptionError
@@ -68,7 +68,7 @@ def check_range(request: RangeRequest, rules: Rules = V3_6) -> None:
 
 
 def check_put(request: PutRequest) -> None:
-    """Refuse a put without a key, or with what it says to ignore.
+    """Reject a put without a key, or with a value or lease that it also asks to ignore.
 
     Raises:
         EmptyKeyError, ValueProvidedError, LeaseProvidedError
@@ -82,7 +82,7 @@ def check_put(request: PutRequest) -> None:
 
 
 def check_delete_range(request: DeleteRangeRequest) -> None:
-    """Refuse a deletion without a key.
+    """Reject a delete without a key.
 
     Raises:
         EmptyKeyError
@@ -98,32 +98,32 @@ def check_txn(
     looks: list[Look] | None = None,
     nested: bool = True,
 ) -> int:
-    """Refuse a transaction with a bad operation, too many, or two changes of one key.
+    """Reject a transaction with an invalid operation, too many, or a duplicate key.
 
     Args:
-        request: the transaction, others nested in it.
-        rules: which sort options are checked.
-        max_ops: bound on its longest list (compares, success, failure). What that leaves is the
-            bound of the transactions nested in it.
-        looks: gets the ranges, and the compares that read more than one key of the index.
-        nested: False: stop at a nested transaction, and return `UNCHECKED`. Nesting multiplies
-            `max_ops`, so the whole check can take long.
+        request: the transaction.
+        rules: selects the sort option check.
+        max_ops: the limit of its longest list (compares, success, failure). The remainder is the
+            limit of nested transactions.
+        looks: collects the ranges, and the compares that read more than one index key.
+        nested: if False, return `UNCHECKED` at a nested transaction. Nesting multiplies `max_ops`,
+            so the full check can be slow.
 
     Returns:
-        0 when it only reads. Else it has to go through the log: `WRITES`, and `READS_AT_REVISION`
-        if a range of it names a revision, and `NESTS`. One that only nests others counts as one
-        that writes, as in stock.
+        0 if it is read-only. Otherwise it must go through Raft: `WRITES`, plus `READS_AT_REVISION`
+            if a range names a revision, plus `NESTS`. As in stock, any nested transaction counts as
+            a write.
 
     Raises:
-        TooManyOpsError, EmptyKeyError, KeyNotFoundError (an operation that is none),
-        DuplicateKeyError, and what the checks of the operations raise.
+        TooManyOpsError, EmptyKeyError, KeyNotFoundError (an empty operation),
+        DuplicateKeyError, and the errors of the operations' checks.
     """
     does = _check_operations(request, rules, max_ops, [] if looks is None else looks, nested)
     if does & UNCHECKED:
         return UNCHECKED
     if does & WRITES:
         for branch in (request.success, request.failure):
-            # One operation by itself changes no key twice; kube-apiserver's have no more.
+            # A single operation, as kube-apiserver sends, cannot change a key twice.
             if does & NESTS or len(branch) > 1:
                 _changes_of(branch)
         return does
@@ -131,7 +131,7 @@ def check_txn(
 
 
 def is_small(looks: Sequence[Look]) -> bool:
-    """Whether `looks` are a few single keys, so that their work is bounded whatever is stored."""
+    """Return whether `looks` are a few single keys, whose work is bounded for any data."""
     if len(looks) > SINGLE_KEYS_MAX:
         return False
     for look in looks:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
@@ -172,7 +172,7 @@ def _check_operations(
                 if not nested:
                     return UNCHECKED
                 let_threads_run()
-                # `entries.canonical` does it for the whole, but the library stops 64 messages down.
+                # `entries.canonical` does this too, but protobuf stops at a depth of 64.
                 inner = operation.request_txn
                 inner.DiscardUnknownFields()
                 does |= NESTS | _check_operations(inner, rules, max_ops - count, looks, nested)
@@ -182,14 +182,14 @@ def _check_operations(
 
 
 def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSet]:
-    """Keys put and intervals deleted by one branch, transactions nested in it included.
+    """Return the keys put and the intervals deleted by a branch, including nested txns.
 
     Raises:
         DuplicateKeyError: a key is put twice, or put and deleted.
 
-    Two quirks are stock's, and clients may rely on what they let pass: a deletion of every key
-    from one on (`range_end` of one zero byte) counts as deleting nothing, and what one nested
-    transaction puts is not held against what a later one beside it deletes.
+    Two quirks of stock are kept, as clients may rely on them: an open-ended delete (`range_end` of
+    one zero byte) counts as deleting nothing, and a nested transaction's puts are not checked
+    against the deletes of a later sibling.
     """
     deleted = IntervalSet()
     for operation in operations:
@@ -211,10 +211,10 @@ def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSe
 
 
 def _add_nested(request: TxnRequest, put: set[bytes], deleted: IntervalSet) -> None:
-    """Add what a nested transaction may change to what its branch does before it."""
+    """Merge a nested transaction's possible changes into those of its branch."""
     put_then, deleted_then = _changes_of(request.success)
     put_else, deleted_else = _changes_of(request.failure)
-    # Only one of its two branches runs, so both may change the same keys.
+    # Only one branch runs, so both may change the same keys.
     both = put_then | put_else
     if not put.isdisjoint(both) or (deleted and any(key in deleted for key in both)):
         raise DuplicateKeyError

@@ -1,15 +1,13 @@
-"""Removing what a compaction gave up, a step at a time.
+"""Compaction: deletes superseded revisions from the backend, in steps.
 
-A compaction at revision C keeps, of each key, the newest revision that is not above C and all
-later ones; of a key that was dead at C, only what came later. Each row that goes has a later one of
-its key behind it, or is a tombstone, and what an earlier compaction at P left needs no second look.
-So the rows from P to C are read, and the last one of each key takes along those that stand before
-it: the work depends on what has changed since P, and not on what stays. Writers and readers go on
-between two steps. A crash leaves of each key what still has such a row behind it: a restart begins
-anew.
+A compaction at revision C keeps each key's newest revision up to C and all later ones; of a key
+that was deleted at C, only the later ones. Every row to delete is a tombstone or is superseded by a
+later row, and what an earlier compaction at P kept needs no second scan. So it scans the rows from
+P to C, and the last row of each key deletes its predecessors: the cost depends on the changes since
+P, not on the data size. Reads and writes continue between steps. After a crash each remaining row
+still has its successor, so a restart simply begins again.
 
-Stock walks the whole bucket up to C and removes every row it does not know to keep. Both leave the
-same rows.
+Stock scans the whole bucket up to C instead. Both leave the same rows.
 
 Source: docs/facts/disk.md, "Compaction".
 """
@@ -30,17 +28,17 @@ if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 STEP_ROWS = 1000
-"""Rows removed by one step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
+"""Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
 READ_ROWS = 1000
-"""Rows read by one step at most."""
+"""The most rows scanned per step."""
 
 
 class Compaction:
-    """One compaction. `on_done`, if set, is called when the last row is gone.
+    """One compaction. `on_done`, if set, is called when its last row is deleted.
 
     Attributes:
-        made: the hash that it has made; None: it makes none, or has not yet.
-        took_s: how long it took, once it is done.
+        made: its compaction hash; None if it computes none, or has not finished it.
+        took_s: its duration, once it is done.
     """
 
     __slots__ = (
@@ -64,17 +62,17 @@ class Compaction:
         hashing: CompactionHashing | None = None,
         known: Iterable[bytes] = (),
     ) -> None:
-        """Begin.
+        """Start a compaction.
 
         Args:
-            store: whose rows go.
-            revision: C.
-            hashing: what makes a hash first, if one is to be made.
-            known: rows that go and that the index has forgotten already.
+            store: the MVCC store.
+            revision: the compact revision.
+            hashing: computes the compaction hash ahead of the deletes, if enabled.
+            known: rows to delete that the index has dropped already.
         """
         self._store = store
         self._reached = b""
-        """The rows below may go."""
+        """Rows below this key may be deleted."""
         self._removed = chain(known, self._find_removed())
         self._begun_s = monotonic()
         self._hashing = hashing
@@ -87,15 +85,14 @@ class Compaction:
 
     @property
     def is_hashing(self) -> bool:
-        """Whether the hash is still to be made."""
+        """Whether the compaction hash is still being computed."""
         return self._hashing is not None
 
     def step(self, rows_max: int | None = None) -> bool:
-        """Remove some rows. Returns False when there is nothing to do (now).
+        """Delete a batch of rows. Returns False if there is nothing to do right now.
 
-        Compactions are stepped in the order in which they were asked for. A read in steps or a
-        HashKV that began before ours would miss the rows, so we wait for it; one that began later
-        looks at none of them, so however many come, they do not hold us up.
+        Compactions run in request order. They wait for large reads and hashes that pin an older
+        revision. Later reads need none of these rows, so they cannot starve a compaction.
         """
         store = self._store
         if self.done or (store.revisions_read and min(store.revisions_read) < self.revision):
@@ -127,7 +124,7 @@ class Compaction:
         return bool(store.compactions)
 
     def _next_removed(self, rows_max: int) -> tuple[list[bytes], bool]:
-        """Some rows that go, which the index has forgotten, and whether they are the last."""
+        """Return the next rows to delete, dropped from the index, and whether they are the last."""
         rows: list[bytes] = []
         for row in self._removed:
             if row is None:
@@ -138,7 +135,7 @@ class Compaction:
         return rows, True
 
     def _find_removed(self) -> Iterator[bytes | None]:
-        """Every row that goes, in the order of what comes behind it. None: time for a pause."""
+        """Yield the rows to delete, ordered by their successors. None marks the end of a step."""
         store, last = self._store, first_row(self.revision + 1)
         buried = first_row(self.revision) if store.rules.keep_tombstone_at_compact else last
         index = store.index
@@ -154,16 +151,16 @@ class Compaction:
                 key = key_of(stored)
                 record = record_of(key) or b""
                 if record == row:
-                    continue  # all that there is of the key
+                    continue  # the key's only revision
                 if is_tombstone(row) and row < buried:
-                    yield from drop(key, row + b"\0") or (row,)  # nobody may know of it any more
+                    yield from drop(key, row + b"\0") or (row,)  # the index may have dropped it
                 elif record.startswith(row) or (
                     record >= last and index.last_before(key, record, last) == row
                 ):
                     yield from drop(key, row)
 
     def give_up(self) -> None:
-        """The store was replaced by a newer one, in which the rows are gone, or will be."""
+        """Abandon the compaction, because a snapshot has replaced the store."""
         self._end()
 
     def _end(self) -> None:
@@ -172,7 +169,7 @@ class Compaction:
             self.on_done()
 
     def _hash_step(self, hashing: CompactionHashing) -> int:
-        """Hash some rows. Returns up to which revision they may be removed."""
+        """Hash a batch of rows. Returns the revision up to which rows may be deleted."""
         made = hashing.step()
         if made is not None:
             self.made = made

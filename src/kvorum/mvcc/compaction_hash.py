@@ -1,9 +1,8 @@
-"""The hash that a compaction makes of what it goes over, for members to compare.
+"""Compaction hashes, which members compare to detect corruption.
 
-A compaction at C after one at P hashes the rows up to C: of those up to P only what it keeps, of
-the others all, also those that it is about to remove. So it covers all history since the last
-compaction, whatever a member has been restarted or defragmented in between. Members that made the
-same two compactions have the same hash.
+A compaction at C after one at P hashes the rows up to C: up to P those that it keeps, and after P
+all of them. So it covers all history since the last compaction, regardless of restarts and
+defragmentation. Members that ran the same two compactions have the same hash.
 
 Source: docs/facts/disk.md, "Hashes".
 """
@@ -27,7 +26,7 @@ HASHES_KEPT: Final = 10
 
 
 class CompactionHash(NamedTuple):
-    """What a compaction at `revision` after one at `compact_revision` hashed."""
+    """The hash of a compaction at `revision` that followed one at `compact_revision`."""
 
     value: int
     compact_revision: int
@@ -35,7 +34,7 @@ class CompactionHash(NamedTuple):
 
 
 class CompactionHashes:
-    """The last hashes. `enabled`: make them at all; each costs a walk over all rows."""
+    """The most recent compaction hashes. Each costs a full scan, so they must be `enabled`."""
 
     __slots__ = ("_kept", "enabled")
 
@@ -47,7 +46,7 @@ class CompactionHashes:
         self._kept.append(made)
 
     def at(self, revision: int) -> CompactionHash | None:
-        """The hash that a compaction at `revision` made."""
+        """Return the hash of the compaction at `revision`."""
         return next((one for one in self._kept if one.revision == revision), None)
 
     def newest_first(self) -> list[CompactionHash]:
@@ -58,14 +57,14 @@ class CompactionHashes:
 
 
 class CompactionHashing:
-    """Makes one, in steps, ahead of the removal of rows.
+    """Computes a compaction hash in steps, ahead of the deletes.
 
     Args:
-        revision: C.
-        previous: P; `NEVER_COMPACTED` if there was none.
+        revision: the compact revision.
+        previous: the previous compact revision, or `NEVER_COMPACTED`.
 
     Attributes:
-        reached: the rows up to this revision have been hashed.
+        reached: the revision up to which rows have been hashed.
     """
 
     __slots__ = ("_chunks", "_crc", "_previous", "_revision", "_store", "reached")
@@ -76,21 +75,21 @@ class CompactionHashing:
         self._previous = previous
         self.reached = 0
         self._crc = int(google_crc32c.extend(0, KEY.name))
-        # Asked now: a later compaction lets the index forget how many keys there were.
+        # Count now: a later compaction makes the index drop the history needed for it.
         self._chunks = counted(store, previous, revision, keeps_any=self._find_kept())
 
     def step(self) -> CompactionHash | None:
-        """Hash some rows. Returns the hash when that was all."""
+        """Hash a batch of rows. Returns the hash when done."""
         for rows in self._chunks:
             self._crc = extended(self._crc, rows)
             if rows:
-                self.reached = main_of(rows[-1][0]) - 1  # there may be more of the last one
+                self.reached = main_of(rows[-1][0]) - 1  # the last revision may have more rows
             return None
         self.reached = self._revision
         return CompactionHash(self._crc, self._previous, self._revision)
 
     def _find_kept(self) -> bool:
-        """Whether the compaction keeps anything up to its revision."""
+        """Return whether the compaction keeps any row up to its revision."""
         store, revision = self._store, self._revision
         if store.index.count_at(b"", b"", revision):
             return True

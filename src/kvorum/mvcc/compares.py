@@ -1,9 +1,9 @@
-"""The compares of a transaction: whether every key of a range is as the client says.
+"""Evaluates the compares of a transaction.
 
-Nothing but the compare's own field is looked at: it is in the index, unless it is the value. The
-first key that is not as it should be ends the walk.
+Only the compared field is read, from the index unless it is the value. The first key that fails
+ends the scan.
 
-Source: docs/facts/client.md, "Transactions"; what stock 3.5.1 and 3.4.23 answer.
+Source: docs/facts/client.md, "Transactions"; responses of stock 3.5.1 and 3.4.23.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
 
 Held = dict[bytes, bool]
-"""Whether compares of ranges hold, by their bytes: those looked at for one transaction."""
+"""One transaction's cache of range compare results, by encoded compare."""
 
 
 def all_hold(store: Store, compares: Iterable[Compare], held: Held) -> bool:
-    """Whether all compares hold at the newest revision. Equal ones are looked at once."""
+    """Return whether all compares hold at the current revision."""
     for compare in compares:
         if compare.range_end:
             name = compare.SerializeToString()
@@ -43,7 +43,7 @@ def all_hold(store: Store, compares: Iterable[Compare], held: Held) -> bool:
 
 
 def holds(store: Store, compare: Compare) -> bool:
-    """Whether one compare holds at the newest revision."""
+    """Return whether a compare holds at the current revision."""
     key, end = compare.key, range_bound(compare.range_end)
     target, wanted = compare.target, _wanted(compare)
     index, is_so = store.index, _OPERATORS.get(compare.result, _always)
@@ -63,20 +63,20 @@ def holds(store: Store, compare: Compare) -> bool:
 
 
 def predicate(compare: Compare) -> Callable[[KeyValue], bool]:
-    """Return the function that tells whether `compare` holds for one key."""
+    """Return a function that evaluates `compare` on one key."""
     field, wanted = _FIELDS.get(compare.target), _wanted(compare)
     is_so = _OPERATORS.get(compare.result, _always)
     return lambda kv: is_so(0 if field is None else getattr(kv, field), wanted)
 
 
 def holds_for_none(compare: Compare) -> bool:
-    """Whether a compare holds where there is no key: all numbers are 0, and there is no value."""
+    """Return whether a compare holds for a missing key, whose numbers are all 0."""
     is_so = _OPERATORS.get(compare.result, _always)
     return compare.target != BY_VALUE and is_so(0, _wanted(compare))
 
 
 def _wanted(compare: Compare) -> int | bytes:
-    """What a compare names: 0 or b"" when that is for another target."""
+    """Return a compare's operand; 0 or b"" if it is set for another target."""
     target = compare.target
     if target == BY_MOD:
         return compare.mod_revision
@@ -92,7 +92,7 @@ def _wanted(compare: Compare) -> int | bytes:
 
 
 def _reader(store: Store, target: int) -> Callable[[bytes], Any]:
-    """What gives a compare's field of the record of a key that is alive."""
+    """Return a function that extracts the target field from a live key's record."""
     if target == BY_MOD:
         return main_of
     if target == BY_VERSION:
@@ -105,7 +105,7 @@ def _reader(store: Store, target: int) -> Callable[[bytes], Any]:
 
 
 def _nothing(_: bytes) -> int:
-    """A target outside of its enum is equal to anything."""
+    """Return the value of an unknown compare target."""
     return 0
 
 
@@ -119,7 +119,7 @@ _FIELDS: Final = {
 
 
 def _always(_actual: Any, _wanted: Any) -> bool:
-    """A result outside of its enum holds."""
+    """Evaluate an unknown compare result, which always holds."""
     return True
 
 

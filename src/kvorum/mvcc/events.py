@@ -1,8 +1,7 @@
-"""One change of one key, as watchers see it.
+"""Watch events: one change of one key.
 
-Place: the store makes events (at the end of a write transaction, or from history for a watcher
-that is behind); the watch package puts their frames into responses. An event is encoded once,
-however many watchers get it.
+The store creates them at the end of a write transaction, or from history for an unsynced watcher.
+An event is encoded once, however many watchers receive it.
 
 Source: etcd api/mvccpb/kv.proto (Event), api/etcdserverpb/rpc.proto (WatchResponse.events = 11).
 """
@@ -13,10 +12,10 @@ from kvorum.proto.wire import varint
 
 
 class Event:
-    """A put or a deletion.
+    """A put or a delete.
 
-    `kv` is an encoded `mvccpb.KeyValue`: the stored bytes of a put; key and mod_revision alone of
-    a deletion, whose `create_revision` and `version` are 0.
+    `kv` is an encoded `mvccpb.KeyValue`: a put's stored bytes, or a delete's key and mod_revision.
+    For a delete, `create_revision` and `version` are 0.
     """
 
     __slots__ = ("_frame", "create_revision", "is_delete", "key", "kv", "mod_revision", "version")
@@ -39,17 +38,17 @@ class Event:
         self._frame: bytes | None = None
 
     def frame(self) -> bytes:
-        """The event as a field of `WatchResponse`: tag of field 11, length, Event. Made once."""
+        """Return the event encoded as field 11 of `WatchResponse`. Cached."""
         frame = self._frame
         if frame is None:
             frame = self._frame = self.frame_with_prev(None)
         return frame
 
     def frame_with_prev(self, prev_kv: bytes | None) -> bytes:
-        """The frame with `prev_kv` (an encoded KeyValue) in it. Not kept.
+        """Encode the event with `prev_kv`. Not cached.
 
         Args:
-            prev_kv: what the key held at `mod_revision - 1`; None: nothing, or compacted.
+            prev_kv: the encoded KeyValue at `mod_revision - 1`; None if absent or compacted.
         """
         kv = self.kv
         body = b"\x12" + varint(len(kv)) + kv

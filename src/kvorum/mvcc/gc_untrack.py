@@ -1,8 +1,8 @@
-"""Keeps Python's garbage collector away from the index of keys.
+"""Hides the key index from Python's cyclic garbage collector.
 
-The collector looks at each item of each list, and no thread runs meanwhile: 0.3 s for a million
-keys. A list of bytes is never part of a cycle, so the collector need not know it. Python does the
-same by itself for tuples. A list that nobody refers to is freed as always.
+The collector visits every item of every list while holding the GIL: 0.3 s for a million keys. A
+list of bytes is never part of a cycle, so it can be untracked, as Python does for tuples. Reference
+counting still frees it.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from typing import Final
 from kvorum.mvcc.index import KeyIndex
 
 KEYS_MIN: Final = 20_000
-"""The collector looks at so many keys in a few ms. A smaller store does not import `ctypes`."""
+"""Fewer keys cost the collector only a few ms, and are not worth importing `ctypes`."""
 
 
 def untrack(index: KeyIndex) -> None:
-    """Hide the lists of keys that have come since the last call. Looks at one list for 150 keys."""
+    """Untrack the index's new key lists. Visits about one list per 150 keys."""
     if len(index.live) + len(index.dead) < KEYS_MIN:
         return
     try:
         from ctypes import py_object, pythonapi  # noqa: PLC0415
     except ImportError:
-        return  # a Python without libffi keeps its pauses
-    # A SortedList is a list of short lists, and has no public name for them.
+        return  # a Python without libffi keeps its GC pauses
+    # A SortedList is a list of short lists, with no public accessor.
     lists = [*index.live._lists, *index.dead._lists, *index.liveness.key_lists()]
     lists += [piece.keys for piece in index.packed.pieces]
     for keys in filter(gc.is_tracked, lists):

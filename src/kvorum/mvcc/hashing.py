@@ -1,7 +1,7 @@
-"""Hashes over the rows, equal to stock etcd's on the same data.
+"""Hash and HashKV, equal to stock etcd's on the same data.
 
-All are CRC-32C from 0 over names, keys and values one after another, without lengths. Because a
-CRC over pieces is the CRC over their concatenation, rows are joined and summed a chunk at a time.
+Both are CRC-32C from 0 over the concatenated bucket names, keys and values, without lengths. So
+rows can be joined and hashed a chunk at a time.
 
 Source: docs/facts/disk.md, "Hashes"; checked against live 3.5.1 and 3.4.23 members in
 `tests/interop/test_stock_hash.py`.
@@ -24,33 +24,32 @@ if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 HASH_CHUNK_ROWS = 1000
-"""Rows summed by one step of a HashKV: 1 to 2 ms."""
+"""Rows hashed per step of a HashKV: 1 to 2 ms."""
 
 Rows = Sequence[tuple[bytes, bytes]]
 
 
 def extended(crc: int, rows: Rows) -> int:
-    """The sum `crc`, continued over rows."""
+    """Return `crc` extended over `rows`."""
     return int(google_crc32c.extend(crc, b"".join(chain.from_iterable(rows))))
 
 
 class HashKV:
-    """The hash of what can be read at a revision, in steps.
+    """Computes the KV hash at a revision, in steps.
 
-    It covers the rows up to the revision; of those up to the compaction revision only what keys
-    held at the revision. So it does not matter how far a compaction has got. Members of one
-    cluster, asked at one revision with one compaction revision, have the same hash.
+    It covers the rows up to the revision; of those up to the compact revision, only the ones
+    visible at the revision. So a compaction's progress does not matter, and members with the same
+    revision and compact revision have the same hash.
 
-    A compaction that is asked for while one runs waits for it; those from before go on. Who gives
-    one up calls `close`.
+    Later compactions wait for it; earlier ones continue. Call `close` to abandon it.
     """
 
     def __init__(self, store: Store, revision: int = 0) -> None:
-        """Begin.
+        """Start the hash.
 
         Args:
-            store: what to hash.
-            revision: up to which; 0: the newest. Below 0 there is nothing (as in stock).
+            store: the MVCC store.
+            revision: 0 means the current one. A negative one hashes nothing, as in stock.
 
         Raises:
             CompactedError, FutureRevisionError
@@ -68,11 +67,11 @@ class HashKV:
                 raise CompactedError
         self.revision = revision or store.revision
         self._reloads = store.reloads
-        # Asked now: a compaction that begins later lets the index forget how many there were.
+        # Count now: a later compaction makes the index drop the history needed for it.
         self._keeps_any = store.index.count_at(b"", b"", self.revision) > 0
         self._crc = int(google_crc32c.extend(0, KEY.name))
         self._open = True
-        store.revisions_read.append(self.compact_revision)  # all history since then
+        store.revisions_read.append(self.compact_revision)  # pins all history since then
         self._chunks: Iterator[Rows] = iter(())
         if self.revision > 0:
             self._chunks = counted(
@@ -80,7 +79,7 @@ class HashKV:
             )
 
     def step(self) -> bool:
-        """Hash some rows. Returns True when all is done."""
+        """Hash a batch of rows. Returns True when done."""
         assert self._open
         for rows in self._chunks:
             self._crc = extended(self._crc, rows)
@@ -90,25 +89,25 @@ class HashKV:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the hash stays as it is while no key changes.
+        """Whether the hash is stable while no key changes.
 
-        With no key alive it covers what compactions have still to remove: members that hold the
-        same have different ones for a while.
+        Without live keys it includes rows that a compaction has yet to delete, so consistent
+        members differ for a while.
         """
         return self._keeps_any or self.compact_revision == NEVER_COMPACTED
 
     @property
     def is_void(self) -> bool:
-        """Whether a leader's snapshot has taken the store's place: the rows are others now."""
+        """Whether a leader's snapshot has replaced the store, which invalidates the hash."""
         return self._reloads != self._store.reloads
 
     def result(self) -> int:
-        """The hash, after the step that returned True."""
+        """Return the hash, after `step` has returned True."""
         assert not self._open
         return self._crc
 
     def close(self) -> None:
-        """Let compactions go on. A second call does nothing."""
+        """Unblock compactions. Idempotent."""
         if self._open:
             self._open = False
             self._store.revisions_read.remove(self.compact_revision)
@@ -117,17 +116,17 @@ class HashKV:
 def counted(
     store: Store, compact_revision: int, revision: int, *, keeps_any: bool
 ) -> Iterator[Rows]:
-    """The rows that a hash at a revision covers, in pieces.
+    """Yield in chunks the rows that a hash at `revision` covers.
 
-    All behind the compaction revision; of those up to it what keys held at `revision`. Stock looks
-    these up in the set of what is kept, and takes an empty set for "no set": then all count, also
-    those that the compaction is about to remove.
+    These are all rows after the compact revision, and the earlier ones visible at `revision`. Stock
+    looks the latter up in a keep set and treats an empty set as no filter, so then even rows about
+    to be compacted count.
 
     Args:
-        store: whose rows.
-        compact_revision: of the last compaction before.
-        revision: the last one that is covered.
-        keeps_any: whether the set has anything.
+        store: the MVCC store.
+        compact_revision: the previous compact revision.
+        revision: the last revision covered.
+        keeps_any: whether the keep set is non-empty.
     """
     backend, after = store.backend, first_row(revision + 1)
     compacted = first_row(max(compact_revision, 0) + 1)
@@ -166,7 +165,7 @@ def _without(backend: Backend, bucket: Bucket, ignored_meta: frozenset[bytes]) -
 
 
 def hash_buckets(buckets: Iterable[tuple[Bucket, Iterable[Rows]]]) -> int:
-    """The hash of buckets, which come in the order of their names, from wherever they are read."""
+    """Hash buckets, which must be ordered by name (Maintenance.Hash)."""
     crc = 0
     for bucket, chunks in buckets:
         crc = int(google_crc32c.extend(crc, bucket.name))

@@ -1,4 +1,4 @@
-"""Changes of the past, read back from the rows of the backend."""
+"""Reads past events from the backend's rows, for unsynced watchers."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 HISTORY_CHUNK_ROWS = 1000
-"""Rows read at a time: some 2 ms of work, and never more than so many values in memory."""
+"""Rows read at a time: about 2 ms of work, and a bound on the values in memory."""
 
 
 def read_history(
     store: Store, start: int, end: int, chunk_rows: int
 ) -> Iterator[tuple[int, list[Event]]]:
-    """See `Store.events_between`."""
+    """Yield each revision's events; see `Store.events_between`."""
     current, events = start, list[Event]()
     rows_of = store.backend.scan(
         KEY, first_row(max(0, start)), first_row(end + 1), chunk_rows=chunk_rows
     )
     for chunk in rows_of:
-        # A compaction that began since the last chunk may have removed rows of this one.
+        # A compaction that started since the last chunk may have deleted rows of this one.
         if current < store.compact_revision:
             raise CompactedError
         for row, stored in chunk:
@@ -36,7 +36,7 @@ def read_history(
                 if events:
                     yield current, events
                 current, events = main, []
-            if stored:  # a restore that bumps the revision writes a row of nothing
+            if stored:  # `restore --bump-revision` writes an empty row
                 events.append(_event(row, main, stored))
     if events:
         yield current, events

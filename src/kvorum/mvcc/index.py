@@ -1,22 +1,21 @@
-"""The key index: which revisions each key has, in memory, and which keys are in a range.
+"""The in-memory key index: the revisions of each key, and the keys of a range.
 
-A key has a list of revisions, oldest first, cut into *generations*: a deletion (tombstone) ends a
-generation, the next put begins a new one. Here a key's list is one string of bytes (see `record`).
-There is no object for a generation or a revision: with 2.3 revisions a key takes some 140 bytes and
-those of its name, and an index of any size adds nothing to what the garbage collector follows.
+A key's revisions form *generations*: a tombstone ends one, and the next put starts another. They
+are stored as one byte string per key (see `record`), with no object per generation or revision.
+With 2.3 revisions a key takes about 140 bytes plus its name, and the garbage collector has nothing
+to traverse.
 
-Keys alive now are in `live`, keys whose newest revision is a tombstone in `dead`. So a range at the
-newest revision is a slice of `live`, and its count two bisections.
+Existing keys are in `live`, and those whose newest revision is a tombstone in `dead`. So a range at
+the current revision is a slice of `live`, and its count takes two bisections.
 
-A record is in the dictionary `records`, which is quick, or in `packed`, which is small. The
-dictionary takes new keys, and packed ones that are asked for, until it has `loose_max` keys. After
-a start from a saved index all are packed. Readers ask `record` or `records_of`.
+A record is either in the dict `records`, which is fast, or in `packed`, which is small. The dict
+takes new keys and accessed packed ones until it has `loose_max`. After a start from a saved index
+all are packed. Read them through `record` or `records_of`.
 
 Invariants
     I1  a key is in exactly one of `live` and `dead`, and either in `records` or in `packed`
-    I2  a record has the canonical form of what is known of a key, so that an index that was read
-        back is equal to the one that was saved
-    I3  `histories` has the older rows of those keys alone whose record says so
+    I2  records are canonical, so a loaded index equals the one that was saved
+    I3  `histories` has the older rows of exactly those keys whose record says so
 
 Source: docs/facts/disk.md, "Compaction".
 """
@@ -54,22 +53,22 @@ from kvorum.mvcc.record import (
 from kvorum.mvcc.revision import PUT_ROW_BYTES, TOMBSTONE_MARK, first_row, is_tombstone
 
 Row = tuple[bytes, bytes]
-"""A row key and what is stored there."""
+"""A row key and its stored value."""
 
 LOOSE_KEYS_MAX: Final = 170_000
-"""Records that are not packed: some 20 MiB. With a few more, a dictionary doubles its table."""
+"""Unpacked records: about 20 MiB. With a few more, the dict would double its table."""
 
-# From so many keys on a deletion cuts the containers at once, not key by key.
+# A delete of this many keys updates the containers in bulk.
 _BULK_DELETE_KEYS = 64
 
-# Keys looked at in one go when a range is read at an older revision.
+# Keys scanned at a time by a range at an older revision.
 _WALK_KEYS = 1024
 
 
 class KeyIndex:
-    """The revisions of each key, and the keys of a range, in memory.
+    """The revisions of each key, and the keys of a range.
 
-    `end` of a range: None: `start` alone; b"": every key from `start` on.
+    A range's `end` is None for `start` alone, and b"" for every key from `start` on.
     """
 
     __slots__ = ("dead", "histories", "live", "liveness", "loose_max", "packed", "records")
@@ -86,7 +85,7 @@ class KeyIndex:
     # Records.
 
     def record(self, key: bytes) -> bytes | None:
-        """What is known of a key (see the module `record`); None: there is no such key."""
+        """Return a key's record (see the module `record`), or None if it is unknown."""
         found = self.records.get(key)
         if found is None and self.packed.pieces:
             found = self.packed.get(key)
@@ -95,7 +94,7 @@ class KeyIndex:
         return found
 
     def records_of(self, keys: list[bytes]) -> list[bytes]:
-        """The records of keys that are there. The keys are in their order."""
+        """Return the records of known keys, which must be sorted."""
         records = self.records
         if not self.packed.pieces:
             return list(map(records.__getitem__, keys))
@@ -107,18 +106,18 @@ class KeyIndex:
         return [records.get(key) or next(packed) for key in keys]
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Every key with its record, in no order. Nothing may change meanwhile."""
+        """Iterate over all keys and records, unordered. The index must not change meanwhile."""
         return chain(
             self.records.items(), chain.from_iterable(map(Piece.items, self.packed.pieces))
         )
 
     def _unpack(self, key: bytes) -> bytes:
-        """Move a packed key into the dictionary, with its neighbours. Returns its record."""
+        """Move a packed key and its neighbors into the dict. Returns its record."""
         self.records.update(self.packed.pop(self.packed.place_of(key)).items())
         return self.records[key]
 
     def _rename(self, key: bytes) -> None:
-        """One object is to stand for a key everywhere, and a dictionary keeps its old one."""
+        """Make the dict use this key object, so that all containers share one."""
         if key in self.records:
             self.records[key] = self.records.pop(key)
 
@@ -131,7 +130,7 @@ class KeyIndex:
     # Changes.
 
     def put(self, key: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """Add a put. Returns the create revision and the version that it gives the key."""
+        """Add a put. Returns the key's new create revision and version."""
         records = self.records
         record = records.get(key) or self.record(key)
         if record is None:
@@ -142,7 +141,7 @@ class KeyIndex:
             self.live.add(key)
             self.liveness.add(main, key, True)
             return main, 1
-        if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, without the call
+        if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, inlined
             self._rename(key)
             self.dead.remove(key)
             self.live.add(key)
@@ -150,21 +149,21 @@ class KeyIndex:
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
-        """As `put`, in the record alone, of a key whose record was `record`."""
+        """Append a put to an existing record, without updating `live` and `dead`."""
         if len(record) == PUT_ROW_BYTES:
             create = int.from_bytes(record[:8], "big")
             self._replace(key, put_head(row, create, 2) + record + PUT_PADDING)
             return create, 2
         numbers: tuple[int, int] = numbers_of(record)
         create, version = numbers
-        if not create:  # a tombstone's
+        if not create:  # a tombstone
             create = main
         version += 1
         self._replace(key, put_head(row, create, version) + self._with_older(key, record))
         return create, version
 
     def _with_older(self, key: bytes, record: bytes) -> bytes:
-        """What the next record of a key has of its older rows."""
+        """Return the older-rows part of a key's next record."""
         older = record[OLDER_AT:]
         if older == ELSEWHERE:
             self.histories[key] += record[:OLDER_BYTES]
@@ -179,9 +178,9 @@ class KeyIndex:
         """Add a tombstone to each of `keys`.
 
         Args:
-            keys: what `live_keys` has just given for one range.
-            rows: the row keys of the tombstones, in the order of the keys.
-            main: main revision of the deletion.
+            keys: the result of `live_keys` for one range.
+            rows: the row keys of the tombstones, in key order.
+            main: the main revision of the delete.
         """
         if len(keys) >= _BULK_DELETE_KEYS:
             self._delete_many(keys, rows, main)
@@ -196,18 +195,17 @@ class KeyIndex:
             self.dead.add(key)
 
     def bury(self, key: bytes, record: bytes, row: bytes) -> None:
-        """Add a tombstone, in the record alone, to a key whose record was `record`."""
+        """Append a tombstone to a record, without updating `live` and `dead`."""
         self._replace(key, row + TOMBSTONE_NUMBERS + self._with_older(key, record))
 
     def _delete_many(self, keys: list[bytes], rows: Iterable[bytes], main: int) -> None:
-        """As `delete`, of keys that stand together in `live`.
+        """Delete keys that are contiguous in `live`, with bulk operations.
 
-        These may be all keys there are, and no request is served meanwhile. So what can be done for
-        all of them in one call is.
+        They may be all keys of the store, and no request is served meanwhile.
         """
         records, bury = self.records, self.bury
         for key, row in zip(keys, rows, strict=True):
-            # Beyond `loose_max` too: this is quicker, and the next compaction removes them.
+            # Even beyond `loose_max`: it is faster, and the next compaction removes them.
             record = records.get(key) or self._unpack(key)
             if len(record) == PUT_ROW_BYTES:
                 records[key] = b"%b%b%b\0" % (row, TOMBSTONE_NUMBERS, record)
@@ -219,15 +217,15 @@ class KeyIndex:
         del self.live[low : low + len(keys)]
         self.dead.update(keys)
 
-    # Reads at the newest revision.
+    # Reads at the current revision.
 
     def live_range(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """Keys alive in a range, in order. Nothing may change before the last one is taken."""
+        """Iterate over a range's live keys in order. The index must not change meanwhile."""
         keys: Iterator[bytes] = self.live.irange(start, end or None, (True, False))
         return keys
 
     def live_records(self, start: bytes, end: bytes) -> Iterator[bytes]:
-        """As `live_range`, the records of these keys. It reads at most twice what is taken."""
+        """Yield the records of a range's live keys, reading ahead by at most a factor of two."""
         keys, count = self.live_range(start, end), 1
         while some := list(islice(keys, count)):
             yield from self.records_of(some)
@@ -235,7 +233,7 @@ class KeyIndex:
             count = min(2 * count, _WALK_KEYS)
 
     def live_keys(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
-        """Keys alive in a range, in order; at most `limit`, 0: all."""
+        """Return a range's live keys in order, at most `limit` (0: all)."""
         if end is None:
             record = self.record(start)
             return [start] if record is not None and is_alive(record) else []
@@ -243,12 +241,12 @@ class KeyIndex:
         return list(islice(keys, limit) if limit > 0 else keys)
 
     def newest_rows(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
-        """Row keys of the keys alive in a range, in the order of the keys."""
+        """Return the row keys of a range's live keys, in key order."""
         records = self.records_of(self.live_keys(start, end, limit))
         return [record[:PUT_ROW_BYTES] for record in records]
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """Number of keys alive in a range. Cost: O(log n)."""
+        """Count the live keys in a range, in O(log n)."""
         live = self.live
         if end is None:
             record = self.record(start)
@@ -258,20 +256,20 @@ class KeyIndex:
         return max(0, high - low)
 
     def count_dead(self, start: bytes, end: bytes) -> int:
-        """Number of deleted keys in a range that are not compacted yet. Cost: O(log n)."""
+        """Count the deleted, uncompacted keys in a range, in O(log n)."""
         high: int = self.dead.bisect_left(end) if end else len(self.dead)
         low: int = self.dead.bisect_left(start)
         return max(0, high - low)
 
-    # Reads at an older revision, which is not below the compaction revision.
+    # Reads at an older revision, not below the compact revision.
 
     def row_at(self, key: bytes, revision: int) -> bytes | None:
-        """Row key of what `key` held at `revision`; None: nothing."""
+        """Return the row key of `key` at `revision`, or None if it did not exist."""
         record = self.record(key)
         return None if record is None else self._row_before(key, record, first_row(revision + 1))
 
     def held(self, rows: Iterable[Row], revision: int) -> list[Row]:
-        """Those of some stored rows, none above `revision`, that their keys held at it.
+        """Filter rows, none above `revision`, to those visible at it.
 
         Cost: 0.6 µs a row.
         """
@@ -287,9 +285,9 @@ class KeyIndex:
     def rows_at(
         self, start: bytes, end: bytes | None, revision: int, limit: int = 0
     ) -> list[bytes]:
-        """Row keys of the keys that were alive in a range at `revision`, in the order of the keys.
+        """Return the row keys of a range at `revision`, in key order.
 
-        Cost: O(keys between `start` and the last one found), dead ones included.
+        Cost: O(keys from `start` to the last result), deleted ones included.
         """
         if end is None:
             row = self.row_at(start, revision)
@@ -307,26 +305,26 @@ class KeyIndex:
     def rows_from(
         self, start: bytes, end: bytes, revision: int, count: int
     ) -> tuple[list[bytes], bytes | None, int]:
-        """One step of a walk through a range at `revision`: it looks at `count` keys.
+        """Scan the next `count` keys of a range at `revision`.
 
         Returns:
-            Row keys of those that were alive then, in the order of the keys; where the next step
-            starts, None: this was the last one; how many keys it visited.
+            The row keys of those that existed then, in key order; the next start key, or None at
+                the end; and the number of keys visited.
         """
         bound = first_row(revision + 1)
         keys, next_start = self.known_keys(start, end, count)
         found = self.records_of(keys)
         dead = next(self.dead.irange(start, next_start or end or None, (True, False)), None)
-        if dead is None and max(found, default=b"") < bound:  # all are as they were then
+        if dead is None and max(found, default=b"") < bound:  # none has changed since
             return [record[:PUT_ROW_BYTES] for record in found], next_start, len(keys)
         rows = [self._row_before(key, one, bound) for key, one in zip(keys, found, strict=True)]
         return [row for row in rows if row is not None], next_start, len(keys)
 
     def known_keys(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], bytes | None]:
-        """Some first keys of a range, alive or dead, in order; where to go on, None: at its end."""
+        """Return a range's first keys, live or dead, and the next start key (None at the end)."""
         live = list(islice(self.live.irange(start, end or None, (True, False)), count))
         dead = list(islice(self.dead.irange(start, end or None, (True, False)), count))
-        # Behind the last key of a full list there may be keys that only the other list shows.
+        # Beyond the last key of a full list, the merge could miss keys.
         lasts = [keys[-1] for keys in (live, dead) if len(keys) == count]
         keys = sorted(live + dead) if dead else live
         if not lasts:
@@ -336,7 +334,7 @@ class KeyIndex:
         return keys, last + b"\0"
 
     def count_at(self, start: bytes, end: bytes | None, revision: int) -> int:
-        """Number of keys that were alive in a range at `revision`. Cost: see `liveness`."""
+        """Count the keys of a range at `revision`. For the cost see `key_count_log`."""
         count, nets = self.count_terms(start, end, revision)
         return count - sum(net for net, _ in nets)
 
@@ -351,14 +349,14 @@ class KeyIndex:
         return self.count(start, end), self.liveness.nets_after(revision, start, end)
 
     def _row_before(self, key: bytes, record: bytes, bound: bytes) -> bytes | None:
-        """The newest row of a key below `bound`; None when it is a tombstone, or there is none."""
+        """Return a key's newest row below `bound`, or None if it is a tombstone or missing."""
         if record < bound:
             return record[:PUT_ROW_BYTES] if is_alive(record) else None
         row = self.last_before(key, record, bound)
         return None if row is None or is_tombstone(row) else row
 
     def last_before(self, key: bytes, record: bytes, bound: bytes) -> bytes | None:
-        """The last of a key's older rows below `bound`. `record` is the key's, and not below."""
+        """Return a key's last older row below `bound`. Its `record` must not be below `bound`."""
         if len(record) == PUT_ROW_BYTES:
             return None
         older = self._older(key, record)
@@ -372,15 +370,15 @@ class KeyIndex:
     # Compaction.
 
     def sweep(self, bound: bytes, buried: bytes) -> list[bytes]:
-        """Forget at once what a whole compaction removes, which looked at the rows below `bound`.
+        """Drop in one pass what a compaction of the rows below `bound` deletes.
 
-        Tombstones go that are below `buried`. Cost: 0.1 µs a key, 2 µs for one that loses rows.
+        Tombstones below `buried` are dropped. Cost: 0.1 µs a key, 2 µs if it loses rows.
 
         Returns:
-            The row keys.
+            The dropped row keys.
         """
         removed = self._sweep_loose(bound, buried)
-        # Each piece is the dictionary for a moment: that is twice as quick as changes in place.
+        # Unpacking each piece temporarily is twice as fast as changing it in place.
         loose, pieces, self.packed = self.records, self.packed.pieces[::-1], PackedRecords()
         while pieces:
             self.records = dict(pieces.pop().items())
@@ -403,10 +401,10 @@ class KeyIndex:
         return removed
 
     def drop(self, key: bytes, bound: bytes) -> list[bytes]:
-        """Forget the rows of a key below `bound`, but not its newest if that is a put.
+        """Drop a key's rows below `bound`, except its newest if that is a put.
 
         Returns:
-            Their row keys, oldest first, tombstone marks included.
+            Their row keys, oldest first, with tombstone marks.
         """
         record = self.record(key)
         if record is None or len(record) == PUT_ROW_BYTES:
@@ -430,7 +428,7 @@ class KeyIndex:
         return rows
 
     def _keep(self, key: bytes, head: bytes, older: bytes | bytearray, dropped: int) -> None:
-        """Forget some first older rows of a key, of which there are more."""
+        """Drop the first `dropped` of a key's older rows, and keep the rest."""
         if isinstance(older, bytearray):
             del older[: dropped * OLDER_BYTES]  # moves the start, copies nothing
             if len(older) > COPIED_BYTES_MAX:

@@ -1,16 +1,13 @@
-"""The log of which keys came to life and died, for counting keys at an older revision.
+"""A log of key creations and deletions, for counting a range at an older revision.
 
-The number of keys of a range alive at revision R is the number alive now, minus those born since
-R, plus those that died since. `net_after` gives that difference without looking at any key that
-did not change.
+The count at revision R is the current count, minus the keys created since R, plus those deleted
+since. `net_after` returns that difference without visiting unchanged keys.
 
-The log reaches back to the compaction revision; nobody may read before it. It is cut into chunks
-of `CHUNK_CHANGES`. The first time a chunk is asked about it sorts its births and its deaths (0.2
-ms), so that from then on a whole chunk costs four bisections.
+The log reaches back to the compact revision, in chunks of `CHUNK_CHANGES`. On its first query a
+chunk sorts its creations and deletions (0.2 ms); after that it costs four bisections.
 
-Cost: one append for a birth or a death (0.15 µs, about 17 bytes; twice that once sorted). A count
-at R takes O(c log c) of chunks behind R plus at most `CHUNK_CHANGES` steps: about 2 µs for each
-1,024 births and deaths since R.
+Cost: one append per change (0.15 µs, about 17 bytes; twice that once sorted). A count at R visits
+the chunks after R plus at most `CHUNK_CHANGES` entries: about 2 µs per 1,024 changes since R.
 """
 
 from __future__ import annotations
@@ -30,8 +27,8 @@ CHUNK_CHANGES = 1024
 class _Chunk:
     """Up to `CHUNK_CHANGES` changes, oldest first.
 
-    A full one that was read back keeps its keys as they stand in the file, in a tenth of the
-    memory: they would be objects that nobody else has, and few ask so far back.
+    A full chunk that was loaded from disk keeps its keys compressed, in a tenth of the memory. They
+    share no objects with the index, and few reads go that far back.
     """
 
     __slots__ = ("_born", "_died", "_packed", "births", "keys", "revisions")
@@ -48,7 +45,7 @@ class _Chunk:
         return len(self.births)
 
     def saved(self) -> IndexChanges:
-        """The chunk as it is now, for the saved index."""
+        """Serialize the chunk for the saved index."""
         revisions = self.revisions[:]
         if sys.byteorder == "big":
             revisions.byteswap()
@@ -71,13 +68,13 @@ class _Chunk:
         return (self.keys,) if self._born is None else (self.keys, self._born, self._died)
 
     def _names(self) -> list[bytes]:
-        """The keys, whatever form they have."""
+        """Return the keys, decompressing them if necessary."""
         if not self._packed:
             return self.keys
         return list(IndexNames.FromString(decompress(self._packed)).keys)
 
     def net(self, start: bytes, end: bytes) -> int:
-        """Births minus deaths in `[start, end)`; an end of b"" is none. Of a full chunk only."""
+        """Return a full chunk's creations minus deletions in `[start, end)`; b"" is unbounded."""
         born = self._born
         if born is None:
             keys = self._names()
@@ -121,10 +118,7 @@ def _count(keys: list[bytes], start: bytes, end: bytes) -> int:
 
 
 class LivenessLog:
-    """When keys came to life and died, for counting them at an older revision.
-
-    Revisions are added in ascending order.
-    """
+    """When keys were created and deleted. Revisions must be added in ascending order."""
 
     __slots__ = ("_chunks",)
 
@@ -132,7 +126,7 @@ class LivenessLog:
         self._chunks = [_Chunk()]
 
     def add(self, revision: int, key: bytes, birth: bool) -> None:
-        """Note that `key` came to life (`birth`) or died at `revision`."""
+        """Record that `key` was created (`birth`) or deleted at `revision`."""
         chunk = self._chunks[-1]
         if len(chunk.births) == CHUNK_CHANGES:
             chunk = _Chunk()
@@ -142,12 +136,12 @@ class LivenessLog:
         chunk.births.append(birth)
 
     def key_lists(self) -> Iterator[list[bytes]]:
-        """Every list of keys that is kept here."""
+        """Yield every list of keys in the log."""
         for chunk in self._chunks:
             yield from chunk.key_lists()
 
     def add_deaths(self, revision: int, keys: Sequence[bytes]) -> None:
-        """Note that `keys` died at `revision`."""
+        """Record that `keys` were deleted at `revision`."""
         done = 0
         while done < len(keys):
             chunk = self._chunks[-1]
@@ -161,7 +155,7 @@ class LivenessLog:
             done += len(some)
 
     def net_after(self, revision: int, start: bytes, end: bytes) -> int:
-        """Births minus deaths in `[start, end)` after `revision`; an end of b"" is none."""
+        """Return creations minus deletions in `[start, end)` after `revision`; b"" is unbounded."""
         return sum(net for net, _ in self.nets_after(revision, start, end))
 
     def nets_after(self, revision: int, start: bytes, end: bytes) -> Iterator[tuple[int, int]]:
@@ -187,12 +181,12 @@ class LivenessLog:
         return sum(map(len, self._chunks))
 
     def saved(self) -> Iterator[IndexChanges]:
-        """The log as it is when this is called, in pieces."""
+        """Serialize the log as of this call, chunk by chunk."""
         *full, last = self._chunks
         return chain((chunk.saved() for chunk in full), (last.saved(),))
 
     def read(self, saved: IndexChanges) -> None:
-        """Take in what `saved` gave; the log was empty at first."""
+        """Append a chunk from `saved`, to a log that started empty."""
         if not self._chunks[-1].births:
             self._chunks.pop()
         self._chunks.append(_Chunk.read(saved))

@@ -1,9 +1,8 @@
 """Stored values: encoded `mvccpb.KeyValue` messages.
 
-A stored value goes to clients as it is; it is never decoded and encoded again on the path of a put
-or a range. A put writes one by hand (0.6 µs for 512 bytes; 1.3 with a message object). What needs
-a part of one (its key, its lease, its value for a sort) lets the protobuf library read it, which
-costs 0.3 µs and is no more than cutting at the right places by hand in Python would.
+A stored value is sent to clients as it is, never decoded and re-encoded. A put encodes one by hand
+(0.6 µs for 512 bytes, against 1.3 with a message object). Reading a field uses protobuf, whose 0.3
+µs are no slower than slicing in Python.
 
 Source: etcd api/mvccpb/kv.proto; docs/facts/disk.md, "Buckets".
 """
@@ -19,12 +18,12 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import CONTINUED, LAST, varint
 
 _SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
-"""What stands before a key of so many bytes."""
+"""The tag and length before a key, by its size."""
 
 
 def mod_field(main: int) -> bytes:
-    """The mod_revision field; one for all changes of a transaction."""
-    if 0x4000 <= main < 0x1000_0000:  # as `varint` does it
+    """Encode the mod_revision field, which all changes of a transaction share."""
+    if 0x4000 <= main < 0x1000_0000:  # `varint`, inlined
         return b"\x18" + CONTINUED[main & 0x3FFF] + LAST[main >> 14]
     return b"\x18" + varint(main)
 
@@ -32,14 +31,13 @@ def mod_field(main: int) -> bytes:
 def encode_put(
     key: bytes, create: int, mod: bytes, version: int, value: bytes, lease: int
 ) -> bytes:
-    """The stored value of a put. `mod` is a `mod_field`; a lease of 0 is none.
+    """Encode a put's stored value. `mod` is a `mod_field`; lease 0 is none.
 
-    As in every encoding of etcd's, fields stand in the order of their numbers, and zeros and empty
-    strings are left out.
+    As in etcd, fields are in numeric order, and zeros and empty strings are omitted.
     """
     size = len(value)
     if not lease and value and 0 < len(key) < 256 and size < 0x4000:
-        # The usual put, with as few calls as can be.
+        # Fast path for the common put.
         head = _SHORT_HEADS[len(key)]
         count = LAST[version] if version < 0x4000 else varint(version)
         created = LAST[create] if create < 0x4000 else varint(create)
@@ -59,12 +57,12 @@ def encode_put(
 
 
 def encode_tombstone(key: bytes) -> bytes:
-    """The stored value of a deletion: the key alone."""
+    """Encode a delete's stored value: only the key."""
     return b"\x0a" + varint(len(key)) + key if key else b""
 
 
 def encode_tombstones(keys: list[bytes]) -> list[bytes]:
-    """As `encode_tombstone`, of each of `keys`, none of which is empty."""
+    """Encode a tombstone for each of `keys`, which must be non-empty."""
     heads, known = _SHORT_HEADS, len(_SHORT_HEADS)
     return [
         heads[size] + key if (size := len(key)) < known else encode_tombstone(key) for key in keys
@@ -72,10 +70,10 @@ def encode_tombstones(keys: list[bytes]) -> list[bytes]:
 
 
 def parse(stored: bytes) -> KeyValue:
-    """A stored value as a message.
+    """Parse a stored value.
 
     Raises:
-        CorruptionError: these bytes are no KeyValue.
+        CorruptionError: it is not a KeyValue.
     """
     try:
         return KeyValue.FromString(stored)
@@ -89,9 +87,9 @@ def parse(stored: bytes) -> KeyValue:
 
 
 def key_of(stored: bytes) -> bytes:
-    """The key of a stored value, without reading the rest of it where the key is short.
+    """Return a stored value's key, without parsing the rest if the key is short.
 
-    b"" for the empty value that `restore --bump-revision` writes.
+    Returns b"" for the empty value that `restore --bump-revision` writes.
     """
     if len(stored) > 1 and stored[0] == 0x0A and len(stored) >= 2 + stored[1] and stored[1] < 0x80:
         return stored[2 : 2 + stored[1]]
@@ -99,12 +97,12 @@ def key_of(stored: bytes) -> bytes:
 
 
 def value_of(stored: bytes) -> bytes:
-    """The user's value in a stored value."""
+    """Return the user's value in a stored value."""
     return parse(stored).value
 
 
 def without_value(stored: bytes) -> bytes:
-    """A stored value with the user's value left out (`keys_only`)."""
+    """Return a stored value without the user's value (`keys_only`)."""
     kv = parse(stored)
     kv.ClearField("value")
     return kv.SerializeToString()

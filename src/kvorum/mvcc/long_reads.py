@@ -1,16 +1,15 @@
-"""Reads of many keys in steps: the loop serves others between two of them.
+"""Large reads as generators, so that the event loop can serve others between steps.
 
     steps = long_range(store, request)
     while True:
         grown_bytes = next(steps)  # a step of about a millisecond
-        ...                        # StopIteration.value is the answer
+        ...                        # StopIteration.value is the response
 
-A read sees one revision, the newest when it begins or the one that was asked for, whatever is put
-and compacted meanwhile: no compaction removes a row that it may still want. When a leader's
-snapshot takes the place of the store (`Store.reloads`), the steps must not go on: begin anew.
+A read sees one revision, the requested one or the current one at its start, and pins it against
+compaction. If a leader's snapshot replaces the store (`Store.reloads`), restart the read.
 
-What is held at a time is the answer, and for keys that are filtered or sorted a row key and a sort
-key of each: their values are read again when it is known which are wanted.
+It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
+Their values are read again once the selection is known.
 """
 
 from __future__ import annotations
@@ -45,30 +44,29 @@ from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 
 class Pieces(NamedTuple):
-    """An answer without its header: its bytes one behind the other, and how many keys it has."""
+    """A response without its header, in parts, and the number of keys in it."""
 
     parts: list[bytes]
     keys: int
 
 
 Steps = Generator[int, None, Pieces]
-"""A read in steps. Each gives by how many bytes the memory that it holds has grown; the last one
-returns the answer."""
+"""A read in steps. Each yields the growth of its memory in bytes; the last returns the response."""
 
 STEP_KEYS: Final = 512
-"""Keys looked at in one step: 0.2 to 1 ms."""
+"""Keys scanned per step: 0.2 to 1 ms."""
 STEP_BYTES: Final = 1024 * 1024
-"""Values read in one step, and at most one more."""
+"""Bytes of values read per step, exceeded by at most one value."""
 RUN_KEYS: Final = 16 * STEP_KEYS
-"""Keys sorted in one go; sorted runs are merged in steps."""
+"""Keys sorted at once. Sorted runs are merged in steps."""
 SORTED_KEY_BYTES: Final = 150
-"""What a key takes while it waits to be sorted."""
+"""The memory of a key that waits to be sorted."""
 
 _T = TypeVar("_T")
 
 
 def long_range(store: Store, request: RangeRequest) -> Steps:
-    """The steps of a range.
+    """Return the steps of a range.
 
     Raises:
         FutureRevisionError, CompactedError
@@ -79,16 +77,16 @@ def long_range(store: Store, request: RangeRequest) -> Steps:
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
-    """How many keys a range looks at, by the index."""
+    """Return how many keys a range visits, according to the index."""
     count = store.index.count(request.key, range_bound(request.range_end))
     return selection(request, count).fetch_max or count
 
 
 def range_within(store: Store, request: RangeRequest, newest: int, room: int) -> bytes | None:
-    """The answer to a range, in one go: a transaction that writes cannot wait.
+    """Run a range without yielding, as a writing transaction must.
 
-    `newest` is the newest revision: the transaction's own once it has changed something. None: the
-    answer would have more than `room` bytes.
+    `newest` is the current revision, which is the transaction's own once it has written. Returns
+    None if the response would exceed `room` bytes.
     """
     store.counters.ranges += 1
     steps = begin_range(store, request, request.revision if request.revision > 0 else newest)
@@ -101,7 +99,7 @@ def range_within(store: Store, request: RangeRequest, newest: int, room: int) ->
 
 
 def txn_briefly(store: Store, request: TxnRequest) -> bytes | None:
-    """Return the answer to a read-only transaction, or None once it has taken too much work."""
+    """Return the response of a read-only transaction, or None if it takes too much work."""
     steps = long_txn(store, request)
     work_max = store.work + INLINE_WORK_MAX
     try:
@@ -114,15 +112,15 @@ def txn_briefly(store: Store, request: TxnRequest) -> bytes | None:
 
 
 def long_txn(store: Store, request: TxnRequest) -> Steps:
-    """The steps of a transaction that only reads."""
-    # Begun before it is known which is taken: a compaction may come meanwhile.
+    """Return the steps of a read-only transaction."""
+    # Start both branches now: a compaction may come before the compares are decided.
     success, failure = _begin_branch(store, request.success), _begin_branch(store, request.failure)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
-    return pinned(store, store.compact_revision, steps)  # some ranges may want the oldest revision
+    return pinned(store, store.compact_revision, steps)  # a range may name the oldest revision
 
 
 def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | WireError:
-    """The ranges of a branch; or why it cannot be read, which matters if it is taken."""
+    """Start a branch's ranges, or return the error to raise if the branch is taken."""
     ranges = []
     for operation in branch:
         wanted = operation.request_range
@@ -138,7 +136,7 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | Wi
 def pinned(
     store: Store, revision: int, steps: Generator[int, None, _T]
 ) -> Generator[int, None, _T]:
-    """`steps`, while no row is removed that is there at `revision` or later."""
+    """Run `steps` while protecting `revision` and later ones from compaction."""
     store.revisions_read.append(revision)
     try:
         return (yield from steps)
@@ -173,7 +171,7 @@ def _txn_steps(
 def _all_hold(
     store: Store, compares: Iterable[Compare], revision: int
 ) -> Generator[int, None, bool]:
-    """As `compares.all_hold`, at a revision, in steps."""
+    """Evaluate compares at a revision, in steps."""
     held = set()
     for compare in compares:
         store.work += OPERATION_WORK
@@ -267,10 +265,10 @@ def scan_rows(
 def scan_values(
     store: Store, lists: Iterable[Sequence[bytes]]
 ) -> Iterator[tuple[Sequence[bytes], list[bytes]]]:
-    """Yield lists of row keys with their stored values, cut where these are long."""
+    """Yield lists of row keys with their stored values, split at `STEP_BYTES`."""
     for rows in lists:
         if not rows:
-            yield rows, []  # to pass dead keys is a step too
+            yield rows, []  # skipping deleted keys is a step too
         left = rows
         while left:
             values = store.first_values(left, STEP_BYTES)
@@ -281,7 +279,7 @@ def scan_values(
 def _chosen(
     store: Store, lists: Iterable[Sequence[bytes]], request: RangeRequest, selected: Selection
 ) -> Generator[int, None, tuple[list[bytes], int]]:
-    """Row keys of what a filter and a limit leave, sorted; and how many keys the filter left."""
+    """Filter, sort and limit. Returns the row keys, and the number of matching keys."""
     limit, target = selected.limit, selected.target
     descending = selected.order == SORT_DESCEND
     chosen: list[bytes] = []
@@ -329,7 +327,7 @@ def _chosen(
 
 
 def _size(key: Any) -> int:
-    """About what a sort key takes while it is held."""
+    """Estimate the memory of a sort key."""
     return SORTED_KEY_BYTES + (len(key) if isinstance(key, bytes) else 0)
 
 

@@ -1,9 +1,8 @@
-"""Records of keys without an object for each: the way in which a large index keeps most of them.
+"""Packed index records: the compact form in which a large index keeps most keys.
 
-In a dictionary a record takes some 90 bytes more than its own, and a start needs a second to make a
-million of them. Here the records of some hundred neighbours stand in one array of bytes, as they do
-in the saved index. They are read and changed in place, for 1 to 2 µs each. Most bytes of a record
-are zeros, so it is squeezed here to about half its size.
+In a dict a record has about 90 bytes of overhead, and creating a million takes a second at startup.
+Here a few hundred neighboring records share one bytearray, as in the saved index, and are read and
+changed in place in 1 to 2 µs. Runs of zeros are compressed, which halves their size.
 
 Invariants
     I1  no piece is empty; keys ascend within a piece, and from piece to piece
@@ -28,11 +27,11 @@ assert PIECE_KEYS_MAX * _RECORD_BYTES_MAX < 65521, "see `Piece.offset`"
 
 _ZEROS: Final = bytes(4)
 _FOR_ZEROS: Final = b"\xff"
-"""No record begins with it: a revision is not negative."""
+"""No record starts with this byte, since revisions are not negative."""
 
 
 def _squeezed(record: bytes) -> bytes:
-    """A record with one byte for four zeros, which it then begins with; or the record as it is."""
+    """Replace each four zeros with one marker byte, unless that would be ambiguous."""
     if 0xFF in record or not record.startswith(_ZEROS):
         return record
     return record.replace(_ZEROS, _FOR_ZEROS)
@@ -43,7 +42,7 @@ def _expanded(kept: bytes) -> bytes:
 
 
 class Piece:
-    """Keys in their order, their squeezed records one behind the other, and the size of each."""
+    """Sorted keys, their concatenated compressed records, and the size of each record."""
 
     __slots__ = ("keys", "records", "sizes")
 
@@ -58,12 +57,12 @@ class Piece:
         return cls(keys, bytearray(map(len, kept)), bytearray().join(kept))
 
     def offset(self, at: int) -> int:
-        """Where record number `at` begins."""
+        """Return the offset of record number `at`."""
         # The low half of Adler-32 is the sum of the bytes, below 65,521. `sum` is much slower.
         return adler32(self.sizes[:at], 0) & 0xFFFF
 
     def unpacked(self, low: int = 0, high: int = PIECE_KEYS_MAX) -> list[bytes]:
-        """The records of `keys[low:high]`."""
+        """Return the records of `keys[low:high]`."""
         reader = BytesIO(self.records[self.offset(low) : self.offset(high)])
         return [_expanded(kept) for kept in map(reader.read, self.sizes[low:high])]
 
@@ -87,30 +86,30 @@ class PackedRecords:
     def __init__(self) -> None:
         self._firsts: list[bytes] = []
         self.pieces: list[Piece] = []
-        # What `get` found last: the same key is mostly asked for again, and then changed.
+        # The last result of `get`: the same key is usually read again and then changed.
         self._found_key: bytes | None = None
         self._found = b""
         self._found_at = (0, 0, 0)
-        """The place of its piece, its number there, and its offset."""
+        """Its piece, its position in the piece, and its offset."""
 
     def append(self, piece: Piece) -> None:
-        """Add a piece. Its keys are behind those that are there."""
+        """Append a piece whose keys follow all existing ones."""
         assert 0 < len(piece.keys) <= PIECE_KEYS_MAX
         self._firsts.append(piece.keys[0])
         self.pieces.append(piece)
 
     def pop(self, place: int = -1) -> Piece:
-        """Take a piece out, the last one if no other is named."""
+        """Remove and return a piece, by default the last."""
         self._found_key = None
         del self._firsts[place]
         return self.pieces.pop(place)
 
     def place_of(self, key: bytes) -> int:
-        """The place of the piece that has `key`, or would get it. There is a piece."""
+        """Return the position of the piece for `key`. The map must not be empty."""
         return bisect_right(self._firsts, key, 1) - 1
 
     def get(self, key: bytes) -> bytes | None:
-        """The record of a key; None: it is not here. There is a piece."""
+        """Return a key's record, or None. The map must not be empty."""
         if key == self._found_key:
             return self._found
         place = self.place_of(key)
@@ -125,7 +124,7 @@ class PackedRecords:
         return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
-        """The records of keys in their order, all of which are here. Cost: 0.6 µs a neighbour."""
+        """Return the records of existing, sorted keys. Cost: 0.6 µs per record spanned."""
         found: list[bytes] = []
         while (done := len(found)) < len(keys):
             piece = self.pieces[self.place_of(keys[done])]
@@ -159,7 +158,7 @@ class PackedRecords:
             self._firsts.insert(place + 1, upper.keys[0])
 
     def remove(self, key: bytes) -> None:
-        """Forget a key that is here."""
+        """Remove an existing key."""
         place, at, offset = self._where_to_change(key)
         piece = self.pieces[place]
         assert piece.keys[at] == key
@@ -170,7 +169,7 @@ class PackedRecords:
             self.pop(place)
 
     def _where_to_change(self, key: bytes) -> tuple[int, int, int]:
-        """Where a key is, or would be, in the form of `_found_at`."""
+        """Return a key's position or insertion point, in the form of `_found_at`."""
         found_key, self._found_key = self._found_key, None
         if key == found_key:
             return self._found_at

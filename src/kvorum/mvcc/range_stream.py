@@ -1,13 +1,12 @@
-"""A range in pieces (RangeStream of etcd 3.7): each of bounded size, all of one revision.
+"""RangeStream (etcd 3.7): a range in chunks of bounded size, all at one revision.
 
     for piece in RangePieces(store, request, bytes_target):
-        ...  # between two pieces the store may change, and be compacted
+        ...  # between two chunks the store may change, and be compacted
 
-Put one behind the other, the pieces are the RangeResponse that a range at that revision gives; the
-last one alone has the header, `more` and the count. What is held at a time is one piece, however
-many keys there are: it ends at `bytes_target`, or after `KEYS_MAX` keys, which keeps the pauses
-short in which the member serves nobody else. While deleted keys are passed over, an empty piece
-that is not the last one marks such a pause; it is not sent.
+The concatenated chunks are the RangeResponse at that revision; only the last has the header, `more`
+and the count. One chunk is in memory at a time. It ends at `bytes_target` or after `KEYS_MAX` keys,
+which keeps event loop pauses short. While deleted keys are skipped, an empty chunk that is not the
+last marks a yield point and is not sent.
 
 Source: etcd 3.7 (documentation of RangeStream, and what its server sends).
 """
@@ -36,19 +35,19 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.wire import delimited
 
 KEYS_FIRST: Final = 10
-"""Of the first piece: what is small is there at once."""
+"""Keys in the first chunk, which is small for low latency."""
 KEYS_MAX: Final = 2048
-"""Of any piece."""
+"""The most keys in a chunk."""
 
 _KVS: Final = b"\x12"
 
 
 def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
-    """Refuse what cannot be read in pieces; the texts are etcd's.
+    """Reject a range that cannot be streamed, with etcd's texts.
 
     Raises:
         EmptyKeyError, InvalidSortOptionError
-        StatusError: Unimplemented: the keys would have to be sorted or filtered.
+        StatusError: Unimplemented, for sorting and filters.
     """
     check_range(request, rules)
     by_key = request.sort_target == SORT_BY_KEY and request.sort_order == SORT_ASCEND
@@ -59,18 +58,18 @@ def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
 
 
 class RangePieces:
-    """The pieces of one range, as encoded RangeResponses; the last is to get a header.
+    """Iterates over one range as encoded RangeResponses. The caller adds the last one's header.
 
     Attributes:
-        newest: the newest revision when the reading began: that of the header.
-        is_last: whether the piece that came last is the last one.
+        newest: the current revision at the start, for the header.
+        is_last: whether the chunk just returned is the last.
     """
 
     def __init__(self, store: Store, request: RangeRequest, bytes_target: int) -> None:
-        """Begin at the revision asked for, else the newest.
+        """Start at the requested revision, or else the current one.
 
         Raises:
-            FutureRevisionError, CompactedError: there is no such revision (any more).
+            FutureRevisionError, CompactedError
         """
         self._store = store
         self._bytes_target = bytes_target
@@ -91,7 +90,7 @@ class RangePieces:
         return self
 
     def __next__(self) -> bytes:
-        """The next piece, without a header.
+        """Return the next chunk, without a header.
 
         Raises:
             CompactedError: the revision has been compacted meanwhile.
@@ -107,7 +106,7 @@ class RangePieces:
         return b""
 
     def _read(self) -> Iterator[bytes | None]:
-        """Yield each piece, and None after each step in between."""
+        """Yield each chunk, and None after each step in between."""
         counting = begin_count(self._store, self._next, self._end, self._revision)
         try:
             while True:
@@ -138,7 +137,7 @@ class RangePieces:
         return self._store.first_values(rows, self._bytes_target)
 
     def _adapt(self, size: int) -> None:
-        """Ask for more keys next time while there is room, for less when there is not."""
+        """Adapt the number of keys per chunk to the byte target."""
         if size >= self._bytes_target:
             self._keys_max = max(self._keys_max // 2, 1)
         elif 2 * size < self._bytes_target:

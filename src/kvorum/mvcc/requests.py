@@ -1,15 +1,13 @@
-"""etcd's requests on a store: each function applies one and returns its encoded response.
+"""Range, Put, DeleteRange and Compact on a store. Each function returns an encoded response.
 
-The response comes without its header (field 1), which the caller puts in front of it:
-`ResponseHeader` with the store's revision as it is after the call. Stored values go into a
-response as they are.
+The response lacks its header (field 1), which the caller prepends with the store's revision after
+the call. Stored values are copied into it as they are.
 
-What needs no look at the data has been refused before (`checks`), but nothing here relies on it:
-whatever can stand in the log has an answer.
+Requests were validated before the proposal (`checks`), but nothing here relies on that: every
+possible Raft entry has a result.
 
 Source: docs/facts/client.md, "Reading keys" and "Changing keys"; order of checks, quirks and
-sub-headers as stock 3.5.1 and 3.4.23 answer (`tests/interop/test_stock_hash.py` compares the
-bytes).
+sub-headers as in stock 3.5.1 and 3.4.23 (`tests/interop/test_stock_hash.py` compares the bytes).
 """
 
 from __future__ import annotations
@@ -45,19 +43,21 @@ _SUCCEEDED: Final = b"\x10\x01"
 _RESPONSES: Final = b"\x1a"
 
 KEYS_AT_ONCE_MAX: Final = 1000
-"""Keys that a range may look at in one go: 2 to 3 ms. `long_reads` reads more, in steps."""
+"""The most keys that a range reads inline: 2 to 3 ms. `long_reads` handles more."""
 BYTES_AT_ONCE_MAX: Final = 8 * 1024 * 1024
-"""As `KEYS_AT_ONCE_MAX`, of values."""
+"""The most bytes of values that a range reads inline."""
 
 WRITE_ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Of the answer to a write, which is put together in one go: 0.1 to 0.3 s, and three times its size
-in memory."""
+"""The largest response to a write.
+
+It is built at once, in 0.1 to 0.3 s and with three times its size in memory.
+"""
 
 
 class _FieldPrefixes(dict[int, bytes]):
-    """Tag and length in front of a message of some size, made when first needed.
+    """A cache of a field's tag and length, by message size.
 
-    A look-up takes 30 ns, `tag + varint(size)` 150; a list of 10,000 keys asks for 10,000.
+    A lookup takes 30 ns and `tag + varint(size)` 150, once per key of a response.
     """
 
     def __init__(self, tag: bytes, kept_max: int = 0x4000) -> None:
@@ -76,7 +76,7 @@ _PREV_KVS: Final = _FieldPrefixes(b"\x1a")  # DeleteRangeResponse.prev_kvs
 
 
 def range_bound(range_end: bytes) -> bytes | None:
-    """A request's `range_end` as `end` of the index: None: one key; b"": no end."""
+    """Convert a `range_end` to the index's `end`: None for one key, b"" for unbounded."""
     if not range_end:
         return None
     return b"" if range_end == b"\0" else range_end
@@ -86,12 +86,12 @@ def range_bound(range_end: bytes) -> bytes | None:
 
 
 def apply_range(store: Store, request: RangeRequest, head: bytes = b"") -> bytes:
-    """Read keys; at the newest revision, or an older one that is not compacted.
+    """Read a range at the current revision, or at an uncompacted older one.
 
     Args:
-        store: where.
-        request: what.
-        head: what the answer starts with (its header): a long one is put together only once.
+        store: the MVCC store.
+        request: the range.
+        head: the response header, passed in so that a large response is joined only once.
 
     Raises:
         FutureRevisionError, CompactedError
@@ -100,12 +100,12 @@ def apply_range(store: Store, request: RangeRequest, head: bytes = b"") -> bytes
 
 
 def range_briefly(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
-    """As `apply_range`, but None where that would hold up everybody else for long."""
+    """Read a range inline, or return None if it would block the event loop."""
     return _range(store, request, store.revision, head, briefly=True)
 
 
 def range_at(store: Store, request: RangeRequest, newest: int, head: bytes = b"") -> bytes:
-    """As `apply_range`, where `newest` is the newest revision: a write transaction sees its own."""
+    """Read a range with `newest` as the current revision, so that a txn sees its own writes."""
     answer = _range(store, request, newest, head, briefly=False)
     assert answer is not None
     return answer
@@ -140,31 +140,31 @@ def is_filtered(request: RangeRequest) -> bool:
 
 
 class Selection(NamedTuple):
-    """Which keys of a range go into the answer, and in which order."""
+    """Which keys of a range go into the response, and in which order."""
 
     limit: int
-    """Of the answer; 0: none."""
+    """The most keys in the response; 0 is unlimited."""
     fetch_max: int
-    """Keys to look at, in their order; 0: all."""
+    """The keys to scan, in key order; 0 is all."""
     filtered: bool
     target: int
     order: int
 
     @property
     def reorders(self) -> bool:
-        """Whether the answer's order is not that of the keys."""
+        """Whether the response is not in ascending key order."""
         return self.order == SORT_DESCEND or (
             self.order == SORT_ASCEND and self.target != SORT_BY_KEY
         )
 
 
 def selection(request: RangeRequest, count: int) -> Selection:
-    """What a request selects from a range of `count` keys."""
-    # One that nothing reaches is none. It may be as high as 2^63 - 1, and one more is no int64.
+    """Return what a request selects from a range of `count` keys."""
+    # Ignore a limit that is never reached: it may be 2^63 - 1, which overflows when incremented.
     limit = request.limit if 0 < request.limit < count else 0
     filtered, order, target = is_filtered(request), int(request.sort_order), request.sort_target
     if target != SORT_BY_KEY and order == SORT_NONE:
-        # Stock sorts what the limit left (one key more than asked for), for such a request alone.
+        # Only for such a request, stock sorts after fetching limit + 1 keys.
         fetch_max, order = limit + 1 if limit and not filtered else 0, SORT_ASCEND
     elif filtered or (order != SORT_NONE and (target, order) != (SORT_BY_KEY, SORT_ASCEND)):
         fetch_max = 0
@@ -176,7 +176,7 @@ def selection(request: RangeRequest, count: int) -> Selection:
 def _range_many(
     store: Store, request: RangeRequest, revision: int, head: bytes, briefly: bool
 ) -> bytes | None:
-    """The answer to a range. `revision` is 0 for the newest. See `range_briefly`."""
+    """Read a range on the general path. `revision` is 0 for the current one."""
     start, end = request.key, range_bound(request.range_end)
     index = store.index
     if revision:
@@ -222,7 +222,7 @@ def _range_many(
 def _rows_briefly(
     store: Store, start: bytes, end: bytes, revision: int, fetch_max: int
 ) -> list[bytes] | None:
-    """As `KeyIndex.rows_at`; None: too many keys have died between those that were alive."""
+    """Return a range's rows at a revision, or None if too many deleted keys are in the way."""
     found: list[bytes] = []
     for looks in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
         rows, next_start = store.rows_from(start, end, revision, looks)
@@ -234,7 +234,7 @@ def _rows_briefly(
 
 
 def encoded_kvs(values: list[bytes], *, keys_only: bool) -> Iterable[bytes]:
-    """Stored values as the field `kvs` of a response, in pieces."""
+    """Encode stored values as the field `kvs` of a response, in parts."""
     if keys_only:
         values = [without_value(stored) for stored in values]
     pieces = [b""] * (2 * len(values))
@@ -244,12 +244,12 @@ def encoded_kvs(values: list[bytes], *, keys_only: bool) -> Iterable[bytes]:
 
 
 def range_tail(count: int, *, more: bool) -> bytes:
-    """The fields `more` and `count` of a response."""
+    """Encode the fields `more` and `count` of a response."""
     return (_MORE if more else b"") + (b"\x20" + varint(count) if count else b"")
 
 
 def matches(kv: KeyValue, request: RangeRequest) -> bool:
-    """Whether a key is between the bounds of the request; a bound of 0 is none."""
+    """Return whether a key passes the request's revision filters; 0 is no bound."""
     mod, create = kv.mod_revision, kv.create_revision
     return (
         (not request.max_mod_revision or mod <= request.max_mod_revision)
@@ -260,15 +260,15 @@ def matches(kv: KeyValue, request: RangeRequest) -> bool:
 
 
 def _sort(values: list[bytes], target: int, descending: bool) -> None:
-    """Sort stored values. Of equal ones stock's order is not defined; here it is that of keys."""
+    """Sort stored values. Ties, whose order stock leaves undefined, stay in key order."""
     if target == SORT_BY_KEY:
-        values.reverse()  # they came in order
+        values.reverse()  # they are in ascending key order
         return
     values.sort(key=lambda stored: sort_key(parse(stored), target), reverse=descending)
 
 
 def sort_key(kv: KeyValue, target: int) -> Any:
-    """What a key is sorted by: a number, or its value."""
+    """Return a key's sort field: a number, or its value."""
     if target == SORT_BY_VERSION:
         return kv.version
     if target == SORT_BY_CREATE:
@@ -277,11 +277,11 @@ def sort_key(kv: KeyValue, target: int) -> Any:
         return kv.mod_revision
     if target == SORT_BY_VALUE:
         return kv.value
-    return 0  # a target outside of the enum sorts by nothing
+    return 0  # an unknown target does not reorder
 
 
 def get_alone(store: Store, key: bytes, head: bytes) -> bytes:
-    """As `apply_range`, of a request that names one key and nothing else. Hot."""
+    """Read one key at the current revision (fast path)."""
     store.counters.ranges += 1
     record = store.index.record(key)
     if record is None or not is_alive(record):
@@ -295,11 +295,11 @@ def get_alone(store: Store, key: bytes, head: bytes) -> bytes:
 
 
 def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> bytes:
-    """Put one key. Unless the answer is `awaited`, nothing is read for it.
+    """Put one key. The response is only built if it is `awaited`.
 
     Raises:
         LeaseNotFoundError: the lease does not exist.
-        KeyNotFoundError: ignore_value or ignore_lease of a key that is not there.
+        KeyNotFoundError: ignore_value or ignore_lease for a missing key.
     """
     lease = request.lease
     if lease and not store.lessor.exists(lease):
@@ -313,7 +313,7 @@ def apply_put(store: Store, request: PutRequest, *, awaited: bool = True) -> byt
 
 
 def put_in(store: Store, txn: WriteTxn, request: PutRequest, awaited: bool) -> bytes:
-    """Put a key in an open transaction; everything has been checked."""
+    """Apply a validated put in an open transaction."""
     key, value, lease = request.key, request.value, request.lease
     body = b""
     ignore_value, wants_previous = request.ignore_value, awaited and request.prev_kv
@@ -334,10 +334,10 @@ def put_in(store: Store, txn: WriteTxn, request: PutRequest, awaited: bool) -> b
 
 
 def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bool = True) -> bytes:
-    """Delete the keys of a range. Unless the answer is `awaited`, nothing is read for it.
+    """Delete a range. The response is only built if it is `awaited`.
 
     Raises:
-        AnswerTooLargeError: they have been deleted.
+        AnswerTooLargeError: the response is too large. The keys were deleted.
     """
     txn = store.begin()
     body = delete_range_in(store, txn, request, WRITE_ANSWER_BYTES_MAX if awaited else None)
@@ -350,9 +350,10 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
 def delete_range_in(
     store: Store, txn: WriteTxn, request: DeleteRangeRequest, room: int | None
 ) -> bytes | None:
-    """Delete the keys of a range in an open transaction.
+    """Delete a range in an open transaction.
 
-    The answer may have `room` bytes; None: nobody wants it. None in its place: it would have more.
+    `room` limits the response in bytes; None means that it is not needed. Returns None if the
+    response would exceed it.
     """
     start, end = request.key, range_bound(request.range_end)
     previous: list[bytes] | None = []
@@ -370,8 +371,8 @@ def delete_range_in(
 
 
 def _values_within(store: Store, rows: list[bytes], room: int) -> list[bytes] | None:
-    """The values in some rows; None: they have more than `room` bytes."""
-    if len(rows) <= SINGLE_KEYS_MAX:  # few enough to be read before their size is known
+    """Return the values of `rows`, or None if they exceed `room` bytes."""
+    if len(rows) <= SINGLE_KEYS_MAX:  # few enough to read before their size is known
         few = store.values(rows)
         size = sum(map(len, few))
         store.work += value_work(len(few), size)
@@ -390,10 +391,9 @@ def _values_within(store: Store, rows: list[bytes], room: int) -> list[bytes] | 
 
 
 def apply_compaction(store: Store, request: CompactionRequest) -> Compaction:
-    """Give up the history before a revision. The body of the response is empty.
+    """Compact the history before a revision. The response body is empty.
 
-    Whether the answer waits for the rows to be removed (`physical`) is the caller's to see to, by
-    `Compaction.done` and `on_done`.
+    For a `physical` compaction the caller waits, through `Compaction.done` and `on_done`.
 
     Raises:
         CompactedError, FutureRevisionError
@@ -405,12 +405,12 @@ def apply_compaction(store: Store, request: CompactionRequest) -> Compaction:
 
 
 def check_range_in(store: Store, request: RangeRequest) -> None:
-    """Refuse a range within a transaction that cannot be read.
+    """Reject a transaction's range whose revision is unreadable.
 
     Raises:
         FutureRevisionError, CompactedError
     """
-    # Other than for a range by itself, a revision below 0 is looked at like any other.
+    # Unlike in a standalone range, a negative revision is checked too.
     if request.revision > store.revision:
         raise FutureRevisionError
     if request.revision and request.revision < store.compact_revision:
@@ -418,17 +418,17 @@ def check_range_in(store: Store, request: RangeRequest) -> None:
 
 
 def txn_head(succeeded: bool) -> bytes:
-    """What a transaction's response starts with, behind its header."""
+    """Return the start of a transaction's response, after its header."""
     return _SUCCEEDED if succeeded else b""
 
 
 def response_head(tag: bytes, size: int) -> bytes:
-    """What stands in front of the response of one operation, which has `size` bytes."""
+    """Return the tags and lengths before an operation's response of `size` bytes."""
     length = varint(size)
     return _RESPONSES + varint(len(tag) + len(length) + size) + tag + length
 
 
 def revision_header(revision: int) -> bytes:
-    """The header of a response inside a transaction's: a revision and nothing else."""
+    """Encode the header of an operation's response, which has only a revision."""
     field = b"\x18" + varint(revision)
     return b"\x0a" + varint(len(field)) + field

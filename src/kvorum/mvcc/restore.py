@@ -1,7 +1,7 @@
-"""Building the key index from the rows of the backend: at start, and for a leader's snapshot.
+"""Builds the key index from the backend's rows, at startup and for a leader's snapshot.
 
-A start takes the saved index, if there is one that fits, and reads the rows behind it
-(`open_index`). A leader's snapshot is read while the member serves, in steps (`read_index`).
+Startup loads the saved index, if it is valid, and replays the later rows (`open_index`). A leader's
+snapshot is indexed in steps while the member serves (`read_index`).
 
 Source: docs/facts/disk.md, "Revisions".
 """
@@ -38,33 +38,33 @@ from kvorum.storage.files import DatabaseFile, Row
 PROGRESS_S = 5.0
 STEP_ROWS = 500
 STEP_KEYS = 4096
-"""What is done at once where others wait: 2 ms."""
+"""Step sizes that take about 2 ms."""
 
 
 @dataclass(slots=True)
 class StoredIndex:
-    """What a store keeps in memory of the rows of a database."""
+    """A store's in-memory state, as recovered from a database."""
 
     index: KeyIndex
     leases: dict[bytes, int]
     revision: int
-    """The largest main revision; 0: there are no rows."""
+    """The highest main revision; 0 without rows."""
     finished: int
-    """The revision that was compacted last, or `NEVER_COMPACTED`."""
+    """The revision of the last finished compaction, or `NEVER_COMPACTED`."""
     scheduled: int
-    """The revision that is to be compacted; not above `finished`: that is done."""
+    """The revision of the last scheduled compaction. It is pending if above `finished`."""
     swept: int = 0
-    """Up to here compactions have left nothing that should have gone."""
+    """The revision up to which no compacted row remains."""
     removed: Sequence[bytes] = ()
-    """Rows that the compaction at `scheduled` has still to remove, and the index has forgotten."""
+    """Rows that the pending compaction must still delete, already dropped from the index."""
     saved: int = 0
-    """Up to here there is a saved index."""
+    """The revision of the saved index."""
     made_up_rows: int = 0
-    """Rows that came, or went, after the index was saved."""
+    """Rows added or deleted since the index was saved."""
 
 
 def compact_revisions(get: Callable[[bytes], bytes | None]) -> tuple[int, int]:
-    """The revisions of the last compaction that was finished, and scheduled."""
+    """Return the finished and the scheduled compact revision."""
     finished, scheduled = (get(name) for name in (FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV))
     return (
         NEVER_COMPACTED if finished is None else main_of(finished),
@@ -73,10 +73,10 @@ def compact_revisions(get: Callable[[bytes], bytes | None]) -> tuple[int, int]:
 
 
 def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> StoredIndex:
-    """What a member starts from: the saved index at `path` and what came later, or all rows.
+    """Load the saved index at `path` and replay later rows, or else index all rows.
 
     Raises:
-        CorruptionError: the bucket holds what cannot be.
+        CorruptionError: the bucket has an invalid row.
     """
     try:
         return _read_behind(backend, rules, path)
@@ -89,14 +89,14 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
 
 
 def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
-    """The saved index, brought up to what the database is now."""
+    """Load the saved index and bring it up to date with the backend."""
     marks = {mark for mark, _ in backend.range(MARKS, b"", None)}
     saved = read_saved(path, marks, keeps_tombstone=rules.keep_tombstone_at_compact)
     index, head = saved.index, saved.head
     finished, scheduled = compact_revisions(lambda name: backend.get(META, name))
     compacted = max(finished, scheduled)
     if compacted > head.revision:
-        # A key may have died behind the saved index, and nothing be left that tells so.
+        # A key deleted after the save may have left no trace.
         raise UnfitIndexError("the saved one is older than the last compaction")
     rows, revision = saved.rows, head.revision
     for later in backend.scan(KEY, first_row(revision + 1)):
@@ -127,7 +127,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
 
 
 def _repeat(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> None:
-    """Change an index as the writes did that made some rows."""
+    """Replay rows onto an index."""
     for row, stored in rows:
         check_row(row)
         kv = parse(stored)
@@ -145,10 +145,10 @@ def _repeat(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> N
 
 
 def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
-    """Read every row, and tell of it in the log where that takes long.
+    """Index every row, and log progress if that is slow.
 
     Raises:
-        CorruptionError: the bucket holds what cannot be.
+        CorruptionError: the bucket has an invalid row.
     """
     finished, scheduled = compact_revisions(lambda name: backend.get(META, name))
     index, leases = KeyIndex(), dict[bytes, int]()
@@ -169,13 +169,13 @@ def _told(pieces: Iterable[Sequence[Row]], total: int, log: Logger) -> Iterator[
 
 
 def read_index(database: DatabaseFile) -> Generator[None, None, StoredIndex]:
-    """Read a database that is not used yet, in steps of some 2 ms, for others to go on in between.
+    """Index a database that is not in use yet, in steps of about 2 ms.
 
-    Not on a thread: whoever is put aside by a busy machine while it has the interpreter holds up
-    all others. The longest step with 1.5 million keys takes 0.08 s: a dictionary grows then.
+    A thread would be worse: if it is descheduled while holding the GIL, it blocks everything. The
+    longest step with 1.5 million keys takes 0.08 s, when a dict resizes.
 
     Raises:
-        CorruptionError: the bucket holds what cannot be.
+        CorruptionError: the bucket has an invalid row.
     """
     finished, scheduled = compact_revisions(lambda name: database.get(META.name, name))
     index = KeyIndex()
@@ -186,8 +186,8 @@ def read_index(database: DatabaseFile) -> Generator[None, None, StoredIndex]:
 
 
 def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:
-    """Sort `keys` in steps. A list of all of them that is made at once takes 0.1 µs a key."""
-    # Parts of about STEP_KEYS, bounded by every n-th of a sample that has 16 keys of each.
+    """Sort `keys` in steps. Building the whole list at once would block for 0.1 µs a key."""
+    # Sample sort: buckets of about STEP_KEYS, bounded by a sample with 16 keys per bucket.
     sample = sorted(islice(keys, 0, None, STEP_KEYS // 16))
     yield
     bounds = sample[16::16]
@@ -206,9 +206,9 @@ def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:
 
 
 def take_apart(index: KeyIndex) -> None:
-    """Let go of an index that nobody uses any more, piece by piece, on any thread.
+    """Free an unused index incrementally, on any thread.
 
-    Freeing it in one go would hold up all others: 0.2 s for a million keys.
+    Freeing it at once would hold the GIL for 0.2 s per million keys.
     """
     index.live, index.dead = SortedList(), SortedList()
     index.histories.clear()
@@ -221,9 +221,9 @@ def take_apart(index: KeyIndex) -> None:
 
 
 class Restorer:
-    """Adds all rows there are to an index, and to the leases of keys.
+    """Adds all rows to an index, and records each key's lease.
 
-    Cost: 3 µs a row (CPython 3.11), a quarter of it for reading the rows.
+    Cost: 3 µs a row (CPython 3.11), a quarter of it for reading.
     """
 
     __slots__ = ("_compact_revision", "_index", "_leases", "_main")
@@ -235,17 +235,17 @@ class Restorer:
         self._main = 0
 
     def run(self, pieces: Iterable[Sequence[Row]]) -> int:
-        """Take every row. Returns the largest main revision; 0: there are none.
+        """Add every row. Returns the highest main revision, or 0.
 
         Raises:
-            CorruptionError: a row is not what a store writes.
+            CorruptionError: a row is invalid.
         """
         index = self._index
         for rows in pieces:
             self._add(rows)
         # Sorting all keys at the end costs a fifth of adding them one by one.
         records = index.records
-        # `is_alive`, without a call for each key.
+        # `is_alive`, inlined.
         live = [key for key, record in records.items() if record[MARK_AT:CREATE_AT] != b"t"]
         index.live = SortedList(live)
         if len(live) < len(records):
@@ -253,7 +253,7 @@ class Restorer:
         return self._main
 
     def steps(self, pieces: Iterable[Sequence[Row]]) -> Generator[None, None, int]:
-        """As `run`, cut into steps."""
+        """Add every row, in steps. Returns the highest main revision, or 0."""
         index = self._index
         for rows in pieces:
             for at in range(0, len(rows), STEP_ROWS):
@@ -271,8 +271,7 @@ class Restorer:
         return self._main
 
     def _add(self, rows: Sequence[Row]) -> None:
-        # One flat loop with what it needs in local names: a start reads every row there is, and
-        # each call in here that is not needed costs 25 ms for 400,000 rows.
+        # One flat loop with local names: each extra call costs 25 ms per 400,000 rows.
         index, leases, main = self._index, self._leases, self._main
         records, follow = index.records, index.follow
         main_bytes = main.to_bytes(8, "big")
@@ -288,8 +287,8 @@ class Restorer:
             key, lease = kv.key, kv.lease
             record = records.get(key)
             if record is None:
-                # The first revision since the last compaction: what came before is in its numbers.
-                # The row without a value has none.
+                # The key's first revision since the last compaction, whose numbers summarize the
+                # earlier ones. The empty row has none.
                 create = kv.create_revision or main
                 records[key] = first_known(row, create, kv.version or 1)
                 if create == main:
@@ -305,14 +304,14 @@ class Restorer:
         self._main = main
 
     def _note_birth(self, main: int, key: bytes) -> None:
-        if main > self._compact_revision:  # nobody can count before
+        if main > self._compact_revision:  # older counts cannot be requested
             self._index.liveness.add(main, key, True)
 
     def _add_tombstone(self, row: bytes, main: int, key: bytes) -> None:
         index = self._index
         record = index.records.get(key)
         if record is None:
-            # All that a compaction left of a key; the next one removes it.
+            # A compaction kept only this tombstone; the next one deletes it.
             index.records[key] = row + TOMBSTONE_NUMBERS
         else:
             if is_alive(record):

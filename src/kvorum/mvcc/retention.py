@@ -1,12 +1,12 @@
-"""`--auto-compaction-mode` and `--auto-compaction-retention`: how much history is kept.
+"""Parses `--auto-compaction-mode` and `--auto-compaction-retention`.
 
-The retention is a string. A whole number counts hours, or revisions in revision mode; anything else
-is a duration. In revision mode etcd takes a duration for as many revisions as it has nanoseconds;
-so do we, and such a member compacts practically never.
+An integer retention counts hours, or revisions in revision mode; anything else is a duration. In
+revision mode etcd reads a duration as that many nanoseconds' worth of revisions, and so does
+Kvorum: such a member practically never compacts.
 
-Source: 3.5.1, run with each of the values of tests/unit/mvcc/test_retention.py; the text for a
-mode left empty is that of 3.6 where 3.5.1 takes it for "off". Where stock runs wild (negative
-retentions, periods too short to be cut in ten) the value is refused.
+Source: 3.5.1, run with each value of tests/unit/mvcc/test_retention.py; the error for an empty mode
+is that of 3.6, where 3.5.1 disables compaction. Values with which stock misbehaves (negative
+retentions, periods too short to divide by ten) are rejected.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ _WHOLE_NUMBER = re.compile(r"[+-]?[0-9]+", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """How much history is kept: `amount` is nanoseconds or revisions, by `mode`; above 0."""
+    """The history to keep: a positive `amount` of nanoseconds or revisions, by `mode`."""
 
     mode: str
     amount: int
 
 
 def parse_retention(mode: str, text: str) -> Retention | None:
-    """How much history is kept; None: all of it.
+    """Parse the retention. Returns None if auto-compaction is disabled.
 
     Raises:
-        ConfigError: with etcd's text where etcd refuses it too.
+        ConfigError: with etcd's text, where etcd rejects the value too.
     """
     if mode and mode not in MODES:
         raise ConfigError(f'unknown auto-compaction-mode "{mode}"')
@@ -64,7 +64,7 @@ def parse_retention(mode: str, text: str) -> Retention | None:
 
 
 def _whole_number(text: str) -> int | None:
-    """As Go's Atoi reads it, where it is not negative and fits."""
+    """Parse a non-negative int64 as Go's Atoi does, or return None."""
     if not _WHOLE_NUMBER.fullmatch(text):
         return None
     number = int(text) if len(text) < 32 else INT64_MAX + 1
@@ -73,7 +73,7 @@ def _whole_number(text: str) -> int | None:
 
 def _duration_ns(text: str) -> int:
     if not text:
-        return 0  # as the variable or the flag without a value: the default
+        return 0  # an empty flag or variable means the default
     try:
         return parse_duration_ns(text)
     except GoParseError as error:

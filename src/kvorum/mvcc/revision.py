@@ -1,8 +1,7 @@
 """Revisions as row keys of the `key` bucket.
 
-A row key is 17 bytes: main revision (int64, big-endian), `_`, sub revision (int64, big-endian).
-The row of a deletion (a tombstone) has an 18th byte, `t`. Row keys compare as revisions do, so the
-index keeps the row keys themselves and never turns them into numbers and back.
+A row key has 17 bytes: main revision (int64, big-endian), `_`, sub revision (int64, big-endian). A
+tombstone has an 18th byte, `t`. Row keys sort like revisions, so the index stores them as they are.
 
 Source: docs/facts/disk.md, "Revisions".
 """
@@ -19,7 +18,7 @@ PUT_ROW_BYTES: Final = 17
 TOMBSTONE_ROW_BYTES: Final = 18
 
 NEVER_COMPACTED = -1
-"""The compaction revision of a store that has not been compacted; HashKV reports it."""
+"""The compact revision of a store that was never compacted, as HashKV reports it."""
 
 # Most transactions change a handful of keys.
 _SUFFIXES: Final = [b"_" + sub.to_bytes(8, "big") for sub in range(256)]
@@ -27,12 +26,12 @@ _TOMBSTONE_ENDS = [bytes((low,)) + TOMBSTONE_MARK for low in range(256)]
 
 
 def sub_suffix(sub: int) -> bytes:
-    """The part of a row key behind the main revision."""
+    """Return the part of a row key after the main revision."""
     return _SUFFIXES[sub] if sub < 256 else b"_" + sub.to_bytes(8, "big")
 
 
 def tombstone_rows(main_bytes: bytes, first: int, count: int) -> list[bytes]:
-    """The row keys of `count` deletions in one revision, from sub revision `first` on."""
+    """Return the row keys of `count` deletes in one revision, from sub revision `first`."""
     head, last = main_bytes + b"_", first + count
     if count < len(_TOMBSTONE_ENDS):
         return [head + sub.to_bytes(8, "big") + TOMBSTONE_MARK for sub in range(first, last)]
@@ -45,34 +44,34 @@ def tombstone_rows(main_bytes: bytes, first: int, count: int) -> list[bytes]:
 
 
 def row_key(main: int, sub: int = 0) -> bytes:
-    """The row key of a put at this revision."""
+    """Return the row key of a put at this revision."""
     return main.to_bytes(8, "big") + sub_suffix(sub)
 
 
 def first_row(main: int) -> bytes:
-    """A string above every row key before `main`, and not above any of `main`."""
+    """Return the lower bound of the row keys of revision `main`."""
     return main.to_bytes(8, "big")
 
 
 def main_of(row: bytes) -> int:
-    """The main revision of a row key."""
+    """Return the main revision of a row key."""
     return int.from_bytes(row[:8], "big")
 
 
 def is_tombstone(row: bytes) -> bool:
-    """True for the row key of a deletion."""
+    """Return whether a row key is a tombstone's."""
     return len(row) == TOMBSTONE_ROW_BYTES
 
 
-# Main revision (an int64 that is not negative), `_`, sub revision, perhaps `t`.
+# Main revision (a non-negative int64), `_`, sub revision, optionally `t`.
 _ROW = re.compile(rb"[\x00-\x7f].{7}_[\x00-\x7f].{7}t?", re.DOTALL)
 
 
 def check_row(row: bytes) -> None:
-    """Refuse what a damaged or foreign file may hold in place of a row key. Cost: 0.25 µs.
+    """Validate a row key from a file that may be corrupt. Cost: 0.25 µs.
 
     Raises:
-        CorruptionError: this is no row key.
+        CorruptionError: it is malformed.
     """
     if not _ROW.fullmatch(row):
         raise CorruptionError(

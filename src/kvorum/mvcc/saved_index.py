@@ -1,14 +1,13 @@
-"""The key index as a file, so that a start need not read every revision there is.
+"""The key index as a file (`db.keys`), so that startup need not read every revision.
 
-The file holds the index, and the leases of keys, exactly as they were at one revision. It is made
-in short steps while the store goes on (`Saving`). A start reads it and then the rows behind that
-revision (`restore`).
+The file holds the index and each key's lease, exactly as of one revision. It is written in short
+steps while the store keeps changing (`Saving`). Startup loads it and replays the later rows
+(`restore`).
 
-A wrong index would be lost data. So a file counts only together with its own database: each has a
-mark, a random name, and the database has the marks of its files, in a table that no copy in another
-format has. A mark is put into the database behind the last row that the file covers, and the file
-gets its name after that. Therefore a database with the mark has all of these rows, whatever copy of
-it that is. What came later is read from the database itself.
+A wrong index would lose data, so a file is valid only with its own database. Each file has a random
+mark, which the database stores in a table that conversions to bbolt omit. The mark is committed
+after the last row that the file covers, and the file is renamed after that. So any copy of the
+database that has the mark has all those rows.
 
     length, checksum   4 bytes each, big-endian; the CRC-32C covers all pieces up to this one
     IndexPiece         the head, then keys and changes, then the end
@@ -51,29 +50,28 @@ if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 NAME: Final = "db.keys"
-"""Of the file, beside the database."""
+"""The file's name, next to the database."""
 FORMAT: Final = 4
 MARK_BYTES: Final = 16
 STEP_KEYS: Final = PIECE_KEYS_MAX
-"""In a piece: 1 to 2 ms; some 5 ms, and at most 12, if all keys change meanwhile."""
+"""Keys per piece: 1 to 2 ms, or 5 to 12 ms if all keys change meanwhile."""
 PIECE_BYTES_MAX: Final = 1 << 30
-"""What is longer is damage. A key that was put some 10^7 times makes the longest piece."""
+"""A longer piece is corrupt. The longest valid one has a key with about 10^7 revisions."""
 _FRAME: Final = Struct(">II")
 _ALL_COMPACTIONS: Final = -1
 
 
 class UnfitIndexError(KvorumError):
-    """A saved index that must not be used. It says why."""
+    """The saved index is unusable, for the reason in the message."""
 
 
 class Saving:
-    """Makes the file of a store's index as it is now, in steps. Between two the store may change.
+    """Serializes a store's index as of now, in steps. The store may change between them.
 
-    Compactions wait until `close`: the rows of each key that are not newer than the index are to
-    stay as they are.
+    Compactions wait until `close`, because the rows up to that revision must stay.
 
     Attributes:
-        revision: what the file covers.
+        revision: the revision that the file covers.
     """
 
     def __init__(self, store: Store, mark: bytes) -> None:
@@ -98,16 +96,16 @@ class Saving:
 
     @property
     def is_void(self) -> bool:
-        """Whether a leader's snapshot has taken the store's place: the rows are others now."""
+        """Whether a leader's snapshot has replaced the store, which invalidates the file."""
         return self._reloads != self._store.reloads
 
     def pieces(self) -> Iterator[bytes]:
-        """The content of the file. Each piece takes 1 to 2 ms."""
+        """Yield the file's content. Each piece takes 1 to 2 ms."""
         yield self._framed(IndexPiece(head=self._head))
         start: bytes | None = b""
         while start is not None:
             keys, start = self._index.known_keys(start, b"", STEP_KEYS)
-            if len(keys) > STEP_KEYS:  # of the living and of the dead
+            if len(keys) > STEP_KEYS:  # live and dead keys together
                 keys, start = keys[:STEP_KEYS], keys[STEP_KEYS]
             yield self._framed(IndexPiece(keys=self._keys(keys)))
         for changes in self._changes:
@@ -117,7 +115,7 @@ class Saving:
         yield self._framed(last)
 
     def close(self) -> None:
-        """Let compactions go on. A second call does nothing."""
+        """Unblock compactions. Idempotent."""
         if self._open:
             self._open = False
             self._store.revisions_read.remove(_ALL_COMPACTIONS)
@@ -156,10 +154,10 @@ class Saving:
         histories: dict[bytes, bytes],
         leases: dict[bytes, int],
     ) -> tuple[list[bytes], list[bytes]]:
-        """Keys and records without what came after the revision that the file covers.
+        """Return keys and records rolled back to the file's revision.
 
-        Histories and leases are changed in place. A crash may take back all that came after, and
-        the log is applied again then: a lease that is revoked must find the keys it had.
+        Histories and leases are changed in place. A crash may undo all later writes, and a revoke
+        that is then replayed from the WAL must find the lease's former keys.
         """
         known, before = [], []
         for key, now in zip(keys, records, strict=True):
@@ -175,7 +173,7 @@ class Saving:
     def _record_of(
         self, key: bytes, rows: bytes, histories: dict[bytes, bytes], leases: dict[bytes, int]
     ) -> bytes:
-        """The record of a key that had the first of `rows`; empty: it had none of them."""
+        """Return a key's record as of the file's revision, or b"" if it had no row yet."""
         leases.pop(key, None)
         count = count_before(rows, self._bound)
         if not count:
@@ -196,7 +194,7 @@ class Saving:
 
 
 def _count_rows(records: list[bytes]) -> int:
-    """How many rows stand in some records themselves."""
+    """Count the rows that are inline in `records`."""
     sizes = list(map(len, records))
     single = sizes.count(PUT_ROW_BYTES)
     others = len(sizes) - single
@@ -207,25 +205,25 @@ def _count_rows(records: list[bytes]) -> int:
 
 @dataclass(slots=True)
 class SavedIndex:
-    """What a file holds. The records of the index are packed."""
+    """A loaded index file. Its records are packed."""
 
     head: IndexHead
     index: KeyIndex
     leases: dict[bytes, int]
     rows: int = 0
-    """How many rows the index knows."""
+    """The number of rows in the index."""
 
 
 def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -> SavedIndex:
-    """Read the file `path`.
+    """Load a saved index.
 
     Args:
         path: the file.
-        marks: those that the database has.
-        keeps_tombstone: by the rules of the store that is going to use it.
+        marks: the marks in the database.
+        keeps_tombstone: the compaction rule of the store that will use it.
 
     Raises:
-        UnfitIndexError: there is none, it is damaged, or it does not belong to the database.
+        UnfitIndexError: it is missing, corrupt, or belongs to another database.
     """
     try:
         with path.open("rb") as file:
@@ -273,7 +271,7 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
 
 
 def _pieces(file: BinaryIO) -> Iterator[IndexPiece]:
-    """The pieces of a file, checked."""
+    """Yield a file's pieces, verifying their checksums."""
     crc = 0
     while True:
         frame = file.read(_FRAME.size)

@@ -1,11 +1,11 @@
-"""The multi-version store of keys: every revision of every key since the compaction revision.
+"""The MVCC store: every revision of every key since the compact revision.
 
-Place: the server applies the requests of the log through it (`requests`, `txn`) and answers reads
-from it; the watch package hears of its changes by `on_events` and reads history. Rows are in the
-`key` bucket of the backend, the index of them in memory (`index`).
+The server applies requests to it (`requests`, `txn`) and serves reads from it. Watchers get its
+changes through `on_events`, and read its history. Rows are in the backend's `key` bucket, and their
+index is in memory (`index`).
 
-One thread owns a store. Everything here is synchronous and quick; what is long (a compaction, the
-hash of all keys) is done in steps that the owner asks for between other work.
+It is synchronous and not thread-safe. Long work (compaction, hashing) runs in steps that the owner
+schedules.
 
 Source: docs/facts/disk.md, "Revisions" and "Compaction".
 """
@@ -39,10 +39,10 @@ FIRST_REVISION = 1
 
 
 class LeaseAttacher(Protocol):
-    """What a store needs of the leases. It attaches to and detaches from leases that exist alone.
+    """The lessor, as the store uses it. Keys are only attached to existing leases.
 
-    Who revokes a lease deletes its keys in a write transaction, which detaches them one by one if
-    the lease still exists then: iterate over a copy.
+    A revoke deletes the lease's keys in a write transaction, which detaches them one by one:
+    iterate over a copy.
     """
 
     def exists(self, lease_id: int) -> bool: ...
@@ -55,54 +55,54 @@ class LeaseAttacher(Protocol):
 COMPACTION_PAUSE_MS = doubling(1.0, 13)
 COMPACTION_TOTAL_MS = doubling(100.0, 14)
 INDEX_PAUSE_MS = doubling(0.5, 14)
-"""Buckets of how long compactions take."""
+"""Histogram buckets of compaction durations."""
 
 
 @dataclass(slots=True)
 class Counters:
-    """What a store has done since it was made, for the metrics."""
+    """A store's metrics since startup."""
 
     ranges: int = 0
     puts: int = 0
     put_bytes: int = 0
     """Bytes of the keys and values put."""
     deletes: int = 0
-    """Deletions asked for, whatever they found."""
+    """Delete requests, whether or not they deleted anything."""
     txns: int = 0
     """Transactions of more than one operation."""
     rows_compacted: int = 0
     compacted_unix_s: float = 0
-    """When a compaction last ended; 0: none did."""
+    """When the last compaction finished; 0 if none has."""
     compaction_pauses_ms: Histogram = field(default_factory=lambda: Histogram(COMPACTION_PAUSE_MS))
-    """Of each step."""
+    """The duration of each step."""
     compaction_totals_ms: Histogram = field(default_factory=lambda: Histogram(COMPACTION_TOTAL_MS))
     compaction_index_pauses_ms: Histogram = field(default_factory=lambda: Histogram(INDEX_PAUSE_MS))
-    """Of taking up a compaction."""
+    """The duration of scheduling a compaction."""
 
 
 OnEvents = Callable[[int, Sequence[Event]], None]
 
 
 class Store:
-    """Every revision of every key since the compaction revision.
+    """Every revision of every key since the compact revision.
 
     Attributes:
-        revision: the newest main revision. Read on every response.
-        compact_revision: reads below are refused; `NEVER_COMPACTED` at first.
+        revision: the current main revision.
+        compact_revision: older reads are rejected; initially `NEVER_COMPACTED`.
         index: the keys and their revisions.
         leases: the lease of each key that has one.
-        on_events: called once for each revision, with its changes in their order.
-        watched: while it is empty `on_events` is told the revision alone.
-        before_long_change: called before a change that takes long, as other members should hear by
-            then that it is committed: they make it at the same time, not one after the other.
-        on_compacted: called with each compaction when its last row is gone.
-        swept_revision: up to here finished compactions have left nothing that should have gone.
-        saved_revision: up to here the saved index goes; 0: there is none.
-        made_up_rows: how many rows the start had to add to the saved index, or take from it.
-        reloads: how often the store was read anew.
-        writer: the write transaction that is open.
-        work: how much reads have done so far; see `mvcc.work`.
-        counters: for the metrics. The number of keys is `len(store.index.live)`.
+        on_events: called once per revision, with its events in order.
+        watched: while it is empty, `on_events` gets no events.
+        before_long_change: called before a slow change, to flush the commit to other members so
+            that they apply it in parallel.
+        on_compacted: called with each finished compaction.
+        swept_revision: the revision up to which no compacted row remains.
+        saved_revision: the revision of the saved index, or 0.
+        made_up_rows: the rows that startup added to or dropped from the saved index.
+        reloads: how often the store was reloaded.
+        writer: the open write transaction.
+        work: the work of all reads so far; see `mvcc.work`.
+        counters: metrics. The number of keys is `len(store.index.live)`.
     """
 
     def __init__(
@@ -116,10 +116,10 @@ class Store:
         on_compacted: Callable[[Compaction], None] | None = None,
         stored: StoredIndex | None = None,
     ) -> None:
-        """Read the index back from `backend`, unless it is `stored`. The leases have been read.
+        """Build the index from `backend`, unless it is `stored`. Load the lessor first.
 
         Raises:
-            CorruptionError: the bucket holds what cannot be.
+            CorruptionError: the bucket has an invalid row.
         """
         self.lessor = lessor
         self.on_events = on_events
@@ -133,19 +133,19 @@ class Store:
         self.counters = Counters()
         self.work = 0
         self.revisions_read: list[int] = []
-        """The oldest that each read in steps under way may want (`long_reads`, `hashing`)."""
+        """The revision that each running large read or hash pins against compaction."""
         self.compaction_hashes = CompactionHashes(enabled=rules.hash_compactions)
         self.reload(backend, stored)
 
     def reload(self, backend: Backend, stored: StoredIndex | None = None) -> None:
-        """Forget everything and read the index back from `backend` (a leader's snapshot came).
+        """Reload the store from `backend`, after a leader's snapshot.
 
         Args:
-            backend: where the rows are from now on.
-            stored: what reading would give, if that has been done already (`restore.read_index`).
+            backend: the new backend.
+            stored: its index, if already built (`restore.read_index`).
 
         Raises:
-            CorruptionError: the bucket holds what cannot be.
+            CorruptionError: the bucket has an invalid row.
         """
         assert self.writer is None
         self.backend = backend
@@ -172,13 +172,13 @@ class Store:
     # Writes.
 
     def begin(self) -> WriteTxn:
-        """Open the write transaction of one log entry."""
+        """Open the write transaction of one Raft entry."""
         assert self.writer is None
         self.writer = writer = WriteTxn(self)
         return writer
 
     def attach(self, key: bytes, lease: int) -> None:
-        """Move a key to another lease; 0: to none."""
+        """Attach a key to a lease, or with 0 detach it."""
         old = self.leases.get(key, 0)
         if old == lease:
             return
@@ -193,7 +193,7 @@ class Store:
     # Reads.
 
     def check_readable(self, revision: int, newest: int) -> None:
-        """Refuse a revision above `newest` or below the compaction revision.
+        """Reject a revision above `newest` or below the compact revision.
 
         Raises:
             FutureRevisionError, CompactedError
@@ -204,12 +204,12 @@ class Store:
             raise CompactedError
 
     def value(self, row: bytes) -> bytes:
-        """The encoded KeyValue in a row that the index knows.
+        """Return the encoded KeyValue of an indexed row.
 
         Raises:
-            CorruptionError: the bucket does not have the row.
+            CorruptionError: the row is missing from the bucket.
         """
-        let_threads_run()  # one transaction may ask for a large value 100,000 times
+        let_threads_run()  # one transaction may read a large value 100,000 times
         stored = self.backend.get(KEY, row)
         if stored is None:
             raise _lost_row(row)
@@ -227,7 +227,7 @@ class Store:
     def rows_from(
         self, start: bytes, end: bytes, revision: int, count: int
     ) -> tuple[list[bytes], bytes | None]:
-        """Return the rows of a range among its next `count` keys, and where to go on, if at all.
+        """Return the rows among a range's next `count` keys, and the next start key or None.
 
         Only an older revision has to visit deleted keys. They count as work here, and the others
         when their values are read.
@@ -242,17 +242,17 @@ class Store:
         return rows, next_start
 
     def values(self, rows: Sequence[bytes]) -> list[bytes]:
-        """As `value`, of many rows."""
+        """Return the encoded KeyValues of indexed rows."""
         found = self.backend.get_many(KEY, rows)
         if None in found:
             raise _lost_row(rows[found.index(None)])
         return found  # type: ignore[return-value]
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
-        """The encoded KeyValue that a key held at `revision`; None: it was not there.
+        """Return a key's encoded KeyValue at `revision`, or None if it did not exist.
 
         Raises:
-            CompactedError: `revision` is below the compaction revision.
+            CompactedError: `revision` has been compacted.
         """
         if revision < self.compact_revision:
             raise CompactedError
@@ -262,16 +262,15 @@ class Store:
     def events_between(
         self, start: int, end: int, chunk_rows: int = HISTORY_CHUNK_ROWS
     ) -> Iterator[tuple[int, list[Event]]]:
-        """The changes of each revision from `start` to `end`, both included, in their order.
+        """Yield the events of each revision in `[start, end]`, in order.
 
         Args:
-            start: not below the compaction revision.
-            end: revisions above the newest have no changes yet.
-            chunk_rows: how many rows are read from the backend at a time. A revision is never cut.
+            start: not below the compact revision.
+            end: may be above the current revision.
+            chunk_rows: rows read from the backend at a time. A revision is never split.
 
         Raises:
-            CompactedError: `start` is below the compaction revision; also when a compaction
-                overtakes the iteration.
+            CompactedError: `start` is compacted, or a compaction overtakes the iteration.
         """
         if start < self.compact_revision:
             raise CompactedError
@@ -280,18 +279,18 @@ class Store:
     # Compaction.
 
     def finished_compaction(self) -> int:
-        """The revision of the last compaction whose rows are all gone, or `NEVER_COMPACTED`."""
+        """Return the revision of the last finished compaction, or `NEVER_COMPACTED`."""
         return compact_revisions(lambda name: self.backend.get(META, name))[0]
 
     def compact(self, revision: int) -> Compaction:
-        """Give up the history before `revision`. Reads there are refused from now on.
+        """Schedule a compaction. Reads before `revision` are rejected from now on.
 
-        The rows are removed by `step_compaction`. What was scheduled is stored in the same
-        transaction as the first rows that go, so a crash at any point is made up for by `reload`.
+        `step_compaction` deletes the rows. The scheduled revision is committed no later than the
+        first deletes, so `reload` resumes after a crash at any point.
 
         Raises:
-            CompactedError: `revision` is not above the compaction revision.
-            FutureRevisionError: it is above the newest revision.
+            CompactedError: `revision` is not above the compact revision.
+            FutureRevisionError: it is above the current revision.
         """
         if revision <= self.compact_revision:
             raise CompactedError
@@ -310,7 +309,7 @@ class Store:
         return compaction
 
     def step_compaction(self, rows_max: int | None = None) -> bool:
-        """Go on with the oldest compaction. Returns False when there is nothing to do (now)."""
+        """Step the oldest compaction. Returns False if there is nothing to do right now."""
         if not self.compactions:
             return False
         return self.compactions[0].step(rows_max)
@@ -318,7 +317,7 @@ class Store:
     # Hashes.
 
     def hash_kv(self, revision: int = 0) -> tuple[int, int, int]:
-        """Hash, compaction revision and newest revision. See `hashing.HashKV`, which has steps."""
+        """Return the KV hash, compact revision and current revision, without yielding."""
         job = HashKV(self, revision)
         while not job.step():
             pass

@@ -1,14 +1,13 @@
-"""Transactions: compares, then the operations of one branch, under one revision.
+"""Transactions: compares, then the operations of one branch, in one revision.
 
-Which branch every transaction takes, those nested in it included, is decided before the first
-change: a nested compare does not see what the transaction around it puts. Then the operations that
-will run are checked, puts before ranges, as stock does; only then is anything changed, so a
-transaction is refused whole or runs whole.
+All branches, nested ones included, are decided before the first write, so a nested compare does not
+see the outer transaction's puts. The operations are then checked, puts before ranges as in stock,
+and only then applied. So a transaction is atomic.
 
-Nothing here calls itself: stock members take transactions that are nested deeper than Python goes.
+Nothing here recurses: stock accepts nesting deeper than Python's recursion limit.
 
-Source: docs/facts/client.md, "Transactions"; order of checks, when nested compares look, and the
-headers inside of a response as stock 3.5.1 and 3.4.23 answer.
+Source: docs/facts/client.md, "Transactions"; order of checks, timing of nested compares, and inner
+response headers as in stock 3.5.1 and 3.4.23.
 """
 
 from __future__ import annotations
@@ -42,10 +41,10 @@ _PUT, _RANGE = "request_put", "request_range"
 _DELETE_RANGE, _TXN = "request_delete_range", "request_txn"
 
 Step = tuple[str | None, Any]
-"""Kind and request of an operation; the request of a nested transaction is its plan."""
+"""An operation's kind and request. For a nested transaction, the request is its plan."""
 
 _NO_RESPONSE: Final = b"\x1a\0"
-# A nested transaction's response has a header with nothing in it.
+# A nested transaction's response has an empty header.
 _EMPTY_HEADER: Final = b"\x0a\x00"
 
 
@@ -56,16 +55,15 @@ def apply_txn(
     awaited: bool = True,
     room: int = WRITE_ANSWER_BYTES_MAX,
 ) -> bytes:
-    """Run a transaction. Returns the body of its response, without the header.
+    """Run a transaction. Returns its response body, without the header.
 
-    Unless the answer is `awaited`, only the changes are made, after the same checks: what one
-    member refuses, all refuse.
+    If it is not `awaited`, only the writes run, after the same checks: all members reject alike.
 
     Raises:
-        KeyNotFoundError: ignore_value or ignore_lease of a key that is not there.
+        KeyNotFoundError: ignore_value or ignore_lease for a missing key.
         LeaseNotFoundError: a put names a lease that does not exist.
-        FutureRevisionError, CompactedError: a range asks for a revision that cannot be read.
-        AnswerTooLargeError: it would have more than `room` bytes. All changes have been made.
+        FutureRevisionError, CompactedError: a range names an unreadable revision.
+        AnswerTooLargeError: the response exceeds `room` bytes. All writes were applied.
     """
     plan = planned(store, request)
     plan.check(store)
@@ -83,7 +81,7 @@ def apply_txn(
 
 
 def is_serializable(request: TxnRequest) -> bool:
-    """Whether every range of a transaction that only reads is satisfied with this member's data."""
+    """Return whether every range of a read-only transaction is serializable."""
     return all(
         operation.request_range.serializable
         for branch in (request.success, request.failure)
@@ -93,17 +91,17 @@ def is_serializable(request: TxnRequest) -> bool:
 
 
 def planned(store: Store, request: TxnRequest) -> Plan:
-    """Decide what a transaction will do."""
+    """Evaluate all compares and return the plan."""
     plan = Plan()
     held: Held = {}
     nested = [(plan, request)]
-    for each, inner in nested:  # which grows meanwhile
+    for each, inner in nested:  # the list grows during the loop
         each.decide(store, inner, held, nested)
     return plan
 
 
 class Plan:
-    """Which branch a transaction takes, and the plans of the transactions nested in that branch."""
+    """The branch that a transaction takes, with the plans of its nested transactions."""
 
     __slots__ = ("steps", "succeeded")
 
@@ -114,9 +112,8 @@ class Plan:
         held: Held,
         nested: list[tuple[Plan, TxnRequest]],
     ) -> None:
-        """Decide the branch; the transactions in it are added to `nested`."""
+        """Choose the branch, and append its nested transactions to `nested`."""
         self.succeeded = all_hold(store, request.compare, held)
-        # Kind and request of each operation; a plan stands for a nested transaction.
         self.steps: list[Step] = []
         for operation in request.success if self.succeeded else request.failure:
             kind = operation.WhichOneof("request")
@@ -128,13 +125,13 @@ class Plan:
                 self.steps.append((kind, kind and getattr(operation, kind)))
 
     def walk(self) -> Iterator[Step]:
-        """The operations that will run, in the order in which they will."""
+        """Iterate over the operations in execution order."""
         return _walk([iter(self.steps)])
 
     def check(self, store: Store) -> None:
-        """Refuse what cannot run; nothing has been changed yet."""
+        """Reject a plan that cannot run, before anything is written."""
         if len(self.steps) == 1:
-            # As kube-apiserver writes: nothing to set up for.
+            # Fast path for a single operation, as kube-apiserver sends.
             kind, request = self.steps[0]
             if kind == _PUT:
                 _check_put(store, request, ())
@@ -158,8 +155,8 @@ class Plan:
 
 def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[()]) -> None:
     key = request.key
-    # A key can be deleted before it is put in one transaction (see the quirks in `checks`). Stock
-    # looks at the data before the transaction alone, and panics when the key is gone.
+    # A transaction can delete a key and then put it (see the quirks in `checks`). Stock checks only
+    # the prior state, and panics if the key is gone.
     if (request.ignore_value or request.ignore_lease) and (
         key in deleted or not store.index.count(key, None)
     ):
@@ -174,14 +171,14 @@ def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[(
 
 
 def _run(store: Store, txn: WriteTxn, plan: Plan, room: int) -> bytes | None:
-    """Run the operations of a plan.
+    """Run a plan's operations.
 
     Returns:
-        The body of the response; None: it would have more than `room` bytes.
+        The response body, or None if it would exceed `room` bytes.
     """
     steps, parts = iter(plan.steps), [txn_head(plan.succeeded)]
     outer: list[tuple[Iterator[Step], list[bytes]]] = []
-    """The same of the transactions around."""
+    """The steps and parts of the enclosing transactions."""
     while True:
         for kind, request in steps:
             if kind == _TXN:
@@ -205,7 +202,7 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, room: int) -> bytes | None:
 def _run_one(
     store: Store, txn: WriteTxn, kind: str | None, request: Any, room: int
 ) -> tuple[bytes, ...] | None:
-    """Run one operation; returns its part of the response, in pieces. None: as `_run`."""
+    """Run one operation. Returns its response parts, or None if they exceed `room`."""
     body: bytes | None
     if kind == _PUT:
         tag, body = b"\x12", put_in(store, txn, request, awaited=True)
@@ -217,8 +214,8 @@ def _run_one(
     elif kind == _DELETE_RANGE:
         tag, body = b"\x1a", delete_range_in(store, txn, request, room)
     else:
-        # `checks` refuses an operation that is none; one that another member let into the log
-        # gets a response that is none.
+        # `checks` rejects an empty operation. One that another member proposed gets an empty
+        # response.
         return (_NO_RESPONSE,)
     if body is None or len(body) > room:
         return None
@@ -227,7 +224,7 @@ def _run_one(
 
 
 def _change(store: Store, txn: WriteTxn, steps: Iterable[Step]) -> None:
-    """Make the changes of operations as `_run` does, without a response."""
+    """Apply the writes of `steps`, without building a response."""
     for kind, request in steps:
         if kind == _PUT:
             put_in(store, txn, request, awaited=False)
@@ -236,7 +233,7 @@ def _change(store: Store, txn: WriteTxn, steps: Iterable[Step]) -> None:
 
 
 def _walk(outer: list[Iterator[Step]]) -> Iterator[Step]:
-    """The operations that are left of nested transactions, the innermost last in `outer`."""
+    """Yield the remaining operations of a stack of nested transactions."""
     while outer:
         for step in outer[-1]:
             if step[0] == _TXN:

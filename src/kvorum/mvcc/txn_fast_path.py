@@ -1,10 +1,8 @@
-"""The transaction that kube-apiserver writes with: if a key is as expected, put it, else get it.
+"""The fast path of kube-apiserver's write: compare a key's mod revision, then put or get.
 
-Any transaction can be run by `txn`, which walks it when it is checked and again when it is applied.
-This one is recognised by its bytes (`proto/fast_path.py`). Then nothing is left to check, and its
-parts
-are at hand. Members that find it in the log run it by `txn`; `tests/unit/mvcc/test_compare_put.py`
-holds the two against each other.
+The general path (`txn`) walks a transaction twice, to validate and to apply it. This one is
+recognized by its bytes (`proto/fast_path.py`), which also validates and parses it. Other members
+apply the entry by `txn`; `tests/unit/mvcc/test_compare_put.py` checks that both agree.
 """
 
 from __future__ import annotations
@@ -23,11 +21,11 @@ from kvorum.proto.wire import varint
 _PUT_DONE: Final = [
     b"\x10\x01\x1a%c\x12%c\x0a%c\x18" % (size + 5, size + 3, size + 1) for size in range(11)
 ]
-"""What a response starts with whose put has been made, by the size of the revision that follows."""
+"""The start of a successful response, by the size of the revision that follows."""
 
 
 def compare_and_put(store: Store, request: PlainTxn) -> bytes:
-    """Run it. Returns the body of its response, as `txn.apply_txn` does.
+    """Run the transaction. Returns its response body, like `txn.apply_txn`.
 
     Raises:
         LeaseNotFoundError: the put names a lease that does not exist.

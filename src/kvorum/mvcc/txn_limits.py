@@ -1,8 +1,8 @@
-"""Measures the reads of a writing transaction, in steps, before it is proposed.
+"""Limits the reads of a writing transaction, by a dry run before it is proposed.
 
-Apply cannot yield, and must not refuse an entry by one member's limit. A few bytes can name every
-key, or a large value, thousands of times. So the proposing member first does a dry run of every
-compare and range, in both branches, and refuses the transaction if that takes too much work.
+Apply cannot yield, and must not reject an entry by one member's limit. Yet a few bytes can name
+every key, or a large value, thousands of times. So the proposing member first runs every compare
+and range of both branches, in steps, and rejects the transaction if that takes too much work.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class DryRun:
         return passed
 
     def close(self) -> None:
-        """Give up, so that it no longer delays compactions."""
+        """Abandon the dry run, which unblocks compactions."""
         self._steps.close()
 
     def _restart(self) -> None:

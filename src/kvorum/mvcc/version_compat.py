@@ -1,7 +1,7 @@
-"""What differs between versions of etcd in how a store compacts and hashes.
+"""The differences between etcd versions in compaction and hashing.
 
-Members of one cluster compare their hashes, so a member that stands in for an older version has to
-drop and hash the same rows as that version does.
+Members compare their hashes, so one that emulates an older version must delete and hash the same
+rows as that version.
 
 Source: docs/facts/disk.md, "Compaction" and "Hashes".
 """
@@ -15,25 +15,25 @@ from kvorum.storage.buckets import CONSISTENT_INDEX, STORAGE_VERSION, TERM
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
-    """One version's behaviour. The defaults are those of the newest."""
+    """One version's behavior. The defaults are those of the newest."""
 
     keep_tombstone_at_compact: bool = True
-    """A tombstone exactly at the compaction revision stays until the next compaction."""
+    """A tombstone exactly at the compact revision stays until the next compaction."""
 
     hash_skips_tombstone_at_compact: bool = True
-    """HashKV leaves such a tombstone out, so that members of both habits agree."""
+    """HashKV skips such a tombstone, so that members with either rule agree."""
 
     hash_at_compact_revision: bool = True
-    """HashKV may be asked at the compaction revision itself."""
+    """HashKV accepts the compact revision itself."""
 
     hash_compactions: bool = True
-    """A compaction makes a hash, which HashKV at its revision answers with."""
+    """A compaction computes a hash, which HashKV returns for its revision."""
 
     hash_ignored_meta: frozenset[bytes] = frozenset((CONSISTENT_INDEX, TERM, STORAGE_VERSION))
-    """Keys of the bucket `meta` that Hash leaves out."""
+    """Keys of the bucket `meta` that Hash skips."""
 
     check_sort_options: bool = True
-    """A range with a sort order or target outside of its enum is refused."""
+    """A range with an unknown sort order or target is rejected."""
 
 
 V3_6 = Rules()

@@ -1,4 +1,4 @@
-"""The write transaction: every change that one log entry makes, under one main revision.
+"""The write transaction: all changes of one Raft entry, in one main revision.
 
 Source: docs/facts/disk.md, "Revisions".
 """
@@ -19,16 +19,15 @@ if TYPE_CHECKING:
 
 _FIRST_SUFFIX: Final = sub_suffix(0)
 LONG_DELETION_KEYS: Final = 10_000
-"""Deleted at once, they take some 25 ms."""
+"""Deleting this many keys takes about 25 ms."""
 
 
 class WriteTxn:
-    """Made by `Store.begin`, over with `end`. There is one at a time.
+    """A write transaction, from `Store.begin` to `end`. There is one at a time.
 
-    Changes are seen by reads at once. There is no way back: who applies a request checks
-    everything that can be refused before the first change.
+    Reads see its changes at once, and there is no rollback: validate before the first change.
 
-    Cost: begin, put of a known key and end take 4 µs, of a new key 7 µs (CPython 3.11).
+    Cost: begin, put and end take 4 µs for an existing key and 7 µs for a new one (CPython 3.11).
     """
 
     __slots__ = ("_changes", "_events", "_main", "_main_bytes", "_mod_field", "_store")
@@ -43,13 +42,13 @@ class WriteTxn:
 
     @property
     def revision(self) -> int:
-        """What reads see as the newest revision: its own once it has changed something."""
+        """The current revision for reads: the transaction's own once it has written."""
         return self._main if self._changes else self._main - 1
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
-        """Put a key, attached to `lease` alone (0: to none). Returns the main revision.
+        """Put a key and attach it to `lease` (0: none). Returns the main revision.
 
-        The lease exists; the caller has checked.
+        The caller has checked that the lease exists.
         """
         store, main, changes = self._store, self._main, self._changes
         self._changes = changes + 1
@@ -68,14 +67,14 @@ class WriteTxn:
         return main
 
     def delete_range(self, start: bytes, end: bytes | None) -> int:
-        """Delete the keys alive in a range, each with a sub revision of its own, in their order.
+        """Delete a range's live keys in key order, each with its own sub revision.
 
         Args:
-            start: first key.
-            end: first key no longer deleted. None: only `start`; b"": every key from `start` on.
+            start: the first key.
+            end: the exclusive end; None for `start` alone, b"" for unbounded.
 
         Returns:
-            How many there were.
+            The number of deleted keys.
         """
         store, first = self._store, self._changes
         store.counters.deletes += 1
@@ -90,7 +89,7 @@ class WriteTxn:
         tombstones = encode_tombstones(keys)
         for row, tombstone in zip(rows, tombstones, strict=True):
             store.backend.put(KEY, row, tombstone)
-            let_threads_run()  # heartbeats go out meanwhile
+            let_threads_run()  # lets the heartbeat thread run
         if store.leases:
             for key in keys:
                 store.attach(key, 0)
@@ -103,7 +102,7 @@ class WriteTxn:
         return len(keys)
 
     def end(self) -> None:
-        """Make the changes, if there are any, the newest revision, and tell watchers of them."""
+        """Advance the store's revision if anything changed, and notify watchers."""
         store = self._store
         store.writer = None
         if self._changes:
@@ -113,9 +112,9 @@ class WriteTxn:
 
 
 def put_alone(store: Store, key: bytes, value: bytes, lease: int = 0) -> None:
-    """Put a key as a transaction that does nothing else. The lease exists.
+    """Put one key in its own transaction (fast path). The lease must exist.
 
-    Hot, and so in one piece: it takes half as long as `WriteTxn`.
+    Inlined, it takes half as long as `WriteTxn`.
     """
     assert store.writer is None
     main = store.revision + 1

@@ -1,1 +1,1 @@
-"""Watches: who sees which event, and what was missed."""
+"""Watches: event delivery to synced watchers, and catch-up for unsynced ones."""

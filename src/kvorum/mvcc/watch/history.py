@@ -1,9 +1,8 @@
-"""A piece of history, read once and cut to what each watcher that is behind wants of it.
+"""A window of history, read once and filtered for each unsynced watcher.
 
-Place: one catch-up round of `hub` makes one `HistoryWindow` and serves all its watchers from it.
-A watcher of one key finds its events by the key; a range watcher by bisection over the keys that
-occur in the window. So 512 watchers times 1,000 revisions is not 512,000 comparisons, and watchers
-of one group share the encoded responses.
+Each sync round of `hub` builds one `HistoryWindow` for all its watchers. A single-key watcher finds
+its events by lookup, and a range watcher by bisection over the window's keys. So 512 watchers and
+1,000 revisions do not cost 512,000 comparisons, and a group shares its encoded responses.
 """
 
 from __future__ import annotations
@@ -24,17 +23,17 @@ if TYPE_CHECKING:
 
 
 class Part(NamedTuple):
-    """A response of a group's history, and the last revision that it holds."""
+    """One response of a group's history, and the last revision in it."""
 
     last_revision: int
     response: EventResponse
 
 
 def frame_with_prev(history: History, event: Event) -> bytes:
-    """The event's frame with what the key held before this revision.
+    """Encode an event with its `prev_kv`.
 
-    A put that made the key has no previous value even where the same transaction deleted an older
-    one: stock decides by create_revision == mod_revision [checked on 3.5.1].
+    A put that created the key has none, even if the same transaction deleted an older one: stock
+    decides by create_revision == mod_revision [checked on 3.5.1].
     """
     if event.create_revision == event.mod_revision:
         return event.frame()
@@ -47,7 +46,7 @@ def frame_with_prev(history: History, event: Event) -> bytes:
 
 @final
 class HistoryWindow:
-    """Events of the revisions `first_revision` to `last_revision`, both included."""
+    """The events of the revisions `[first_revision, last_revision]`."""
 
     __slots__ = (
         "_by_key",
@@ -96,7 +95,7 @@ class HistoryWindow:
         return last
 
     def parts(self, group: WatchGroup, from_revision: int) -> list[Part]:
-        """What a watcher of `group` is to be sent, whose next revision is `from_revision`."""
+        """Return the responses for a watcher of `group` that resumes at `from_revision`."""
         assert self.first_revision <= from_revision <= self.last_revision
         identity = (group, from_revision)
         parts = self._parts.get(identity)
@@ -105,7 +104,7 @@ class HistoryWindow:
         return parts
 
     def _select(self, group: WatchGroup, from_revision: int) -> list[int]:
-        """Positions of the events that the group wants, in the order of history."""
+        """Return the positions of the group's events, in revision order."""
         events = self._events
         return [
             position
@@ -129,7 +128,7 @@ class HistoryWindow:
         return positions
 
     def _cut(self, group: WatchGroup, positions: list[int]) -> list[Part]:
-        """The events as responses, cut between revisions."""
+        """Batch events into responses, split only between revisions."""
         frame_of = self._frame_with_prev if group.flags & PREV_KV else self._frame
         cut_at = self._limits.fragment_bytes_max if group.flags & FRAGMENT else None
         parts: list[Part] = []

@@ -1,23 +1,20 @@
-"""All watchers of a member: events go out as they happen, and from history to who is behind.
+"""`WatchHub`: delivers events to synced watchers, and history to unsynced ones.
 
-Place: the store calls `notify` at the end of every write transaction; `rpc` makes streams; the
-owner calls `sync_round` from its loop when it is woken.
+The store calls `notify` after each write transaction, `rpc` creates streams, and the owner calls
+`sync_round` when woken.
 
-How a watcher gets every event of its interest once and in order
-    A watcher is sent nothing but revisions from `min_revision` on, and that moves up only. While
-    it is synced, `notify` gives it each revision as it comes. When its stream's sink is full, or
-    when it starts in the past, it is behind: `notify` passes it over, and catch-up rounds read the
-    store's history from `min_revision` on, until the newest revision has been sent. Then, in the
-    same call, it is synced again; nothing can come in between, for everything here runs on one
-    thread.
+Each watcher gets its events once and in order. It is only sent revisions from `min_revision` on,
+which never decreases. While it is synced, `notify` sends it each revision. If it starts in the past
+or its stream's sink is full, it is unsynced: `notify` skips it, and sync rounds read history from
+`min_revision` until they reach the current revision. It becomes synced in that same call, and
+nothing can intervene on a single thread.
 
-    A sink that is full costs nothing until an event comes: the stream is only marked, and each
-    watcher falls behind with the first event that it misses. What is held for a slow client is
-    a number, `min_revision`; the events stay in the store. If compaction overtakes it, the
-    watcher is cancelled.
+A full sink only marks the stream; each watcher becomes unsynced at the first event that it misses.
+A slow client costs one number, `min_revision`, while its events stay in the store. If compaction
+overtakes it, the watcher is cancelled.
 
 Invariants
-    I1  a watcher in group.synced has been sent all events below hub's newest revision + 1,
+    I1  a watcher in group.synced has been sent all events up to the hub's current revision,
         or has a `min_revision` above it
     I2  stream.behind_count = its watchers in hub.unsynced + stream.stalled
 
@@ -51,23 +48,23 @@ def _ignore() -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchStatistics:
-    """Counts of now, but for `events_total`."""
+    """Current counts, and the counter `events_total`."""
 
     streams: int
     watchers: int
     groups: int
-    """Different interests (key or range, filters, form)."""
+    """Distinct combinations of key or range, filters and options."""
     unsynced: int
-    """Watchers behind, on streams that can take more."""
+    """Unsynced watchers on writable streams."""
     stalled: int
-    """Watchers behind, whose stream's sink is full."""
+    """Unsynced watchers whose stream's sink is full."""
     events_total: int
-    """Events sent since the start, once for each watcher that got it."""
+    """Events sent since startup, counted per watcher."""
 
 
 @final
 class WatchHub:
-    """The watchers of one member. All calls come from one thread."""
+    """One member's watchers. Not thread-safe."""
 
     def __init__(
         self,
@@ -78,47 +75,46 @@ class WatchHub:
         wake: Callable[[], None] = _ignore,
         refuses_negative_start: bool = True,
     ) -> None:
-        """Start with no streams.
+        """Create a hub without streams.
 
         Args:
             history: the store.
-            header: the encoded field `header` of a response, tag included, for a revision.
-            limits: None: the defaults.
-            wake: called when there is work for `sync_round`, often more than once. Must not
-                call back at once.
-            refuses_negative_start: a start revision below 0 is refused as etcd 3.6 does; False:
-                it makes a watcher that is cancelled as compacted, as 3.4 and 3.5 do.
+            header: returns the encoded field `header`, with its tag, for a revision.
+            limits: None for the defaults.
+            wake: called, possibly repeatedly, when `sync_round` has work. Must not reenter.
+            refuses_negative_start: reject a negative start revision, as etcd 3.6 does. Otherwise
+                the watcher is cancelled as compacted, as in 3.4 and 3.5.
         """
         self.limits = limits or WatchLimits()
         self.refuses_negative_start = refuses_negative_start
         self.index = WatchIndex()
-        self.unsynced: OrderedDict[Watcher, None] = OrderedDict()  # who waits longest is first
+        self.unsynced: OrderedDict[Watcher, None] = OrderedDict()  # longest wait first
         self._history = history
         self._header = header
         self._wake = wake
         self._streams: dict[WatchStream, None] = {}
         self._notified_revision = history.revision
-        self._asked: dict[WatchStream, None] = {}  # owe their client an answer about progress
+        self._asked: dict[WatchStream, None] = {}  # pending progress requests
         self._progress_watchers: dict[Watcher, None] = {}
         self._progress_due: dict[Watcher, None] = {}
-        self._progress_revision = history.revision  # newest when the last round began
-        self._quiet_since = history.revision  # newest when the round before that began
+        self._progress_revision = history.revision  # at the last progress round
+        self._quiet_since = history.revision  # at the round before that
         self._events_total = 0
 
-    # --- what the owner calls
+    # Called by the owner.
 
     def new_stream(self, sink: StreamSink, judge: Judge = permit) -> WatchStream:
-        """Begin a stream. `judge` says why a watch is refused; None: it is not."""
+        """Create a stream. `judge` returns the denial of a watch, or None to permit it."""
         stream = WatchStream(self, sink, judge)
         self._streams[stream] = None
         return stream
 
     def notify(self, revision: int, events: Sequence[Event]) -> None:
-        """Send the events of a new revision to the synced watchers that want them.
+        """Send a new revision's events to the synced watchers that match.
 
-        Every write comes through here. Cost (CPython 3.11, the sink's own left out): 0.07 µs with
-        no watcher, 0.3 when others watch other keys, 1.1 with one watcher; with 1,000 watchers
-        120 where they have the same id in streams of their own, 500 where they share a stream.
+        Every write passes here. Cost (CPython 3.11, without the sink): 0.07 µs with no watcher, 0.3
+        with watchers of other keys, 1.1 with one watcher. 1,000 watchers cost 120 µs with the same
+        ID on separate streams, and 500 on one stream.
         """
         self._notified_revision = revision
         index = self.index
@@ -149,9 +145,9 @@ class WatchHub:
                 self._deliver(group, revision, header, frames)
 
     def sync_round(self) -> bool:
-        """Bring watchers that are behind forward, by a bounded amount of work.
+        """Advance unsynced watchers by a bounded amount of work.
 
-        To be called after each `wake`, and again while it returns True.
+        Call it after each `wake`, and again while it returns True.
         """
         batch = self._pick_batch()
         if batch:
@@ -168,9 +164,9 @@ class WatchHub:
         return bool(self.unsynced or self._progress_due)
 
     def progress_round(self) -> None:
-        """Tell watchers that asked for it, and saw no event since the last round, where we are.
+        """Schedule progress notifications for watchers without an event since the last round.
 
-        The next calls of `sync_round` send it, a bounded number each.
+        The next calls of `sync_round` send them, in bounded batches.
         """
         self._quiet_since, self._progress_revision = self._progress_revision, self._history.revision
         self._progress_due = dict.fromkeys(self._progress_watchers)
@@ -178,7 +174,7 @@ class WatchHub:
             self._wake()
 
     def resync(self, history: History) -> None:
-        """The store was replaced by a newer one (a snapshot of the leader): read from it now."""
+        """Switch to a store that a leader's snapshot has replaced."""
         self._history = history
         newest = history.revision
         for stream in self._streams:
@@ -189,7 +185,7 @@ class WatchHub:
                         self._fall_behind(watcher, next_revision)
 
     def statistics(self) -> WatchStatistics:
-        """Cost: O(streams)."""
+        """Return the statistics, in O(streams)."""
         behind = sum(stream.behind_count for stream in self._streams)
         return WatchStatistics(
             streams=len(self._streams),
@@ -201,22 +197,22 @@ class WatchHub:
         )
 
     def revisions_owed(self) -> int:
-        """Revisions that the watchers who are behind have still to be shown, added up.
+        """Return the sum of the revisions that unsynced watchers are behind.
 
-        Cost: O(watchers behind).
+        Cost: O(unsynced watchers).
         """
         after = self._history.revision + 1
         behind = chain(self.unsynced, *(stream.stalled for stream in self._streams))
         return sum(after - watcher.min_revision for watcher in behind)
 
-    # --- what streams call
+    # Called by streams.
 
     def header(self) -> bytes:
-        """The header of a response that is sent now."""
+        """Return the response header for the current revision."""
         return self._header(self._history.revision)
 
     def admit(self, watcher: Watcher, *, progress_notify: bool) -> None:
-        """Put a new watcher, whose `min_revision` is what the client asked for, in its place."""
+        """Register a new watcher, whose `min_revision` is the requested start revision."""
         newest = self._history.revision
         if progress_notify:
             self._progress_watchers[watcher] = None
@@ -232,7 +228,7 @@ class WatchHub:
             self._fall_behind(watcher, max(watcher.min_revision, 1))
 
     def drop(self, watcher: Watcher) -> None:
-        """The watcher is gone for good."""
+        """Unregister a watcher."""
         self._retire(watcher)
         self.index.leave(watcher.group)
         if watcher.stream in self._asked:
@@ -243,21 +239,21 @@ class WatchHub:
         self._asked.pop(stream, None)
 
     def resume(self, stream: WatchStream) -> None:
-        """The stream's sink has room: its watchers wait for catch-up rounds again."""
+        """Resume syncing the watchers of a stream whose sink is writable again."""
         for watcher in tuple(stream.stalled):
             watcher.move(self.unsynced)
         if self.unsynced or stream in self._asked:
             self._wake()
 
     def ask_progress(self, stream: WatchStream) -> None:
-        """Answer with the revision up to which every watcher has been sent all, once that is now.
+        """Respond to a progress request once all of the stream's watchers are synced.
 
-        Requests that come while the answer is owed get one answer together.
+        Requests that arrive meanwhile share one response.
         """
         self._asked[stream] = None
         self._answer_progress(stream)
 
-    # --- events as they happen
+    # Live events.
 
     def _deliver(
         self, group: WatchGroup, revision: int, header: bytes, frames: list[bytes]
@@ -292,7 +288,7 @@ class WatchHub:
             group.last_revision = revision
             self._events_total += sent * len(frames)
 
-    # --- catching up
+    # Catch-up.
 
     def _fall_behind(self, watcher: Watcher, next_revision: int) -> None:
         stream = watcher.stream
@@ -305,9 +301,9 @@ class WatchHub:
             self._wake()
 
     def _pick_batch(self) -> list[Watcher]:
-        """Watchers for one window of history, which begins where the one who waits longest is.
+        """Choose the watchers for one window, starting at the one that has waited longest.
 
-        Who is behind that revision, or turns out to be beyond the window, keeps its place.
+        Watchers before or beyond that window keep their place in the queue.
         """
         compact_revision = self._history.compact_revision
         batch: list[Watcher] = []
@@ -322,7 +318,7 @@ class WatchHub:
         return batch
 
     def _catch_up(self, watcher: Watcher, window: HistoryWindow, newest: int) -> None:
-        """Send what the window holds for the watcher, as far as its sink has room."""
+        """Send the watcher its part of the window, until its sink is full."""
         stream = watcher.stream
         for part in window.parts(watcher.group, watcher.min_revision):
             if stream.is_blocked:
@@ -338,10 +334,10 @@ class WatchHub:
             stream.behind_count -= 1
             watcher.move(watcher.group.synced)
         else:
-            self.unsynced.move_to_end(watcher)  # whoever waited meanwhile comes first
+            self.unsynced.move_to_end(watcher)  # round-robin
 
     def _end_compacted(self, watcher: Watcher) -> None:
-        """Tell the client that its next revision is gone. The id stays taken until it cancels."""
+        """Cancel a watcher as compacted. Its ID stays in use until the client cancels."""
         self._retire(watcher)
         header = self._header(0)
         watcher.stream.reply(
@@ -356,15 +352,15 @@ class WatchHub:
         stream.future.pop(watcher, None)
         self._progress_watchers.pop(watcher, None)
 
-    # --- progress
+    # Progress notifications.
 
     def _answer_progress(self, stream: WatchStream) -> None:
         if stream.is_blocked or stream.behind_count:
             return
         newest = self._history.revision
         if stream.future:
-            # A client goes on from the revision it is told, so before its own start revision it
-            # must not be told any.
+            # A client resumes from the reported revision, so that must not precede any start
+            # revision.
             reached = [w for w in stream.future if w.min_revision <= newest + 1]
             for watcher in reached:
                 del stream.future[watcher]

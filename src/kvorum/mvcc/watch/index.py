@@ -1,10 +1,9 @@
-"""Who wants to hear of a key: watchers in groups, groups by key and by interval.
+"""Finds the watchers of a key: watchers in groups, and groups by key or interval.
 
-Place: `hub` asks `matching(key)` for every event; `stream` joins and leaves groups.
+`hub` calls `matching(key)` for every event; `stream` joins and leaves groups.
 
-Watchers that want the same events in the same form (same key, same end, same flags) are one
-group. What they are sent differs in the watch id alone, so filters, prev_kv and the concatenation
-of frames are done once for a group.
+Watchers with the same key, end and flags form a group. Their responses differ only in the watch ID,
+so filters, prev_kv and concatenation run once per group.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ if TYPE_CHECKING:
     from kvorum.mvcc.watch.stream import Watcher
 
 ONE_KEY: Final = b""
-"""As `end`: the key alone."""
+"""The `end` of a single-key watch."""
 TO_LAST_KEY: Final = b"\0"
-"""As `end`: every key from the first one on."""
+"""The `end` of an unbounded range."""
 
 NO_PUT: Final = 1
 NO_DELETE: Final = 2
@@ -33,10 +32,9 @@ FRAGMENT: Final = 8
 
 @final
 class WatchGroup:
-    """Watchers with the same interest.
+    """Watchers with the same key range and flags.
 
-    `synced` holds those that have seen everything up to now and get events as they happen; the
-    others are members as well, and are counted in `count`.
+    `synced` holds those that get live events. `count` includes the unsynced ones.
     """
 
     __slots__ = ("count", "end", "flags", "key", "last_revision", "synced")
@@ -47,16 +45,16 @@ class WatchGroup:
         self.flags = flags
         self.count = 0
         self.synced: dict[Watcher, None] = {}
-        self.last_revision = 0  # of the last event that went to the synced watchers
+        self.last_revision = 0  # of the last event sent to the synced watchers
 
     def wants(self, event: Event) -> bool:
-        """Whether the filters let the event through. Says nothing about its key."""
+        """Return whether the event passes the filters. Its key is not checked."""
         return not self.flags & (NO_DELETE if event.is_delete else NO_PUT)
 
 
 @final
 class WatchIndex:
-    """All groups of a member. Cost of `matching`: O(log groups + matches)."""
+    """All watch groups of a member. `matching` takes O(log groups + matches)."""
 
     __slots__ = ("_by_key", "_intervals", "_tail_groups", "_tail_starts", "groups")
 
@@ -64,12 +62,12 @@ class WatchIndex:
         self.groups: dict[tuple[bytes, bytes, int], WatchGroup] = {}
         self._by_key: dict[bytes, tuple[WatchGroup, ...]] = {}
         self._intervals: IntervalMap[WatchGroup] = IntervalMap()
-        # Groups whose interval has no upper end, ordered by its start.
+        # Groups of unbounded ranges, ordered by start.
         self._tail_starts: list[bytes] = []
         self._tail_groups: list[WatchGroup] = []
 
     def join(self, key: bytes, end: bytes, flags: int) -> WatchGroup:
-        """The group with this interest, with one more member; made if there is none."""
+        """Add a member to the matching group, creating it if necessary."""
         identity = (key, end, flags)
         group = self.groups.get(identity)
         if group is None:
@@ -79,7 +77,7 @@ class WatchIndex:
         return group
 
     def leave(self, group: WatchGroup) -> None:
-        """One member less; the last one takes the group with it."""
+        """Remove a member, and the group with its last one."""
         group.count -= 1
         assert group.count >= len(group.synced), (group.count, len(group.synced))
         if group.count == 0:
@@ -87,7 +85,7 @@ class WatchIndex:
             self._remove(group)
 
     def matching(self, key: bytes) -> Sequence[WatchGroup]:
-        """The groups whose key or interval holds `key`, each once, in no set order."""
+        """Return the distinct groups whose key or range contains `key`, unordered."""
         found = self._by_key.get(key, ())
         if not self._intervals and not self._tail_starts:
             return found

@@ -1,7 +1,6 @@
-"""What the watch package needs from outside, and its bounds.
+"""The interfaces and limits of the watch package.
 
-Place: the store is a `History`, the rpc layer's stream is a `StreamSink`; `WatchLimits` comes from
-the configuration.
+The store is a `History`, and an RPC stream is a `StreamSink`.
 """
 
 from __future__ import annotations
@@ -18,68 +17,68 @@ MIB = 1 << 20
 
 
 class History(Protocol):
-    """What watchers need of the store."""
+    """The store, as watchers use it."""
 
     @property
     def revision(self) -> int:
-        """The newest revision."""
+        """The current revision."""
 
     @property
     def compact_revision(self) -> int:
-        """Revisions below this one cannot be read any more."""
+        """The oldest readable revision."""
 
     def events_between(self, start: int, end: int) -> Iterable[tuple[int, Sequence[Event]]]:
-        """The events of each revision from `start` to `end`, both included, in their order.
-
-        Read bit by bit, for a caller that stops early.
-        """
+        """Yield the events of each revision in `[start, end]`, in order and lazily."""
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
-        """The encoded KeyValue that `key` held at `revision`; None: none."""
+        """Return the encoded KeyValue of `key` at `revision`, or None."""
 
 
 class StreamSink(Protocol):
-    """Where the responses of a stream go. Calls come from the loop's thread alone."""
+    """The receiver of a stream's responses. It is only called on the event loop."""
 
     def send(self, message: bytes) -> bool:
-        """Take one encoded WatchResponse. It is always taken.
+        """Accept an encoded WatchResponse. It is never dropped.
 
-        Returns False when the sink's buffer is above its bound: no events come after that until
-        the owner has called `WatchStream.writable()`. Must not call back into the stream or hub.
-        The same object may come more than once, and to several sinks.
+        Return False for backpressure: no events follow until the owner calls
+        `WatchStream.writable()`. Must not reenter the stream or hub. The same object may be passed
+        repeatedly, and to several sinks.
         """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchLimits:
-    """Bounds of a member's watching."""
+    """The limits of a member's watches."""
 
     watchers_per_stream_max: int = 1_000_000
-    """A create request above this is refused with a reason, and makes no watcher."""
+    """Further create requests are rejected."""
 
     filters_max: int = 1_000
-    """A create request with more is refused. Two kinds exist, but a message can hold millions."""
+    """A create request with more is rejected. Two kinds exist, but a message can hold millions."""
 
     fragment_bytes_max: int = 1_572_864 + 524_288
-    """A watcher that asked for fragments gets responses below this size, unless a single event is
-    larger. In stock: `--max-request-bytes` plus gRPC's overhead."""
+    """The size limit of a fragment, unless one event exceeds it.
+
+    In stock it is `--max-request-bytes` plus gRPC's overhead.
+    """
 
     response_bytes_max: int = MIB
-    """Events of several revisions share a response up to this size. A revision that is larger by
-    itself goes out whole: only a watcher that asked for fragments may get a part of one."""
+    """Revisions are batched into one response up to this size.
+
+    A larger revision is sent whole, unless the watcher asked for fragments.
+    """
 
     window_bytes_max: int = 4 * MIB
-    """A catch-up round reads no further revisions once it holds this much, so that large values
-    do not fill the memory."""
+    """A sync round stops reading at this size, so that large values cannot exhaust memory."""
 
     revisions_per_round_max: int = 1_000
-    """Revisions that a catch-up round reads."""
+    """Revisions read per sync round."""
 
     events_per_round_max: int = 1_000
-    """A catch-up round reads no further revisions once it holds this many events."""
+    """A sync round reads no further revision once it has this many events."""
 
     unsynced_per_round_max: int = 512
-    """Watchers that a catch-up round looks at."""
+    """Watchers per sync round."""
 
     progress_per_round_max: int = 1_000
-    """Periodic progress notifications that a round sends."""
+    """Periodic progress notifications per sync round."""

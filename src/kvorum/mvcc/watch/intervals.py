@@ -1,11 +1,11 @@
-"""Half-open key intervals, and which of them hold a key.
+"""An interval tree of half-open key ranges, for stabbing queries.
 
-Place: `index` keeps the range watchers here. A put asks once, so with 10,000 watched
-prefixes the answer must not cost 10,000 comparisons.
+`index` keeps range watchers here. Every put queries it, so 10,000 watched prefixes must not cost
+10,000 comparisons.
 
-A treap: a search tree by (start, end), kept shallow by random priorities, in which each node knows
-the highest `end` below it, so that whole subtrees are passed over. A sorted list of boundaries
-would answer faster, but nested intervals make it quadratic in memory, and each change rebuilds it.
+It is a treap ordered by (start, end), in which each node knows the highest `end` of its subtree. A
+sorted list of boundaries would be faster to query, but nested intervals make its memory quadratic,
+and each change rebuilds it.
 
 Invariants
     I1  order of the nodes: left subtree < node < right subtree, by (start, end)
@@ -62,7 +62,7 @@ class IntervalMap(Generic[T]):
         self._nodes: dict[tuple[bytes, bytes], _Node[T]] = {}
 
     def __len__(self) -> int:
-        """The number of different intervals."""
+        """Return the number of distinct intervals."""
         return len(self._nodes)
 
     def add(self, start: bytes, end: bytes, value: T) -> None:
@@ -76,7 +76,7 @@ class IntervalMap(Generic[T]):
         node.values = (*node.values, value)
 
     def remove(self, start: bytes, end: bytes, value: T) -> None:
-        """Take out a value that was added with this interval."""
+        """Remove a value that was added with this interval."""
         order = (start, end)
         node = self._nodes[order]
         assert value in node.values
@@ -86,7 +86,7 @@ class IntervalMap(Generic[T]):
             self._root = _remove(self._root, node)
 
     def stab(self, key: bytes, found: list[T]) -> None:
-        """Append the values of all intervals that hold `key` to `found`, in no set order."""
+        """Append the values of all intervals that contain `key` to `found`, unordered."""
         later: list[_Node[T]] = []
         node = self._root
         while True:
@@ -127,7 +127,7 @@ def _remove(root: _Node[T] | None, old: _Node[T]) -> _Node[T] | None:
 def _split(
     root: _Node[T] | None, order: tuple[bytes, bytes]
 ) -> tuple[_Node[T] | None, _Node[T] | None]:
-    """The tree as two: what comes before `order`, and what comes after it."""
+    """Split a tree into the nodes before `order` and the rest."""
     if root is None:
         return None, None
     if root.order < order:
@@ -138,7 +138,7 @@ def _split(
 
 
 def _merge(before: _Node[T] | None, after: _Node[T] | None) -> _Node[T] | None:
-    """One tree out of two, every node of `before` preceding every node of `after`."""
+    """Merge two trees. Every node of `before` must precede every node of `after`."""
     if before is None:
         return after
     if after is None:

@@ -1,9 +1,7 @@
-"""WatchResponse, encoded by hand from parts that are shared between watchers.
+"""Encodes WatchResponse from parts that watchers share.
 
-Place: `hub` and `stream` put responses together here; frames come from `events`.
-
-A response is header + watch id + (marks) + event frames. Only the watch id belongs to one
-watcher, so the rest is made once and concatenated.
+A response is header + watch ID + flags + event frames. Only the ID is specific to a watcher, so the
+rest is encoded once.
 
 Source: etcd api/etcdserverpb/rpc.proto (WatchResponse); docs/facts/client.md, "Watches".
 """
@@ -18,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 NO_WATCH_ID: Final = -1
-"""The id in responses that belong to no watcher: refusals, and answers to a progress request."""
+"""The ID in responses without a watcher: rejections and progress responses."""
 
 _WATCH_ID_TAG = b"\x10"
 _CREATED = b"\x18\x01"
@@ -29,7 +27,7 @@ _FRAGMENT = b"\x38\x01"
 
 
 def id_field(watch_id: int) -> bytes:
-    """The field `watch_id`; nothing for 0, as proto3 has it."""
+    """Encode the field `watch_id`. proto3 omits 0."""
     return _WATCH_ID_TAG + varint(watch_id) if watch_id else b""
 
 
@@ -41,17 +39,17 @@ def created(header: bytes, id_part: bytes) -> bytes:
 
 
 def canceled(header: bytes, id_part: bytes) -> bytes:
-    """The answer to a client's cancel."""
+    """Encode the response to a cancel request."""
     return header + id_part + _CANCELED
 
 
 def compacted(header: bytes, id_part: bytes, compact_revision: int) -> bytes:
-    """The end of a watcher whose next revision has been compacted away."""
+    """Encode the cancellation of a watcher whose next revision was compacted."""
     return header + id_part + _CANCELED + _COMPACT_REVISION_TAG + varint(compact_revision)
 
 
 def refused(header: bytes, reason: str, id_part: bytes = NO_WATCH_ID_FIELD) -> bytes:
-    """The answer to a create request that makes no watcher."""
+    """Encode the rejection of a create request."""
     text = reason.encode()
     return header + id_part + _CREATED + _CANCELED + _CANCEL_REASON_TAG + varint(len(text)) + text
 
@@ -59,10 +57,10 @@ def refused(header: bytes, reason: str, id_part: bytes = NO_WATCH_ID_FIELD) -> b
 def fragments(
     header: bytes, id_part: bytes, frames: Sequence[bytes], size_bytes_max: int
 ) -> list[bytes]:
-    """The events as responses below `size_bytes_max`, cut between events.
+    """Split events into responses below `size_bytes_max`.
 
-    All but the last carry the fragment mark. One event alone is never cut, so a response with
-    a single event may be larger.
+    All but the last have the fragment flag. An event is never split, so a response with a single
+    event may be larger.
     """
     start = header + id_part
     if len(frames) < 2 or len(start) + sum(map(len, frames)) < size_bytes_max:
@@ -81,14 +79,14 @@ def fragments(
 
 @final
 class EventResponse:
-    """Some events for a group: the response of each watcher, made once for each watch id."""
+    """A batch of events for a group, with the response cached per watch ID."""
 
     __slots__ = ("_body", "_by_id", "_frames", "_header", "_size_bytes_max", "events_count")
 
     def __init__(
         self, header: bytes, frames: Sequence[bytes], fragment_bytes_max: int | None
     ) -> None:
-        """Concatenate the frames. `fragment_bytes_max`: None: never cut; else see `fragments`."""
+        """Concatenate the frames. `fragment_bytes_max` is None to never fragment."""
         self._header = header
         self._frames = frames
         self.events_count = len(frames)
@@ -97,7 +95,7 @@ class EventResponse:
         self._by_id: dict[bytes, list[bytes]] = {}
 
     def messages(self, id_part: bytes) -> list[bytes]:
-        """One message, or several fragments that must follow one another."""
+        """Return one message, or fragments that must be sent consecutively."""
         messages = self._by_id.get(id_part)
         if messages is None:
             if self._size_bytes_max is None:

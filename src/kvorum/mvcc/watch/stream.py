@@ -1,16 +1,16 @@
-"""One watch stream: its watchers, and the requests that make and end them.
+"""A watch stream: its watchers, and the requests that create and cancel them.
 
-Place: `rpc` makes a stream with `WatchHub.new_stream`, feeds it the client's requests with
-`handle`, and gives it a sink for the responses. `hub` finds the watchers that an event concerns.
+`rpc` creates a stream with `WatchHub.new_stream`, gives it a sink for responses, and passes the
+client's requests to `handle`.
 
 A watcher is always in one of four places (`Watcher.home`):
 
-    group.synced      has seen everything; gets events as they happen
-    hub.unsynced      behind; the next catch-up rounds read for it from history
+    group.synced      gets live events
+    hub.unsynced      behind; the next sync rounds read history for it
     stream.stalled    behind, and the stream's sink is full; waits for `writable()`
-    None              ended by compaction; the id stays taken until the client cancels (as in stock)
+    None              compacted; as in stock, its ID stays in use until the client cancels
 
-Source: docs/facts/client.md, "Watches"; ids and the order of checks as stock 3.5.1 answers.
+Source: docs/facts/client.md, "Watches"; IDs and the order of checks as in stock 3.5.1.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _FILTER_FLAGS = {WatchCreateRequest.NOPUT: NO_PUT, WatchCreateRequest.NODELETE: 
 
 
 class Refusal(NamedTuple):
-    """Why a watch is not made, and the id that the answer has."""
+    """The cancel reason of a denied watch, and the ID in its response."""
 
     reason: str
     watch_id: int = response.NO_WATCH_ID
@@ -56,12 +56,12 @@ Judge = Callable[[WatchCreateRequest], Refusal | None]
 
 
 def permit(_: WatchCreateRequest) -> None:
-    """Refuse nothing."""
+    """Permit every watch."""
 
 
 @final
 class Watcher:
-    """One watch of a client. `min_revision`: the first revision it has not been sent yet."""
+    """One watch. `min_revision` is the first revision that it has not been sent."""
 
     __slots__ = ("group", "home", "id_part", "is_quiet", "min_revision", "stream", "watch_id")
 
@@ -86,7 +86,7 @@ class Watcher:
 
 @final
 class WatchStream:
-    """The watchers of one gRPC stream. Made by `WatchHub.new_stream`."""
+    """The watchers of one gRPC stream. Created by `WatchHub.new_stream`."""
 
     __slots__ = (
         "_hub",
@@ -107,17 +107,16 @@ class WatchStream:
         self.send = sink.send
         self.watchers: dict[int, Watcher] = {}
         self.stalled: dict[Watcher, None] = {}
-        self.future: dict[Watcher, None] = {}  # start revisions that had not been reached
+        self.future: dict[Watcher, None] = {}  # watchers that start at a future revision
         self.behind_count = 0  # watchers in hub.unsynced or stalled
         self.is_blocked = False
         self.is_closed = False
         self._next_id = 0
 
     def handle(self, request: WatchRequest) -> None:
-        """Answer one request. A request with no known part is passed over, as stock does.
+        """Handle one request. As in stock, an unknown request is ignored.
 
-        Answers go to the sink even when it is above its bound; the owner reads no further requests
-        of the client while it is.
+        Responses go to the sink even if it is full; the owner stops reading requests meanwhile.
         """
         if self.is_closed:
             return
@@ -130,12 +129,12 @@ class WatchStream:
             self._hub.ask_progress(self)
 
     def writable(self) -> None:
-        """The sink has room again: what was held back is sent by the next catch-up rounds."""
+        """Resume after backpressure. The next sync rounds send what was missed."""
         self.is_blocked = False
         self._hub.resume(self)
 
     def close(self) -> None:
-        """End all watchers, with no word to the client. Further calls of anything do nothing."""
+        """Drop all watchers without notifying the client. Later calls do nothing."""
         self.is_closed = True
         for watcher in self.watchers.values():
             self._hub.drop(watcher)
@@ -172,7 +171,7 @@ class WatchStream:
         return self._hub.admit(watcher, progress_notify=request.progress_notify)
 
     def _free_id(self) -> int:
-        """The next id, counting up over those the client chose. Ids are not used again."""
+        """Return the next automatic ID, skipping those that the client chose. None is reused."""
         while self._next_id in self.watchers:
             self._next_id += 1
         watch_id = self._next_id
@@ -189,7 +188,7 @@ class WatchStream:
 def _flags(request: WatchCreateRequest) -> int:
     flags = 0
     for kind in request.filters:
-        flags |= _FILTER_FLAGS.get(kind, 0)  # stock passes over a filter it does not know
+        flags |= _FILTER_FLAGS.get(kind, 0)  # stock ignores unknown filters
     if request.prev_kv:
         flags |= PREV_KV
     if request.fragment:
