@@ -49,7 +49,7 @@ class Measured:
 
 def with_service(watched: Measured, other: Measured, store: Path) -> float:
     """How much more a put costs the member that has the service, as a factor."""
-    flags = [f"--endpoints={watched.server.target}", "--changes-period=5s"]
+    flags = [f"--endpoints={watched.server.target}", "--incremental-interval=5s"]
     with backup_service(str(store), *flags, log=store.with_suffix(".log")):
         wait_until(
             lambda: (found := backups_of(str(store))) and found[0].segments, "changes", READY_S

@@ -7,87 +7,87 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: The etcd member {{ $labels.instance }} does not answer.
-      description: 'Start it again. If its disk is lost: `kvorum member replace --help`.'
+      summary: etcd member {{ $labels.instance }} is down.
+      description: 'Restart it. If its disk is lost: `kvorum member replace --help`.'
   - alert: EtcdMajorityAtRisk
     expr: sum by (cluster, job) (up{job=~".*etcd.*"}) < count by (cluster, job) (up{job=~".*etcd.*"}) and sum by (cluster, job) (up{job=~".*etcd.*"}) <= floor(count by (cluster, job) (up{job=~".*etcd.*"}) / 2) + 1
     for: 3m
     labels:
       severity: critical
     annotations:
-      summary: Only {{ $value }} members of {{ $labels.job }} answer. With one less, it stops.
-      description: 'Bring the others back: `kvorum doctor` tells what is wrong with them.'
+      summary: 'Only {{ $value }} members of {{ $labels.job }} are up: quorum is lost or at risk.'
+      description: Restore the other members; `kvorum doctor` shows what is wrong with them.
   - alert: EtcdNoLeader
     expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
     for: 1m
     labels:
       severity: critical
     annotations:
-      summary: The etcd member {{ $labels.instance }} knows no leader, and takes no writes.
-      description: 'A majority of the members must run and reach each other: `kvorum doctor`.'
+      summary: etcd member {{ $labels.instance }} has no leader and cannot accept writes.
+      description: 'A quorum of the members must be up and connected: `kvorum doctor`.'
   - alert: EtcdLeaderChangesOften
     expr: max by (cluster, job) (increase(etcd_server_leader_changes_seen_total{job=~".*etcd.*"}[15m])) >= 4
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.job }} changed its leader {{ $value | humanize }} times in 15 minutes.'
-      description: Look for slow disks, a slow network or members without processor time.
+      summary: '{{ $labels.job }} had {{ $value | humanize }} leader changes in 15 minutes.'
+      description: Check for slow disks, network latency and CPU starvation.
   - alert: EtcdProposalsFail
     expr: sum by (cluster, job) (increase(etcd_server_proposals_failed_total{job=~".*etcd.*"}[15m])) > 5
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $value | humanize }} writes to {{ $labels.job }} have failed in 15 minutes.'
-      description: 'The members lose their leader, or are overloaded: `kvorum doctor`.'
+      summary: '{{ $labels.job }} had {{ $value | humanize }} failed proposals in 15 minutes.'
+      description: 'The members are losing their leader, or are overloaded: `kvorum doctor`.'
   - alert: EtcdHeartbeatsLate
     expr: increase(etcd_server_heartbeat_send_failures_total{job=~".*etcd.*"}[15m]) > 10
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: The leader {{ $labels.instance }} is too busy to send its heartbeats in time.
-      description: Give it a faster disk or more processor time; `kvorum keys top` shows what fills it.
+      summary: The leader {{ $labels.instance }} is sending heartbeats late.
+      description: Give it a faster disk or more CPU; `kvorum keys top` shows the largest prefixes.
   - alert: EtcdLogDiskSlow
     expr: histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.5
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: The log of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to flush.
-      description: Every write waits for it. Give etcd a disk of its own, an SSD.
+      summary: WAL fsync p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+      description: Every write waits for the fsync. Use a dedicated SSD.
   - alert: EtcdDatabaseDiskSlow
     expr: histogram_quantile(0.99, sum by (cluster, job, instance, le) (rate(etcd_disk_backend_commit_duration_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.5
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.instance }} takes {{ $value | humanizeDuration }} for a commit.'
-      description: 'Give etcd a disk of its own, an SSD; defragment it: `kvorum defrag`.'
+      summary: Backend commit p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
+      description: 'Use a dedicated SSD, and defragment the database: `kvorum defrag`.'
   - alert: EtcdMembersFarApart
     expr: histogram_quantile(0.99, sum by (cluster, job, instance, To, le) (rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.15
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: A message from {{ $labels.instance }} to the member {{ $labels.To }} and back takes {{ $value | humanizeDuration }}.
-      description: Look at the network between them. --heartbeat-interval must be above this time.
+      summary: Peer round-trip time p99 from {{ $labels.instance }} to member {{ $labels.To }} is {{ $value | humanizeDuration }}.
+      description: Check the network between them. --heartbeat-interval must exceed this time.
   - alert: EtcdDatabaseNearlyFull
     expr: etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} / (etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0) > 0.8
     for: 10m
     labels:
       severity: critical
     annotations:
-      summary: The database of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its quota. At 100% the cluster takes no writes.
-      description: '`kvorum defrag --cluster` frees what it can; `kvorum keys top` shows what is there.'
+      summary: The database of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota. At 100% the cluster rejects writes (NOSPACE).
+      description: '`kvorum defrag --cluster` reclaims space; `kvorum keys top` shows the largest prefixes.'
   - alert: EtcdDatabaseFullSoon
     expr: predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*etcd.*"}[6h], 24 * 3600) > (etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0)
     for: 1h
     labels:
       severity: warning
     annotations:
-      summary: If it grows on like this, {{ $labels.instance }} is full within a day.
+      summary: At its current growth rate, {{ $labels.instance }} reaches its quota within a day.
       description: '`kvorum keys top` shows what grows. Compact the history, or raise the quota.'
   - alert: EtcdDatabaseMostlyFree
     expr: etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*etcd.*"} / etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} < 0.5 and etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} > 500 * 1024 * 1024
@@ -95,34 +95,34 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.instance }} fills {{ $value | humanizePercentage }} of its database.'
-      description: '`kvorum defrag --cluster` gives the rest back to the disk.'
+      summary: Only {{ $value | humanizePercentage }} of the database of {{ $labels.instance }} is in use.
+      description: '`kvorum defrag --cluster` returns the fragmented space to the file system.'
   - alert: EtcdFilesRunOut
     expr: process_open_fds{job=~".*etcd.*"} / process_max_fds{job=~".*etcd.*"} > 0.8
     for: 10m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open files.'
+      summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors.'
       description: Raise the limit (LimitNOFILE), or find the clients that keep connections open.
 - name: kvorum
   rules:
   - alert: KvorumCertificateEnds
-    expr: kvorum_certificate_valid_until_seconds{job=~".*etcd.*"} - time() < 14 * 86400
+    expr: kvorum_certificate_expiration_timestamp_seconds{job=~".*etcd.*"} - time() < 14 * 86400
     for: 1h
     labels:
       severity: warning
     annotations:
-      summary: A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}.
-      description: '`kvorum pki renew` renews it; the member takes the new file without a restart.'
+      summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
+      description: Renew it with `kvorum pki renew`; the member reloads it without a restart.
   - alert: KvorumRefusesLargeReads
-    expr: increase(kvorum_long_reads_refused_total{job=~".*etcd.*"}[15m]) > 0
+    expr: increase(kvorum_long_reads_rejected_total{job=~".*etcd.*"}[15m]) > 0
     for: 5m
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.instance }} has refused large reads: others left no room for them.'
-      description: Find the client that reads so much, and have it read in pages (limit).
+      summary: '{{ $labels.instance }} rejected large reads because its read buffer limit was reached.'
+      description: Find the client that reads large ranges, and have it paginate (limit).
 - name: kvorum-backup
   rules:
   - alert: KvorumBackupDown
@@ -132,7 +132,7 @@ groups:
       severity: critical
     annotations:
       summary: The backup service {{ $labels.instance }} is down.
-      description: Start it again; `journalctl --unit=kvorum-backup` shows why it exited.
+      description: Restart it; `journalctl --unit=kvorum-backup` shows why it exited.
   - alert: KvorumFullBackupOverdue
     expr: time() - (kvorum_backup_full_due_time_seconds > 0) > 3600
     for: 5m
@@ -147,21 +147,21 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: The backups of {{ $labels.instance }} lack revisions, which cannot be restored.
-      description: '`kvorum backup --list --store=STORE` shows the gap. Compact less of the history.'
+      summary: 'The backups of {{ $labels.instance }} have a gap: some revisions cannot be restored.'
+      description: '`kvorum backup --list --store=STORE` shows the gap. Raise the compaction retention.'
   - alert: KvorumBackupLate
     expr: kvorum_backup_healthy == 0
     for: 5m
     labels:
       severity: critical
     annotations:
-      summary: The backup service {{ $labels.instance }} does not store what changes.
-      description: Its log and its status page tell why.
+      summary: The incremental backups of {{ $labels.instance }} are lagging or failing.
+      description: Its log and its status page show why.
   - alert: KvorumBackupStoresDiffer
     expr: kvorum_backup_stores_differ == 1
     for: 1h
     labels:
       severity: warning
     annotations:
-      summary: One of the two stores of {{ $labels.instance }} lacks what the other one has.
-      description: The service fills it as soon as it can be reached and has room.
+      summary: The primary and secondary backup stores of {{ $labels.instance }} are out of sync.
+      description: The service syncs them once both are reachable and have free space.

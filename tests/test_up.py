@@ -30,7 +30,7 @@ def run_up(folder: Path, ports: Sequence[int]) -> Iterator[subprocess.Popen[str]
     The programs are not on the PATH, as for somebody who has not activated the environment.
     """
     clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
-    flags = (f"--folder={folder}", f"--client-ports={clients}", f"--peer-ports={peers}")
+    flags = (f"--dir={folder}", f"--client-ports={clients}", f"--peer-ports={peers}")
     with start_up(*flags) as process:
         yield process
 
@@ -71,7 +71,7 @@ def act_refused(folder: Path, *words: str) -> str:
 
 def _run_action(folder: Path, words: Sequence[str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [*KVORUM, f"--folder={folder}", *words],
+        [*KVORUM, f"--dir={folder}", *words],
         env=server_environment(),
         capture_output=True,
         text=True,
@@ -126,7 +126,7 @@ def has(port: int, key: bytes) -> bool:
 
 def test_the_makefile_runs_what_is_tested_here() -> None:
     text = (ROOT / "Makefile").read_text()
-    assert "kvorum local-cluster --folder=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))\n" in text
+    assert "kvorum local-cluster --dir=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))\n" in text
     assert 'kvorum = "kvorum.cli.kvorum:main"' in (ROOT / "pyproject.toml").read_text()
 
 
@@ -160,7 +160,7 @@ def test_it_tells_how_to_talk_to_it_and_stops_on_ctrl_c(tmp_path: Path) -> None:
         assert f"export ETCDCTL_ENDPOINTS={endpoints}\n" in told
         assert f"export PATH={Path(sys.executable).parent}:$PATH\n" in told
         for action in ("kill 2", "restart 2", "replace 2", "status"):
-            assert f"kvorum local-cluster --folder={tmp_path} {action}" in told
+            assert f"kvorum local-cluster --dir={tmp_path} {action}" in told
         assert rest.endswith("Stopped.\n")
         assert not any(is_healthy(port) for port in ports[:3])
     assert (tmp_path / "m1" / "member" / "wal").is_dir()
@@ -175,11 +175,12 @@ def test_a_member_is_killed_and_started_again_and_replaced_from_another_terminal
         put(ports[0], b"before")
         assert act(tmp_path, "kill", "2") == "m2 was killed\n"
         put(ports[2], b"without m2")
-        states = act(tmp_path, "status").splitlines()
+        header, *states = act(tmp_path, "status").splitlines()
+        assert header.split()[:4] == ["NAME", "CLIENT", "URL", "STATUS"]
         assert [" stopped" in line for line in states] == [False, True, False]
         assert sum(" leader " in line for line in states) == 1
 
-        assert act(tmp_path, "restart", "2").startswith("m2 serves again on ")
+        assert act(tmp_path, "restart", "2").startswith("m2 is serving again on ")
         assert has(ports[1], b"without m2")
 
         told = act(tmp_path, "replace", "3")
@@ -211,7 +212,7 @@ def test_a_port_in_use_is_told(tmp_path: Path) -> None:
         ports = [port, *(free_port() for _ in range(5))]
         with run_up(tmp_path, ports) as up:
             errors = refusal(up)
-    assert errors.startswith(f"Error: port {port} of 127.0.0.1 cannot be had")
+    assert errors.startswith(f"Error: cannot bind port {port} of 127.0.0.1")
     assert "`make up PORTS=" in errors
 
 
@@ -231,11 +232,11 @@ def test_one_member_is_not_replaced_and_all_are_stopped_from_another_terminal(
     tmp_path: Path,
 ) -> None:
     port, peer_port = free_port(), free_port()
-    at = f"--folder={tmp_path}"
+    at = f"--dir={tmp_path}"
     ports = [f"--client-ports={port}", f"--peer-ports={peer_port}"]
     with start_up(at, "--size=1", *ports) as up:
         told = read_welcome(up)
-        assert "the others go on" not in told
+        assert "the others keep serving" not in told
         assert " replace " not in told
         assert "m1 is the only member" in act_refused(tmp_path, "replace", "1")
         assert is_healthy(port)
@@ -248,12 +249,12 @@ def test_a_member_that_needs_the_others_says_so(tmp_path: Path) -> None:
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
         assert act(tmp_path, "stop", "1") == "m1 has stopped\n"
-        assert "a majority of the 3 members must run" in act_refused(tmp_path, "replace", "2")
+        assert "a quorum of the 3 members must run" in act_refused(tmp_path, "replace", "2")
         assert is_healthy(ports[1])
         act(tmp_path, "stop")
         told = act_refused(tmp_path, "restart", "1")
-        assert "m1 has started and waits for a majority: 1 of 3 members run" in told
-        assert act(tmp_path, "restart", "2").startswith("m2 serves again on ")
+        assert "m1 has started and is waiting for quorum: 1 of 3 members are running" in told
+        assert act(tmp_path, "restart", "2").startswith("m2 is serving again on ")
 
 
 def test_a_member_that_does_not_start_is_told_with_the_end_of_its_log(tmp_path: Path) -> None:
@@ -277,18 +278,18 @@ def test_a_cluster_starts_without_the_member_that_was_removed(tmp_path: Path) ->
     with run_up(tmp_path, ports) as up:
         told = read_welcome(up)
         assert told.startswith("Kvorum is ready: 2 members ")
-        again = f"kvorum local-cluster --folder={tmp_path} replace 3\n"
+        again = f"kvorum local-cluster --dir={tmp_path} replace 3\n"
         assert f"m3 was removed from the cluster. For a new member in its place:\n  {again}" in told
         put(ports[0], b"without m3")
         assert "`replace 3` starts a new member" in act_refused(tmp_path, "restart", "3")
-        assert act(tmp_path, "replace", "3").startswith("m3 is a new member now")
+        assert act(tmp_path, "replace", "3").startswith("m3 was replaced")
         assert has(ports[2], b"without m3")
 
 
 def test_with_tls_only_who_has_a_certificate_gets_in(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
-    flags = (f"--folder={tmp_path}", f"--client-ports={clients}", f"--peer-ports={peers}")
+    flags = (f"--dir={tmp_path}", f"--client-ports={clients}", f"--peer-ports={peers}")
     with start_up(*flags, "--tls") as up:
         told = read_welcome(up)
         exports = [line for line in told.splitlines() if " export ETCDCTL_" in line]

@@ -201,7 +201,8 @@ def list_flags() -> Entries:
 
 def _commands(name: str, command: Any) -> Entries:
     shorthands = [f"-{flag.shorthand}" for flag in command.flags if flag.shorthand]
-    yield name, sorted([f"--{flag.name}" for flag in command.flags] + shorthands)
+    names = [f"--{spelling}" for flag in command.flags for spelling in (flag.name, *flag.aliases)]
+    yield name, sorted(names + shorthands)
     for child in getattr(command, "names", ()):
         yield from _commands(f"{name} {child}", command.child(child))
 
@@ -209,7 +210,9 @@ def _commands(name: str, command: Any) -> Entries:
 def list_metrics() -> Entries:
     for family in import_module("kvorum.rpc.metrics.families").FAMILIES:
         yield f"metric {family.name}", [family.kind.value, *family.labels]
-    for line in import_module("kvorum.ops.backup.metrics").Figures(0).metrics().splitlines():
+    for line in (
+        import_module("kvorum.ops.backup.metrics").ServiceMetrics(0).to_prometheus().splitlines()
+    ):
         if line.startswith("# TYPE "):
             name, kind = line.split()[2:]
             yield f"metric {name}", [kind]

@@ -37,11 +37,11 @@ def test_title_starts_with_etcd_and_the_command_line_stays_known() -> None:
         assert title[: len(server.flags()) + 1] == ["etcd", *server.flags()]
         assert not any(title[len(server.flags()) + 1 :])
         assert (process.folder / "comm").read_text() == "etcd\n"
-        assert process.words()[1:] == [script, *server.flags()]
-        assert is_kvorum(process.words())
+        assert process.args()[1:] == [script, *server.flags()]
+        assert is_kvorum(process.args())
         assert process.variables()["KEPT"] == "c d"
         with urllib.request.urlopen(f"{server.client_url}/debug/vars") as answer:
-            assert json.load(answer)["cmdline"] == process.words()
+            assert json.load(answer)["cmdline"] == process.args()
         assert etcdctl(server, "put", "a", "1") == "OK\n"
 
 

@@ -240,7 +240,7 @@ def test_control_plane_survives_migration_failure_restore_and_rollback(
             api.check_running()
 
         check()
-        etcd.kvorum("migrate", "--to=kvorum", "--here", "--backup=stock.db")
+        etcd.kvorum("migrate", "--to=kvorum", "--local", "--backup=stock.db")
         assert etcd.runs_stock() == [False] * 3
         check()
 
@@ -272,7 +272,7 @@ def test_control_plane_survives_migration_failure_restore_and_rollback(
         assert direct.lists == 2, "the restore makes a watch start over, once"
 
         etcd.kvorum(
-            "migrate", "--to=etcd", "--here", f"--program={etcd.stock.etcd}", "--backup=kvorum.db"
+            "migrate", "--to=etcd", "--local", f"--binary={etcd.stock.etcd}", "--backup=kvorum.db"
         )
         assert etcd.runs_stock() == [True] * 3
         check()

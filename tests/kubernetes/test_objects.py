@@ -188,7 +188,7 @@ def test_undelete_restores_a_claim_with_its_namespace_and_can_be_undone(kube: Ku
     assert restored["metadata"]["finalizers"] == ["kubernetes.io/pvc-protection"]
 
     bystander = kube.create(f"{NAMESPACES}/default/secrets", "bystander")
-    undo = kvorum(*shlex.split(done.stdout.partition("To take it back: ")[2])[1:])
+    undo = kvorum(*shlex.split(done.stdout.partition("To undo: ")[2])[1:])
     assert undo.stdout.startswith("0 created, 2 deleted, 0 changed"), undo.stderr
     kube.assert_alive(bystander, f"{NAMESPACES}/default/secrets/bystander")
 

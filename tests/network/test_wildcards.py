@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.rpc.listener import bind
 from tests.certificates import Certificates
 from tests.cluster import wait_for
@@ -79,7 +79,7 @@ def test_member_gateway_and_proxy_serve_both_families(
 def test_status_page_serves_both_families(host: str, namespace: Namespace) -> None:
     def connect() -> list[str]:
         reached = []
-        with status_page(f"http://{host}:2390", Figures(0)):
+        with status_page(f"http://{host}:2390", ServiceMetrics(0)):
             for loopback in LOOPBACKS:
                 with socket.create_connection((loopback, 2390)) as client:
                     reached.append(client.getpeername()[0])

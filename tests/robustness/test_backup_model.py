@@ -27,9 +27,9 @@ from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
 from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.codec import Unpacker
-from kvorum.ops.backup.lineage import lineages_of
-from kvorum.ops.backup.restore import Goal, assemble, choose_backups
-from kvorum.ops.backup.store import FolderStore
+from kvorum.ops.backup.lineage import group_lineages
+from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_backups
+from kvorum.ops.backup.store import DirectoryStore
 from kvorum.ops.backup.verification import verify_store
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member, wait_for
@@ -148,7 +148,7 @@ class World:
         self.random, self.kind, self.folder, self.stack = Random(seed), kind, folder, stack
         self.path = folder / "store"
         self.path.mkdir()
-        self.store = FolderStore(self.path)
+        self.store = DirectoryStore(self.path)
         self.histories, self.numbers = [], itertools.count(1)
         self.site, self.other = Site(self), None
         self.is_damaged = False
@@ -157,8 +157,8 @@ class World:
         self.start_service()
 
     def start_service(self):
-        flags = [f"--endpoints={self.site.server.target}", "--prove-interval=1s"]
-        flags += self.random.choice(([], [], ["--keep=2"], ["--changes-size-bytes=300"]))
+        flags = [f"--endpoints={self.site.server.target}", "--verify-interval=1s"]
+        flags += self.random.choice(([], [], ["--keep=2"], ["--incremental-max-bytes=300"]))
         running = backup_service(str(self.path), *flags, log=self.folder / "service.log")
         self.service = self._service_stack.enter_context(running)
 
@@ -297,7 +297,7 @@ class World:
             site.burst()
         else:
             site = self.site
-        before = lineages_of(read_catalog(self.store).backups)
+        before = group_lineages(read_catalog(self.store).backups)
         self._service_stack.close()  # else its lock forbids retention
         done = kvorum(
             "backup",
@@ -307,7 +307,7 @@ class World:
             f"--endpoints={site.server.target}",
         )
         assert done.returncode == 0 or self.is_damaged, done.stderr
-        after = {one.id: one for one in lineages_of(read_catalog(self.store).backups)}
+        after = {one.id: one for one in group_lineages(read_catalog(self.store).backups)}
         for lineage in before:
             assert after[lineage.id].newest >= lineage.newest, "retention removed too much"
         self.start_service()
@@ -334,7 +334,7 @@ class World:
     def restored(self, goal):
         with tempfile.TemporaryDirectory(dir=self.folder) as place:
             backups = choose_backups(read_catalog(self.store), goal)
-            snapshot, revision, backup = assemble(
+            snapshot, revision, backup = build_snapshot(
                 self.store, backups, goal, Unpacker(), Path(place), quiet
             )
             reached, keys, ttls = contents_of(snapshot)
@@ -353,14 +353,16 @@ class World:
     def check(self):
         with self.paused():
             catalog = self.offered()
-            for lineage in lineages_of(catalog.backups):
+            for lineage in group_lineages(catalog.backups):
                 offered = [at for first, last in lineage.ranges for at in range(first, last + 1)]
                 history = self.history_of(lineage.last)
                 for revision in {offered[0], offered[-1], *self.random.choices(offered, k=SAMPLES)}:
-                    keys = self.restored(Goal(revision=revision, lineage=lineage.id))
+                    keys = self.restored(RestoreTarget(revision=revision, lineage=lineage.id))
                     assert keys == history.states[revision], "a lineage has two histories"
                 for first, last in [*lineage.gaps, (lineage.newest_known + 1,) * 2]:
-                    goal = Goal(revision=self.random.randint(first, last), lineage=lineage.id)
+                    goal = RestoreTarget(
+                        revision=self.random.randint(first, last), lineage=lineage.id
+                    )
                     with pytest.raises(KvorumError):
                         self.restored(goal)
                     self.counts["refusals"] += 1
@@ -369,10 +371,10 @@ class World:
                     (backup.revision, backup.time_ms),
                     (backup.newest, backup.newest_ms),
                 ):
-                    keys = self.restored(Goal(time_ms=time_ms, backup=backup.folder))
+                    keys = self.restored(RestoreTarget(time_ms=time_ms, backup=backup.folder))
                     assert keys == self.history_of(backup).states[revision]
             with suppress(KvorumError):
-                self.restored(Goal())
+                self.restored(RestoreTarget())
 
 
 ACTIONS = {

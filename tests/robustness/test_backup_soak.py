@@ -245,11 +245,11 @@ def test_every_moment_comes_back_though_everything_fails(tmp_path: Path) -> None
         flags = [
             f"--endpoints={','.join(cluster.endpoints)}",
             f"--listen-status-url={status_url}",
-            "--changes-period=2s",
+            "--incremental-interval=2s",
             "--schedule=*/2 * * * *",
-            "--prove-interval=20s",
+            "--verify-interval=20s",
             *([f"--age-recipient={identity.to_public()}"] if encrypted else []),
-            *([f"--second-store={second}"] if doubled else []),
+            *([f"--secondary-store={second}"] if doubled else []),
         ]
         world = World(tmp_path, cluster, s3, flags, rng, status_url)
         world.start_service()

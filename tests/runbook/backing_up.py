@@ -98,7 +98,7 @@ def backup_service(
     store: str, *flags: str, log: Path, env: Mapping[str, str] | None = None
 ) -> Iterator[subprocess.Popen[bytes]]:
     """The service; killed when the block ends, if it runs still."""
-    own = ["--changes-period=200ms", f"--work-dir={log.parent}"]
+    own = ["--incremental-interval=200ms", f"--work-dir={log.parent}"]
     with log.open("ab") as file:
         process = subprocess.Popen(
             [*KVORUM, "backup", f"--store={store}", *own, *flags],

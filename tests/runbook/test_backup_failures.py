@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.request import urlopen
@@ -20,18 +21,19 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
+from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup import full
 from kvorum.ops.backup import service as service_module
 from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.fetch import revisions_of
-from kvorum.ops.backup.full import UnprovedError, take_backup
-from kvorum.ops.backup.incremental import Pace
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.full import VerificationError, take_backup
+from kvorum.ops.backup.incremental import IncrementalOptions
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.retention import Retention
-from kvorum.ops.backup.service import Plan, Service
-from kvorum.ops.backup.sources import matches, member_hash
-from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.workdir import Workplace
+from kvorum.ops.backup.service import Service, ServiceOptions
+from kvorum.ops.backup.sources import matches_hash, member_hash
+from kvorum.ops.backup.store import DirectoryStore
+from kvorum.ops.backup.workdir import WorkDir
 from kvorum.rules.schedule import Schedule
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
@@ -47,6 +49,7 @@ from tests.runbook.commands import wait_until
 from tests.runbook.operating import KVORUM, answer_of, kvorum
 from tests.servers import server_environment, start_server
 from tests.stock import stock_35
+from tests.unit.cli.kvorum.test_interface import BACKUP
 from tests.unit.server.members import eventually
 
 
@@ -57,7 +60,9 @@ def needs_stock(kind: str) -> object:
 
 async def has_hash_of(member: Client, snapshot: Path) -> bool | None:
     compacted, revision = revisions_of(snapshot)
-    return await matches(await member_hash(member, revision, compacted), snapshot, None, revision)
+    return await matches_hash(
+        await member_hash(member, revision, compacted), snapshot, None, revision
+    )
 
 
 STORE_BYTES = 256 * 1024
@@ -133,7 +138,7 @@ def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: 
     store = tmp_path / "store"
     store.mkdir()
     with start_server() as server:
-        flags = [f"--endpoints={server.target}", "--changes-period=1h"]
+        flags = [f"--endpoints={server.target}", "--incremental-interval=1h"]
         with backup_service(str(store), *flags, log=tmp_path / "log") as service:
             wait_until(lambda: backups_of(str(store)), "a full backup")
             with Calls(server.target) as calls:
@@ -165,11 +170,11 @@ async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_pa
         with History(server.target) as history:
             wait_until(lambda: history.newest > 150, "some changes")
         async with Client([server.target]) as client:
-            stores = [FolderStore(tmp_path)]
+            stores = [DirectoryStore(tmp_path)]
             taken = await take_backup(client, stores, Packer(), place, lambda _: None)
             newest = history.newest
             assert taken.backup.revision == newest
-            await full.receive(client, place / "copy")
+            await full.receive_snapshot(client, place / "copy")
             for revision in (*range(newest - 40, newest - 20), newest - 1):
                 await client.kv.compact(revision, physical=revision % 2 == 0)
                 assert await has_hash_of(client, place / "copy")
@@ -189,7 +194,7 @@ async def test_nothing_is_written_between_a_compaction_and_a_backup(
         async with Client([server.target]) as client:
             newest = (await client.kv.delete(b"nosuch")).header.revision
             await client.kv.compact(newest, physical=True)
-            stores = [FolderStore(tmp_path)]
+            stores = [DirectoryStore(tmp_path)]
             taken = await take_backup(client, stores, Packer(), place, lambda _: None)
             assert taken.backup.revision == newest
             assert taken.backup.hash_kv is not None
@@ -199,13 +204,13 @@ async def test_nothing_is_written_between_a_compaction_and_a_backup(
 async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
     kind: str, tmp_path: Path
 ) -> None:
-    with start_server(kind) as server, Workplace(tmp_path) as place:
+    with start_server(kind) as server, WorkDir(tmp_path) as place:
         async with Client([server.target]) as client:
             await client.kv.put(b"key", b"value")
             await client.kv.delete(b"key")
             await client.kv.compact(3, physical=True)
             taken = await take_backup(
-                client, [FolderStore(tmp_path)], Packer(), place.folder, print
+                client, [DirectoryStore(tmp_path)], Packer(), place.folder, print
             )
     assert taken.backup.revision == 3
 
@@ -213,7 +218,7 @@ async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
 async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    receive, compactions = full.receive, list(range(full.ATTEMPTS_MAX + 1))
+    receive, compactions = full.receive_snapshot, list(range(full.ATTEMPTS_MAX + 1))
 
     async def overtaken(source: Client, path: Path) -> int:
         time_ms = await receive(source, path)
@@ -223,11 +228,11 @@ async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
             await source.kv.put(b"key", b"later")
         return time_ms
 
-    monkeypatch.setattr(full, "receive", overtaken)
-    store = FolderStore(tmp_path)
-    with start_server() as server, Workplace() as place:
+    monkeypatch.setattr(full, "receive_snapshot", overtaken)
+    store = DirectoryStore(tmp_path)
+    with start_server() as server, WorkDir() as place:
         async with Client([server.target]) as client:
-            with pytest.raises(UnprovedError, match="nothing was stored"):
+            with pytest.raises(VerificationError, match="nothing was stored"):
                 await take_backup(client, [store], Packer(), place.folder, print)
             assert store.names() == []
             taken = await take_backup(client, [store], Packer(), place.folder, print)
@@ -236,17 +241,21 @@ async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
 
 async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Path) -> None:
     right, wrong, data_dir = (tmp_path / name for name in ("right", "wrong", "data"))
+    backups = {}
     for snapshot in (right, wrong):
         with start_server() as server:
             async with Client([server.target]) as client:
                 await client.kv.put(b"key", snapshot.name.encode())
-                await full.receive(client, snapshot)
-    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), full.QUIET)
-    with pytest.raises(UnprovedError, match="has other keys at revision 2"):
-        await full.prove_start(right, data_dir)
+                await full.receive_snapshot(client, snapshot)
+                hash_kv = (await client.maintenance.hash_kv()).hash
+        backups[snapshot] = replace(BACKUP, revision=2, compact_revision=-1, hash_kv=hash_kv)
+    restore(RestoreOptions(snapshot=wrong, data_dir=data_dir), NO_LOG)
+    with pytest.raises(VerificationError, match="has different keys at revision 2"):
+        await full.verify_restore(right, data_dir, backups[right])
+    await full.verify_restore(wrong, data_dir, replace(backups[wrong], hash_kv=0))  # by a rescan
     (data_dir / "member" / "snap" / "db").unlink()
-    with pytest.raises(UnprovedError, match=r"no member starts .*snap/db"):
-        await full.prove_start(wrong, data_dir)
+    with pytest.raises(VerificationError, match=r"no member starts .*snap/db"):
+        await full.verify_restore(wrong, data_dir, backups[wrong])
 
 
 async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) -> None:
@@ -255,7 +264,7 @@ async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) 
             with Calls(server.target) as calls:
                 calls.put(b"key", value)
         async with Client([one.target]) as client:
-            await full.receive(client, tmp_path / "copy")
+            await full.receive_snapshot(client, tmp_path / "copy")
             assert await has_hash_of(client, tmp_path / "copy") is True
         async with Client([other.target]) as client:
             assert await has_hash_of(client, tmp_path / "copy") is False
@@ -268,10 +277,10 @@ async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
     monkeypatch.setattr(service_module, "unix_ms", lambda: int(now.timestamp() * 1000))
     place = tmp_path / "place"
     place.mkdir()
-    figures, ending = Figures(healthy_s_max=10), asyncio.Event()
-    pace = Pace(period_s=0.1, size_bytes_max=1000, prove_s=1)
-    plan = Plan(schedule=Schedule("@hourly"), pace=pace, retention=Retention())
-    store = FolderStore(tmp_path)
+    figures, ending = ServiceMetrics(healthy_s_max=10), asyncio.Event()
+    pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1000, verify_interval_s=1)
+    plan = ServiceOptions(schedule=Schedule("@hourly"), incremental=pace, retention=Retention())
+    store = DirectoryStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
             service = Service(client, [store], Packer(), plan, place, figures)
@@ -286,7 +295,7 @@ async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
             await running
 
 
-class HangingStore(FolderStore):
+class HangingStore(DirectoryStore):
     """Takes what is small, until it hangs; then every call does."""
 
     def __init__(self, folder: Path) -> None:
@@ -306,9 +315,9 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
         monkeypatch.setattr(service_module, name, 0.2)
     place = tmp_path / "place"
     place.mkdir()
-    figures, ending = Figures(healthy_s_max=10), asyncio.Event()
-    pace = Pace(period_s=0.1, size_bytes_max=1000, prove_s=1)
-    plan = Plan(schedule=Schedule("@hourly"), pace=pace, retention=Retention())
+    figures, ending = ServiceMetrics(healthy_s_max=10), asyncio.Event()
+    pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1000, verify_interval_s=1)
+    plan = ServiceOptions(schedule=Schedule("@hourly"), incremental=pace, retention=Retention())
     store = HangingStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
@@ -320,7 +329,7 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
             await eventually(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
             await asyncio.wait_for(running, 10)
-    assert "the last changes are not in it" in figures.last_error
+    assert "lacks the last changes" in figures.last_error
     store.well.set()
 
 

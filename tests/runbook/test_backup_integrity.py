@@ -14,13 +14,13 @@ from kvorum.ops.backup import recording
 from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.errors import MANIFEST, StoreError
-from kvorum.ops.backup.incremental import Pace, Spool
-from kvorum.ops.backup.metrics import Figures
-from kvorum.ops.backup.restore import Goal, assemble, choose_backups
+from kvorum.ops.backup.incremental import IncrementalOptions, Spool
+from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_backups
 from kvorum.ops.backup.retention import Retention
-from kvorum.ops.backup.service import Plan, Service
-from kvorum.ops.backup.store import FolderStore
-from kvorum.ops.backup.workdir import Workplace
+from kvorum.ops.backup.service import Service, ServiceOptions
+from kvorum.ops.backup.store import DirectoryStore
+from kvorum.ops.backup.workdir import WorkDir
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster
@@ -42,10 +42,10 @@ async def until(condition):
 @asynccontextmanager
 async def serving(*stores, prove_s=3600, before=lambda server: None):
     """A member and a service in this process, once its first full backup is stored."""
-    figures, ending = Figures(healthy_s_max=DEADLINE_S), asyncio.Event()
-    pace = Pace(period_s=0.1, size_bytes_max=1 << 20, prove_s=prove_s)
-    plan = Plan(schedule=Schedule("0 0 29 2 *"), pace=pace, retention=Retention())
-    with start_server() as server, Workplace() as place:
+    figures, ending = ServiceMetrics(healthy_s_max=DEADLINE_S), asyncio.Event()
+    pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=prove_s)
+    plan = ServiceOptions(schedule=Schedule("0 0 29 2 *"), incremental=pace, retention=Retention())
+    with start_server() as server, WorkDir() as place:
         before(server)
         async with Client([server.target]) as client:
             service = Service(client, stores, Packer(), plan, place.folder, figures)
@@ -72,7 +72,7 @@ def restore(store, *flags):
 
 
 async def test_every_lease_keeps_its_ttl_and_a_huge_revision_stays_whole(tmp_path):
-    async with serving(FolderStore(tmp_path)) as (client, figures):
+    async with serving(DirectoryStore(tmp_path)) as (client, figures):
         granted = await asyncio.gather(*(client.leases.grant(1000 + n) for n in range(400)))
         puts = [op_put(b"%d" % one.ID, b"", lease=one.ID) for one in granted]
         for at in range(0, len(puts), 100):
@@ -88,7 +88,7 @@ async def test_every_lease_keeps_its_ttl_and_a_huge_revision_stays_whole(tmp_pat
 
 @pytest.mark.parametrize("harm", ["base removed", "segment removed", "segment damaged"])
 async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
-    async with serving(FolderStore(tmp_path), prove_s=0.2) as (client, figures):
+    async with serving(DirectoryStore(tmp_path), verify_interval_s=0.2) as (client, figures):
         await stored(client, figures)
         (segment,) = tmp_path.glob("*/*.changes.zst")
         if harm == "base removed":
@@ -110,9 +110,9 @@ async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_pat
         add(spool, revision, events[:1], since_ms)
 
     monkeypatch.setattr(Spool, "add", losing_a_write)
-    async with serving(FolderStore(tmp_path), prove_s=0.2) as (client, figures):
+    async with serving(DirectoryStore(tmp_path), verify_interval_s=0.2) as (client, figures):
         good = await stored(client, figures)
-        await until(lambda: figures.proved_revision == good)
+        await until(lambda: figures.verified_revision == good)
         await client.kv.commit(TxnRequest(success=[op_put(b"kept", b"1"), op_put(b"lost", b"1")]))
         await until(lambda: figures.full_backups_total == 2)
     first, _ = backups_of(str(tmp_path))
@@ -123,31 +123,31 @@ async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_pat
 async def test_idle_service_is_not_healthy_while_its_store_is_gone(tmp_path):
     store = tmp_path / "store"
     store.mkdir()
-    async with serving(FolderStore(store), prove_s=0.1) as (_, figures):
+    async with serving(DirectoryStore(store), verify_interval_s=0.1) as (_, figures):
         figures.healthy_s_max = 1
         store.rename(tmp_path / "away")
-        await until(lambda: not figures.healthy and figures.seconds_behind < 1)
+        await until(lambda: not figures.healthy and figures.lag_seconds < 1)
         (tmp_path / "away").rename(store)
         await until(lambda: figures.healthy)
     assert figures.full_backups_total == 1
 
 
 async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkeypatch):
-    async with serving(FolderStore(tmp_path)) as (client, figures):
+    async with serving(DirectoryStore(tmp_path)) as (client, figures):
         known = await stored(client, figures)
         # As if the next revision came a minute after the last poll.
         monkeypatch.setattr("kvorum.ops.backup.incremental.unix_ms", lambda: unix_ms() + 60_000)
         await stored(client, figures, b"missed")
-    catalog = read_catalog(FolderStore(tmp_path))
+    catalog = read_catalog(DirectoryStore(tmp_path))
     seen, late = catalog.backups[0].segments
 
     def revision_at(time_ms):
-        goal = Goal(time_ms=time_ms)
+        goal = RestoreTarget(time_ms=time_ms)
         found = choose_backups(catalog, goal)
-        return assemble(FolderStore(tmp_path), found, goal, Unpacker(), tmp_path, print)[1]
+        return build_snapshot(DirectoryStore(tmp_path), found, goal, Unpacker(), tmp_path, print)[1]
 
     assert (revision_at(seen.end_ms), revision_at(late.end_ms)) == (known, known + 1)
-    with pytest.raises(ConfigError, match=f"cut off.*Nearest: --to-revision={known}"):
+    with pytest.raises(ConfigError, match=f"disconnected.*Nearest: --to-revision={known}"):
         revision_at(late.end_ms - 30_000)
 
 
@@ -158,11 +158,11 @@ async def test_gap_from_before_the_start_is_counted(tmp_path):
             answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
             calls.compact([calls.put(b"key").header.revision for _ in range(5)][-1])
 
-    async with serving(FolderStore(tmp_path), before=leave_a_gap) as (_, figures):
+    async with serving(DirectoryStore(tmp_path), before=leave_a_gap) as (_, figures):
         assert figures.gaps_total == 1
 
 
-class RationedStore(FolderStore):
+class RationedStore(DirectoryStore):
     """Takes so many more segments."""
 
     room = 10**6
@@ -193,8 +193,8 @@ async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
 
 @pytest.mark.parametrize("down", [0, 1], ids=["first store", "second store"])
 async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, down, monkeypatch):
-    monkeypatch.setattr("kvorum.ops.backup.service.COPY_S", 0.2)
-    stores = [FolderStore(tmp_path / name) for name in ("one", "other")]
+    monkeypatch.setattr("kvorum.ops.backup.service.SYNC_INTERVAL_S", 0.2)
+    stores = [DirectoryStore(tmp_path / name) for name in ("one", "other")]
     stores[1 - down].folder.mkdir()
     async with serving(*stores) as (client, figures):
         await stored(client, figures)
@@ -206,10 +206,10 @@ async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, dow
 
 
 async def test_once_removes_nothing_from_the_store_of_a_service(tmp_path):
-    async with serving(FolderStore(tmp_path)) as (client, figures):
+    async with serving(DirectoryStore(tmp_path)) as (client, figures):
         flags = [f"--store={tmp_path}", f"--endpoints={client.endpoints[0]}", "--keep=1"]
         done = await asyncio.to_thread(kvorum, "backup", "--once", *flags)
-        assert (done.returncode, "nothing is removed" in done.stderr) == (0, True)
+        assert (done.returncode, "retention skipped" in done.stderr) == (0, True)
         await stored(client, figures)
     assert len({one.lineage for one in backups_of(str(tmp_path))}) == 1
     assert keys_in(restore(tmp_path)) == {b"key": b"value"}
@@ -228,7 +228,7 @@ def test_damaged_backup_is_reported_passed_over_and_never_copied(tmp_path):
         assert [one["name"] for one in found["unusable"]] == [bad["name"]]
         assert keys_in(restore(store)) == {b"key": b"value"}
         assert keys_in(restore(store, f"--to-time={good['time']}")) == {b"key": b"value"}
-        assert kvorum(*once, f"--second-store={second}").returncode == FAILED
+        assert kvorum(*once, f"--secondary-store={second}").returncode == FAILED
     assert bad["name"] not in [one.folder for one in backups_of(str(second))]
     assert len(backups_of(str(second))) == 2
 
@@ -246,10 +246,10 @@ def test_manifest_may_have_unknown_fields_but_not_an_unknown_format(tmp_path):
         1,
     )
     path.write_text(json.dumps(manifest | {"later": {"field": 1}}))
-    assert len(read_catalog(FolderStore(tmp_path)).backups) == 1
+    assert len(read_catalog(DirectoryStore(tmp_path)).backups) == 1
     for change in ({"format": 3}, {"revision": "1"}, {"file": "../x"}, {"witnesses": {"x": 1}}):
         path.write_text(json.dumps(manifest | change))
-        catalog = read_catalog(FolderStore(tmp_path))
+        catalog = read_catalog(DirectoryStore(tmp_path))
         assert (catalog.backups, len(catalog.unusable)) == ([], 1)
 
 

@@ -69,7 +69,7 @@ def test_every_revision_comes_back_though_the_service_is_killed(
                     wait_stored(store, history.newest + _random.randrange(1, 200))
                     service.kill()
             with backup_service(
-                str(store), *flags, "--prove-interval=1s", log=tmp_path / "log"
+                str(store), *flags, "--verify-interval=1s", log=tmp_path / "log"
             ) as service:
                 wait_stored(store, history.newest + 200)
                 history.close()
@@ -116,7 +116,7 @@ def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path)
             f"--store={store}",
             f"--data-dir={data_dir}",
             "--to-revision=250",
-            "--every-member",
+            "--all-members",
             f"--initial-cluster=m1={urls[0]}",
             "--bump-revision=1000",
             "--mark-compacted",
@@ -163,7 +163,7 @@ def test_a_dry_run_tells_what_would_happen_and_changes_nothing(tmp_path: Path) -
         name = answer_of(*words, "--once")["name"]
         before = set(tmp_path.rglob("*"))
         assert answer_of(*words, "--once", "--dry-run")["would_remove"] == {str(tmp_path): [name]}
-        assert "would store changes every 5 s" in kvorum(*words, "--dry-run").stdout
+        assert "would store an incremental segment every 5 s" in kvorum(*words, "--dry-run").stdout
     told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
     assert told == {"from": name, "revision": 1, "would_make": [data_dir], "steps": []}
     assert set(tmp_path.rglob("*")) == before
@@ -234,7 +234,7 @@ def test_while_one_store_is_away_the_other_gets_everything(tmp_path: Path) -> No
         store.mkdir()
     away = tmp_path / "away"
     with start_server() as server, Calls(server.target) as calls:
-        flags = [f"--endpoints={server.target}", f"--second-store={stores[1]}"]
+        flags = [f"--endpoints={server.target}", f"--secondary-store={stores[1]}"]
         with backup_service(str(stores[0]), *flags, log=tmp_path / "log") as service:
             for number, store in enumerate(stores):
                 for each in stores:  # the one that was away has got what it missed
@@ -270,7 +270,7 @@ def test_encrypted_backups_need_their_key(tmp_path: Path) -> None:
             "backup",
             "--once",
             f"--store={store}",
-            f"--second-store={second}",
+            f"--secondary-store={second}",
             f"--endpoints={server.target}",
             f"--age-recipient={identity.to_public()}",
         )
@@ -304,32 +304,32 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1])
     done = kvorum(*words)
     assert (done.returncode, snapshot.exists()) == (1, False)
-    assert "it is not what was stored" in done.stderr
+    assert "SHA-256 mismatch" in done.stderr
 
 
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["backup", "--once", "--store=missing"], "there is no folder missing"),
+        (["backup", "--once", "--store=missing"], "no such directory: missing"),
         (["backup", "--once", "--store=nonsense://x"], "nonsense"),
         (["backup", "--store=.", "--schedule=often"], "five fields are needed"),
-        (["backup", "--store=.", "--age-recipient=me"], "no public key of age"),
-        (["restore", "--store=missing", "--data-dir=x"], "there is no folder missing"),
+        (["backup", "--store=.", "--age-recipient=me"], "not an age public key"),
+        (["restore", "--store=missing", "--data-dir=x"], "no such directory: missing"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=noon"], "must be like"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
-        (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "give --data-dir"),
+        (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "pass --data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
         (["restore", "--store=.", "--data-dir=x", "--for-stock=3.8"], "ends at 3.7"),
         (["restore", "--store=."], "--data-dir"),
-        (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be 1 or more"),
-        (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "give --data-dir"),
+        (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be at least 1"),
+        (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "pass --data-dir"),
         (["restore", "--from-data-dir=.", "--data-dir=x", "--backup=b"], "are for a --store"),
-        (["backup", "--store=.", "--list", "--once"], "not both"),
-        (["backup", "--store=.", "--second-store=./", "--once"], "is the same as"),
-        (["backup", "--store=.", "--prove-interval=-1s"], "must not be below 0"),
+        (["backup", "--store=.", "--list", "--once"], "mutually exclusive"),
+        (["backup", "--store=.", "--secondary-store=./", "--once"], "is the same as"),
+        (["backup", "--store=.", "--verify-interval=-1s"], "must not be negative"),
         (["backup", "--store=.", "--listen-status-url=http://[::1"], "Invalid IPv6 URL"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=0001-01-01T00:00+10:00"], "1970"),
-        (["restore", "--data-dir=x"], "say where from"),
+        (["restore", "--data-dir=x"], "exactly one source is required"),
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),
     ],
 )

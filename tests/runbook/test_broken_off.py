@@ -95,7 +95,7 @@ def test_a_cluster_grows_and_shrinks(kinds: list[str], tmp_path: Path) -> None:
 def test_a_member_joins_and_leaves(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         add = ["member", "add", "m4", *new_flags(), at(cluster)]
-        points = ("add m4", "wait until m4", "waiting for its start", "caught up", "promote m4")
+        points = ("add m4", "wait until m4", "waiting for it to start", "caught up", "promote m4")
         fourth = -1
         for point in points:
             run = begin(*add)

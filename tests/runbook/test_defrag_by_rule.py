@@ -98,21 +98,21 @@ def test_nothing_is_done_while_a_member_is_missing() -> None:
         before = cluster.status(0)
         refused = kvorum("defrag", at)
         assert refused.returncode == REFUSED
-        assert "m3 does not answer" in refused.stderr
+        assert "m3 is unreachable" in refused.stderr
         after = cluster.status(0)
         assert after.raftIndex == before.raftIndex
         assert after.dbSize >= before.dbSize, "the last writes may reach the file in between"
         dead = kvorum("defrag", f"--endpoints={cluster.endpoints[0]},{cluster.endpoints[2]}")
-        assert f"{cluster.endpoints[2]} does not answer: connection refused" in dead.stderr
+        assert f"{cluster.endpoints[2]} is unreachable: connection refused" in dead.stderr
 
 
 def test_wrong_use_is_told_before_anything_is_done() -> None:
     with start_cluster(["kvorum"]) as cluster:
         at = f"--endpoints={cluster.endpoints[0]}"
         for flags, reason in (
-            (["--defrag-rule=dbSize >"], "something is missing at its end"),
+            (["--defrag-rule=dbSize >"], "unexpected end of the expression"),
             (["--disalarm-threshold=80"], "must be between 0 and 1"),
-            (["now"], "'now' is no flag"),
+            (["now"], "unexpected argument 'now'"),
         ):
             done = kvorum("defrag", at, *flags)
             assert (done.returncode, reason in done.stderr) == (WRONG_USE, True), done.stderr
@@ -200,7 +200,7 @@ def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
             alarm = channel.unary_unary("/etcdserverpb.Maintenance/Alarm")
             alarm(request.SerializeToString(), timeout=DEADLINE_S)
         done = kvorum("defrag", at, skip)
-        assert (done.returncode, "m1 has raised the alarm CORRUPT" in done.stderr) == (
+        assert (done.returncode, "m1 has an active CORRUPT alarm" in done.stderr) == (
             REFUSED,
             True,
         )

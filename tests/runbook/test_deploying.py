@@ -90,7 +90,7 @@ def test_every_command_of_the_page_works_on_a_machine_with_systemd(tmp_path: Pat
 
 def start_as_kubelet(machine: Machine) -> None:
     """Start the member of the static Pod of the page, and ask it what its probes ask."""
-    pki = "--folder=/etc/kubernetes/pki/etcd"
+    pki = "--dir=/etc/kubernetes/pki/etcd"
     done = machine.run(f"kvorum pki init {pki}; kvorum pki issue kubeadm node1={ADDRESS} {pki}")
     assert done.returncode == 0, done.stdout
     manifest = machine.run("cat /etc/kubernetes/manifests/etcd.yaml").stdout.partition("\n")[2]

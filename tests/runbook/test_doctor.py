@@ -43,25 +43,25 @@ def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[
         report = answer_of("doctor", at)
         assert not told(report, "problem")
         well = told(report, "well")
-        assert "3 of 3 voting members are well, 2 must be" in well
+        assert "3 of 3 voting members are healthy; quorum is 2" in well
         assert "equal on 3 members (HashKV)" in well
         assert "the members' clocks agree" in well
-        assert "m1 has no watcher that is behind" in well
+        assert "m1 has no slow watchers" in well
         assert any(text.startswith("no key gets") for text in well)
-        assert any("flushing the log" in text for text in told(report, "well", "warning"))
+        assert any("WAL fsync p99" in text for text in told(report, "well", "warning"))
         cluster.kill(1)
         cluster.wait_leader()
         report = answer_of("doctor", at, code=FAILED)
         ((problem, cure),) = told(report, "problem").items()
-        assert problem == "m2 does not answer: connection refused"
+        assert problem == "m2 is unreachable: connection refused"
         assert "kvorum member replace m2" in cure
         cluster.kill(2)
         lost = kvorum("doctor", at)
         assert lost.returncode == FAILED
         # The one that is left may still take itself for a follower of a leader that is gone.
-        assert re.search("[01] of 3 voting members are well, 2 must be", lost.stdout)
+        assert re.search("[01] of 3 voting members are healthy; quorum is 2", lost.stdout)
         # Who does not know that the majority is gone is sent here.
-        assert "`kvorum doctor` tells" in kvorum("keys", "top", at).stderr
+        assert "check the cluster with `kvorum doctor`" in kvorum("keys", "top", at).stderr
 
 
 def test_a_full_database_is_told_and_the_cure_cures(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ def test_different_data_is_found_with_the_member_that_has_it() -> None:
         damage(cluster.members[2], b"key7")
         cluster.restart(2)
         report = answer_of("doctor", f"--endpoints={cluster.endpoints[0]}", code=FAILED)
-        assert list(told(report, "problem")) == ["m3 has other data than the majority"]
+        assert list(told(report, "problem")) == ["the data of m3 differs from the majority's"]
 
 
 each_program = pytest.mark.parametrize(
@@ -141,5 +141,5 @@ def test_a_hot_key_and_a_client_that_reads_nothing_are_found(kind: str, tmp_path
         while run.process.poll() is None:
             calls.put(b"popular")
     assert 'hot keys: "popular" gets' in run.text
-    assert "slow clients: m1 has watchers that are behind: 1" in run.text
+    assert "slow clients: m1 has slow watchers: 1" in run.text
     assert b"popular" not in gzip.decompress(bundle.read_bytes())

@@ -82,7 +82,7 @@ def test_a_key_tells_its_history_back_to_the_last_compaction(server: Server, cal
     assert ([decoded(one) for one in told["versions"]], told["left_out"]) == ([b"", b"again"], 1)
     never = kvorum("keys", "history", "never", at)
     assert never.stdout.startswith("there was no key never since revision ")
-    assert re.search(r"revisions before \d+ are gone: they were compacted", never.stderr)
+    assert re.search(r"revisions before \d+ have been compacted", never.stderr)
 
 
 def test_a_prefix_becomes_what_it_was(server: Server, calls: Calls) -> None:
@@ -117,7 +117,7 @@ def test_a_prefix_becomes_what_it_was(server: Server, calls: Calls) -> None:
     calls.compact(calls.revision())
     refused = kvorum(*back)
     assert refused.returncode == REFUSED
-    assert "the oldest revision that the cluster has is" in refused.stderr
+    assert "the oldest uncompacted revision is" in refused.stderr
     ahead = kvorum("keys", "rollback", "/back/", "--to-revision=999999", at)
     assert ahead.returncode == WRONG_USE
 
@@ -136,7 +136,7 @@ def test_a_deleted_key_comes_back(server: Server, calls: Calls) -> None:
 
     told = kvorum("keys", "undelete", "/gone/a", at).stdout
     undo = rf"kvorum keys rollback /gone/a --to-revision=\d+ --from-revision=\d+ {at}\n"
-    assert re.search(f"To take it back: {undo}", told)
+    assert re.search(f"To undo: {undo}", told)
     assert values(calls, b"/gone/") == {
         b"/gone/a": b"last",
         b"/gone/b": b"new",

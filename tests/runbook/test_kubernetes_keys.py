@@ -10,7 +10,7 @@ import json
 
 import pytest
 
-from kvorum.ops.keys.kubernetes import decode, object_folder, shown_document
+from kvorum.ops.keys.kubernetes import decode, object_prefix, to_serializable
 from tests.robustness.calls import Calls
 from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
 from tests.servers import start_server
@@ -52,7 +52,7 @@ def value(text: str) -> bytes:
     ],
 )
 def test_a_key_tells_resource_and_namespace(key: str, folder: str) -> None:
-    assert object_folder(key.encode(), 2).decode() == folder
+    assert object_prefix(key.encode(), 2).decode() == folder
 
 
 def test_an_object_is_decoded_with_its_field_names() -> None:
@@ -97,10 +97,10 @@ def test_secrets_are_shown_on_request_alone() -> None:
     found = decode(value(SECRET))
     assert "hunter2" not in str(found)
     assert "aHVudGVyMg" not in str(found)
-    shown = json.dumps(shown_document(found, secrets=False))
+    shown = json.dumps(to_serializable(found, secrets=False))
     assert "hunter2" not in shown
     assert "aHVudGVyMg" not in shown
-    assert shown_document(found, secrets=True)["data"] == {"password": "hunter2"}
+    assert to_serializable(found, secrets=True)["data"] == {"password": "hunter2"}
     stored_as_json = {"kind": "Secret", "data": {"password": "aHVudGVyMg=="}}
     assert "aHVudGVyMg" not in str(decode(json.dumps(stored_as_json).encode()))
 

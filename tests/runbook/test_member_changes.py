@@ -86,7 +86,7 @@ def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
         for run in runs:
             run.wait_done()
             assert run.text.index("promote m4") < run.text.index(f"remove {leader.name}")
-        assert any(f"{leader.name} leads: " in run.text for run in runs)
+        assert any(f"transferring leadership from {leader.name} to " in run.text for run in runs)
         writer.close()
         assert not writer.missing(cluster.targets[fourth])
 
@@ -100,7 +100,7 @@ def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
         unit = tmp_path / "etcd.service"
         words = ["member", "replace", "m3", "--name=m3", *urls, at(cluster)]
         run = begin(*words, "--start=systemd", f"--start-file={unit}")
-        assert run.wait_told(f"This is in {unit} too")
+        assert run.wait_told(f"Also written to {unit}")
         lines = unit.read_text().replace("\\\n", "").splitlines()
         (line,) = [one for one in lines if one.startswith("ExecStart=")]
         flags = shlex.split(line.removeprefix("ExecStart="))[1:]
@@ -119,8 +119,7 @@ def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
         refused = kvorum("member", "list", at(cluster))
         assert (refused.returncode, refused.stderr) == (
             FAILED,
-            "Error: etcdserver: user name is empty: the cluster has users; "
-            "say which you are with --user\n",
+            "Error: etcdserver: user name is empty: authentication is enabled; pass --user\n",
         )
         run = begin("member", "add", "m4", *new_flags(), at(cluster), "--user=root:pw")
         start_as_told(cluster, "stock3.6", run.command_of("m4"))
@@ -157,7 +156,7 @@ def test_what_would_break_the_cluster_is_refused_and_nothing_changes() -> None:
         cluster.wait_leader()
         before = answer_of("member", "list", at(cluster), code=FAILED)
         for words, instead in (
-            (("remove", "m2"), "remove or replace first who is not well: m3"),
+            (("remove", "m2"), "first remove or replace the unhealthy members: m3"),
             (("add", "m4", *new_flags()), "`kvorum member remove m3` first"),
         ):
             done = kvorum("member", *words, at(cluster))

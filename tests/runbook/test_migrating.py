@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from kvorum.ops.command_line import flags_of, is_kvorum
-from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
 from tests.interop.test_v2_data import v2
@@ -31,12 +31,12 @@ def migrate(cluster, *flags):
 
 
 def back_to(version):
-    return ["--to=etcd", "--here", f"--program={require_stock(version).etcd}"]
+    return ["--to=etcd", "--local", f"--binary={require_stock(version).etcd}"]
 
 
 def processes(cluster):
     headers = [cluster.status(index).header for index in range(len(cluster.members))]
-    return [process_of(one.cluster_id, one.member_id) for one in headers]
+    return [find_process(one.cluster_id, one.member_id) for one in headers]
 
 
 def database_of(member):
@@ -50,17 +50,17 @@ def database_of(member):
 def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
     with local_cluster([f"stock{version}"] * 3) as cluster:
         cluster.wait_version(0, version)
-        before = [one.words() for one in processes(cluster)]
-        plan = answer_of(*migrate(cluster, "--here", "--dry-run"))
+        before = [one.args() for one in processes(cluster)]
+        plan = answer_of(*migrate(cluster, "--local", "--dry-run"))
         assert sorted(plan["here"]) == ["m1", "m2", "m3"]
         assert cluster.running() == [0, 1, 2]
         with Writer(cluster.endpoints) as writer:
-            assert len(answer_of(*migrate(cluster, "--here"))["moved"]) == 3
-            for words in (one.words() for one in processes(cluster)):
+            assert len(answer_of(*migrate(cluster, "--local"))["moved"]) == 3
+            for words in (one.args() for one in processes(cluster)):
                 assert (is_kvorum(words), flags_of(words)["emulated-version"]) == (True, version)
-            assert answer_of(*migrate(cluster, "--here"))["moved"] == []
+            assert answer_of(*migrate(cluster, "--local"))["moved"] == []
             assert len(answer_of(*migrate(cluster, *back_to(version)))["moved"]) == 3
-        assert [one.words() for one in processes(cluster)] == before
+        assert [one.args() for one in processes(cluster)] == before
         cluster.wait_version(0, version)
         assert writer.acknowledged
         assert not any(map(writer.missing, cluster.targets))
@@ -71,14 +71,14 @@ def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
     for seed in seeds(1):
         random = Random(seed)
         with local_cluster(["stock3.6"] * 3) as cluster, runs_in(tmp_path) as begin:
-            ways = {True: ["--here"], False: back_to("3.6")}
+            ways = {True: ["--local"], False: back_to("3.6")}
             with Writer(cluster.endpoints) as writer:
                 for _ in range(3):
                     before = processes(cluster)
-                    count = sum(is_kvorum(one.words()) for one in before)
+                    count = sum(is_kvorum(one.args()) for one in before)
                     forward = random.choice([True] * (count < 3) + [False] * (count > 0))
                     run = begin(*migrate(cluster, *ways[forward]))
-                    assert run.wait_told("it runs here"), run.text
+                    assert run.wait_told("local member: will"), run.text
                     wait_until(
                         lambda before=before: not all(map(is_running, before)), "a member stops"
                     )
@@ -91,7 +91,7 @@ def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
                     )
                 forward = random.random() < 0.5
                 begin(*migrate(cluster, *ways[forward])).wait_done()
-            assert [is_kvorum(one.words()) for one in processes(cluster)] == [forward] * 3
+            assert [is_kvorum(one.args()) for one in processes(cluster)] == [forward] * 3
             assert not any(map(writer.missing, cluster.targets))
 
 
@@ -114,9 +114,9 @@ def test_a_member_that_fails_after_the_import_is_exported_and_runs_stock_again(t
         )
         program.chmod(0o755)
         with Writer(cluster.endpoints) as writer:
-            done = kvorum(*migrate(cluster, "--here", f"--program={program}"))
+            done = kvorum(*migrate(cluster, "--local", f"--binary={program}"))
         assert done.returncode == FAILED
-        assert "exited with 7). It runs as before" in done.stderr
+        assert "exited with 7). It was rolled back" in done.stderr
         assert (is_bolt(tmp_path / "imported"), is_bolt(database_of(member))) == (False, True)
         assert not writer.missing(member.target)
 
@@ -127,22 +127,22 @@ def test_the_preflight_names_what_blocks_and_changes_nothing(tmp_path):
         for flags, code, text in (
             (["--to=mysql"], WRONG_USE, "must be one of"),
             (["--backup=/no/such/file", "--dry-run"], WRONG_USE, "not a writable directory"),
-            (["--here", "--program=/no/etcd"], WRONG_USE, "not an executable file"),
-            (["--here", f"--program={require_stock('3.5').etcd}"], WRONG_USE, "is not Kvorum"),
+            (["--local", "--binary=/no/etcd"], WRONG_USE, "not an executable file"),
+            (["--local", f"--binary={require_stock('3.5').etcd}"], WRONG_USE, "is not Kvorum"),
         ):
             done = kvorum(*migrate(cluster, *flags))
             assert (done.returncode, text in done.stderr) == (code, True), done.stderr
         member.extra_flags.append("--enable-v2")
         cluster.restart(0)
         v2(member, "PUT", b"value=1")
-        done = kvorum(*migrate(cluster, "--here"))
+        done = kvorum(*migrate(cluster, "--local"))
         assert (done.returncode, "--enable-v2=true is not supported" in done.stderr) == (
             REFUSED,
             True,
         )
         member.extra_flags.remove("--enable-v2")
         cluster.restart(0)
-        done = kvorum(*migrate(cluster, "--here"))
+        done = kvorum(*migrate(cluster, "--local"))
         assert (
             done.returncode,
             "v2 data, which Kvorum does not serve: 1 key (/net)" in done.stderr,
@@ -188,7 +188,7 @@ def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
 
 @pytest.mark.parametrize("side", ["--", "--peer-"])
 def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, tmp_path):
-    assert kvorum("pki", "init", f"--folder={tmp_path}/pki").returncode == 0
+    assert kvorum("pki", "init", f"--dir={tmp_path}/pki").returncode == 0
     with local_cluster(["stock3.3"]) as cluster:
         for flag, code in (
             (f"{side}trusted-ca-file={tmp_path}/pki/ca.crt", REFUSED),
@@ -203,7 +203,9 @@ def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, t
 def test_an_operator_restarts_the_members_by_hand(tmp_path):
     with local_cluster(["kvorum3.5"]) as cluster, runs_in(tmp_path) as begin:
         (member,) = cluster.members
-        run = begin(*migrate(cluster, "--to=etcd", "--with=echo restart $MEMBER as $VERSION"))
+        run = begin(
+            *migrate(cluster, "--to=etcd", "--restart-command=echo restart $MEMBER as $VERSION")
+        )
         assert run.wait_told("restart m1 as 3.5"), run.text
         os.kill(member.pid, signal.SIGTERM)
         member.process.wait()
@@ -227,7 +229,7 @@ def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_pa
         manifest.write_text(yaml.safe_dump({"spec": {"containers": [first]}}))
         for to, image in (("kvorum", "kvorum"), ("etcd", "stock3.5")):
             old = manifest.read_text()
-            flags = [f"--to={to}", "--here", f"--manifest={manifest}", f"--image={image}"]
+            flags = [f"--to={to}", "--local", f"--manifest={manifest}", f"--image={image}"]
             run = begin(*migrate(cluster, *flags))
             wait_until(lambda old=old: manifest.read_text() != old, "a new manifest")
             cluster.stop(0)
@@ -245,8 +247,8 @@ def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(tmp_path
             f"cp {require_stock('3.5').etcd} private/new; cp private/new new\n"
             "setpriv --reuid=77 --regid=78 --clear-groups ./old >log 2>&1 &\n"
             "etcdctl --dial-timeout=30s --command-timeout=30s put key value\n"
-            "kvorum upgrade run --here --program=./new --dry-run\n"
-            "kvorum upgrade run --here --program=private/new || pidof old | sed s/.*/alive/"
+            "kvorum upgrade run --local --binary=./new --dry-run\n"
+            "kvorum upgrade run --local --binary=private/new || pidof old | sed s/.*/alive/"
         )
     assert "would stop process" in done.stdout, done.stdout
     assert "user 77, who runs the member, cannot run" in done.stdout, done.stdout
@@ -263,8 +265,8 @@ def test_a_unit_moves_there_and_back(tmp_path):
         done = machine.run(
             f"cd /var; cp {unit} /etc/systemd/system; cp {require_stock('3.6').etcd} /var/tmp\n"
             "systemctl start member; etcdctl put key value\n"
-            "kvorum migrate --here --program=/opt/kvorum/bin/etcd --wait=60s\n"
-            "kvorum migrate --to=etcd --here --program=/var/tmp/etcd --wait=60s\n"
+            "kvorum migrate --local --binary=/opt/kvorum/bin/etcd --wait=60s\n"
+            "kvorum migrate --to=etcd --local --binary=/var/tmp/etcd --wait=60s\n"
             "etcdctl get key --print-value-only"
         )
     lines = {"All members run Kvorum 3.6.", "All members run stock etcd 3.6.", "value"}

@@ -124,7 +124,7 @@ def test_the_cron_jobs_work_with_a_secured_member(kind: str, tmp_path: Path) -> 
     with start_server(kind, client_port=port, extra_flags=secured, wait=False) as server:
         wait_until(lambda: "ready to serve client requests" in server.log_text(), "it serves")
         (told,) = answer_of(*defrag)["members"]
-        assert (told["outcome"], told["reason"]) == ("skipped", "the rule does not hold")
+        assert (told["outcome"], told["reason"]) == ("skipped", "the rule does not match")
         (told,) = answer_of(*defrag, "--defrag-rule=dbSize > 0")["members"]
         assert told["outcome"] == "done"
         assert (tmp_path / answer_of(*backup)["name"] / "manifest.json").exists()

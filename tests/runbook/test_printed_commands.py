@@ -73,7 +73,7 @@ def test_undo_of_undelete_leaves_keys_with_the_same_prefix(key: str) -> None:
         assert calls.get(name).count == 1
         calls.put(name + b"0", b"new")
         calls.put(name + b"1", b"new")
-        undo = told.partition("To take it back: kvorum")[2]
+        undo = told.partition("To undo: kvorum")[2]
         assert f"--endpoints={server.target}" in undo
         script = shlex.join(KVORUM) + undo
         subprocess.run(
@@ -85,7 +85,7 @@ def test_undo_of_undelete_leaves_keys_with_the_same_prefix(key: str) -> None:
 
 def advice(at: str, subject: str, code: int = FAILED) -> list[str]:
     """The first command in the doctor's first cure on a subject."""
-    findings = answer_of("doctor", at, "--busy-time=0", code=code)["findings"]
+    findings = answer_of("doctor", at, "--sample-time=0", code=code)["findings"]
     cure = next(one["cure"] for one in findings if one["subject"] == subject and one["cure"])
     return [*shlex.split(cure.split("`")[1])[1:], at]
 

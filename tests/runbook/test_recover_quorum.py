@@ -43,7 +43,7 @@ def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: 
 
         refused = kvorum("recover-quorum", everybody)
         assert (refused.returncode, refused.stdout) == (3, "")
-        assert "the cluster has a majority" in refused.stderr
+        assert "the cluster has quorum" in refused.stderr
         cluster.kill(1)
         cluster.kill(2)
         told = answer_of("recover-quorum", at)
@@ -61,7 +61,7 @@ def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: 
         cluster.kill(1)
 
         run = begin("recover-quorum", data_dir)
-        run.wait_told("forget the others")
+        run.wait_told("removing the other members")
         run.kill()
         told = answer_of("recover-quorum", data_dir)
         assert Path(told["copy"]).name == "m1.before-recovery-1"

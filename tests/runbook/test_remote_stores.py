@@ -74,7 +74,7 @@ def test_a_file_server_must_be_known(tmp_path: Path) -> None:
         (tmp_path / "home" / ".ssh" / "known_hosts").write_text("")
         done = kvorum("backup", "--list", f"--store={url}", env=env)
         assert done.returncode == FAILED
-        assert "the key of this server is not known" in done.stderr
+        assert "the server's host key is unknown" in done.stderr
     done = kvorum("backup", "--list", "--store=sftp://me:secret@host/path")
     assert done.returncode == WRONG_USE
     assert "use a key" in done.stderr

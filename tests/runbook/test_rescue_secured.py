@@ -33,11 +33,11 @@ def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
         for words in ("put k v", "user add root:pw", "user add alice:pw", "auth enable"):
             output_of(at, *words.split())
         done = kvorum("backup", at, f"--store={tmp_path}", "--dry-run", "--user=alice:pw")
-        assert (done.returncode, "with the role root" in done.stderr) == (FAILED, True)
+        assert (done.returncode, "with the root role" in done.stderr) == (FAILED, True)
 
         output_of(at, "--user=root:pw", "member", "add", "lost", "--peer-urls=http://127.0.0.1:1")
         done = kvorum("recover-quorum", at, "--user=root:pw", "--dial-timeout=1s")
-        assert "--data-dir=DIR` needs no login" in done.stderr
+        assert "--data-dir=DIR` works without it" in done.stderr
         cluster.kill(0)
         answer_of("restore", f"--from-data-dir={data_dir}", f"--save-snapshot={tmp_path / 'db'}")
     assert len(keys_in(tmp_path / "db")) == 1

@@ -126,5 +126,5 @@ def test_sftp_server_that_never_greets_times_out_and_recovers(
 def test_sftp_missing_folder_is_not_an_empty_store(url: str) -> None:
     store = open_store(f"{url}/missing")
     for folder in ("", "a"):
-        with pytest.raises(StoreError, match="no such folder"):
+        with pytest.raises(StoreError, match="no such directory"):
             store.names(folder)

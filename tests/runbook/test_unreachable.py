@@ -61,19 +61,19 @@ def test_the_error_names_the_flag_that_is_wrong(
     secured, ca = f"{address}:{SECURED_PORT}", f"--cacert={certificates.ca}"
     assert "https://" in error_of(f"http://{secured}")
     assert "http://" in error_of(f"https://{address}:2379", ca).partition("2379: ")[2]
-    assert "name the file of its CA with --cacert" in error_of(f"https://{secured}")
+    assert "pass its CA certificate with --cacert" in error_of(f"https://{secured}")
     for flags in (
         [],
         shown(certificates.other.pair("stranger")),
         shown(revoked),
         shown(certificates.expired),
     ):
-        assert "with --cert and --key" in error_of(f"https://{secured}", ca, *flags)
+        assert "pass --cert and --key" in error_of(f"https://{secured}", ca, *flags)
 
 
 def test_the_error_is_short_when_nobody_is_there(address: str) -> None:
     assert error_of(f"{address}:1").endswith(f"{address}:1: connection refused\n")
-    assert error_of("nowhere.invalid:2379").endswith("2379: there is no such host\n")
+    assert error_of("nowhere.invalid:2379").endswith("2379: no such host\n")
 
 
 def test_who_says_no_user_or_a_small_one_is_told_what_is_missing() -> None:
@@ -82,6 +82,6 @@ def test_who_says_no_user_or_a_small_one_is_told_what_is_missing() -> None:
         for words in ("user add root:pw", "user grant-role root root", "user add alice:pw"):
             output_of(at, *words.split())
         output_of(at, "auth", "enable")
-        assert "say which you are with --user" in error_of(server.target)
+        assert "authentication is enabled; pass --user" in error_of(server.target)
         done = kvorum("keys", "top", at, "--user=alice:pw")
-        assert "a user with the role root may do this" in done.stderr
+        assert "this needs a user with the root role" in done.stderr

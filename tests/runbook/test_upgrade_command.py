@@ -26,7 +26,7 @@ def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
         assert (told["to"], told["members"]) == ("3.6", ["m1"])
         problems = [one["problem"] for one in told["findings"] if one["blocks"]]
         assert problems == [
-            "it runs 3.5.1, which cannot safely move to 3.6",
+            "it runs 3.5.1, which cannot be safely upgraded to 3.6",
             "3.6 does not start with --enable-v2",
         ]
         backup = tmp_path / "backup"
@@ -34,7 +34,7 @@ def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
         assert refused.returncode == REFUSED
         assert not backup.exists()
         told = answer_of("upgrade", "check", at(cluster), "--to=3.7", code=FAILED)
-        assert told["findings"][1]["problem"] == "from 3.5 to 3.7 is more than one step"
+        assert told["findings"][1]["problem"] == "3.5 to 3.7 skips a minor version"
 
 
 def test_version_2_data_is_found_in_snapshot_and_log() -> None:
@@ -43,10 +43,10 @@ def test_version_2_data_is_found_in_snapshot_and_log() -> None:
         for key in "abcd":
             put_v2(member, key, "value")
         told = kvorum("upgrade", "check", at(cluster)).stdout
-        assert "BLOCKS: 3.6 does not start with version 2 data: 4 keys (/a, /b, /c, /d)" in told
+        assert "BLOCKS: 3.6 does not start with v2 data: 4 keys (/a, /b, /c, /d)" in told
         cluster.stop(0)
         assert list(member.data_dir.rglob("*.snap"))
-        assert "version 2, and it has 4" in kvorum("doctor", f"--data-dir={member.data_dir}").stdout
+        assert "v2 keys, and it has 4" in kvorum("doctor", f"--data-dir={member.data_dir}").stdout
 
 
 def move(cluster: Cluster, name: str, version: str) -> None:
@@ -100,8 +100,8 @@ def test_members_move_one_at_a_time_and_back(tmp_path: Path) -> None:
         assert (tmp_path / "backup").read_text() == "junk"
         backups = [tmp_path / f"backup-{number}" for number in (2, 3, 4)]
         assert all(snapshot_status(path).total_keys for path in backups)
-        assert "is there already, " in run.text
-        assert "start the same program with --emulated-version=3.6" in run.text
+        assert "already exists (" in run.text
+        assert "restart the same binary with --emulated-version=3.6" in run.text
         assert answer_of("upgrade", "check", at(cluster), "--to=3.6")["members"] == []
 
         writer.close()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.process_lookup import find_process
 from tests.cluster import Cluster, command_of, start_cluster
 from tests.runbook.changing import runs_in
 from tests.runbook.commands import is_well, wait_until
@@ -39,7 +39,7 @@ def local_cluster(kinds: Sequence[str]) -> Iterator[Cluster]:
                 yield cluster
             finally:
                 for header in headers:
-                    if process := process_of(header.cluster_id, header.member_id):
+                    if process := find_process(header.cluster_id, header.member_id):
                         os.kill(process.pid, signal.SIGKILL)
 
 
@@ -64,26 +64,26 @@ def broken(tmp_path: Path) -> Path:
 
 def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
     with local_cluster(["kvorum3.4", "stock3.4", "stock3.4"]) as cluster:
-        words, program = upgrade(cluster), f"--program={require_stock_35().etcd}"
+        words, program = upgrade(cluster), f"--binary={require_stock_35().etcd}"
         for flags, told in (
-            ([program], "need --here"),
-            (["--here"], "--program must name the etcd of 3.5"),
-            (["--here", f"--program={require_stock_34().etcd}"], "is not etcd 3.5"),
+            ([program], "need --local"),
+            (["--local"], "--binary must name the etcd of 3.5"),
+            (["--local", f"--binary={require_stock_34().etcd}"], "is not etcd 3.5"),
         ):
             done = kvorum(*words, *flags)
             assert (done.returncode, told in done.stderr) == (WRONG_USE, True), done.stderr
-        here = answer_of(*words, "--here", program, "--dry-run")["here"]
+        here = answer_of(*words, "--local", program, "--dry-run")["here"]
         assert all(f"process {one.pid} " in here[one.name] for one in cluster.members)
         assert cluster.running() == [0, 1, 2]
-        assert answer_of(*words, "--here", program)["problems"] == []
+        assert answer_of(*words, "--local", program)["problems"] == []
         assert [cluster.status(index).version for index in range(3)] == ["3.5.26", "3.5.1", "3.5.1"]
 
 
 @pytest.mark.soak
 def test_a_process_that_fails_gets_its_old_program_again(broken: Path) -> None:
     with local_cluster(["stock3.4"]) as cluster:
-        done = kvorum(*upgrade(cluster), "--here", f"--program={broken}", "--wait=3s")
-        assert (done.returncode, "It runs as before" in done.stderr) == (FAILED, True), done.stderr
+        done = kvorum(*upgrade(cluster), "--local", f"--binary={broken}", "--wait=3s")
+        assert (done.returncode, "It was rolled back" in done.stderr) == (FAILED, True), done.stderr
         assert cluster.status(0).version.startswith("3.4.")
 
 
@@ -96,7 +96,7 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
         headers = [cluster.status(index).header for index in range(3)]
 
         def processes() -> list[object]:
-            return [process_of(one.cluster_id, one.member_id) for one in headers]
+            return [find_process(one.cluster_id, one.member_id) for one in headers]
 
         def are_well() -> bool:
             return all(is_well(one.host, one.client_port) for one in cluster.members)
@@ -104,9 +104,11 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
         with Writer(cluster.endpoints) as writer:
             for number, version in enumerate((new, new, old, new, new, new)):
                 (program,), _ = command_of(f"stock{version}")
-                words = [*upgrade(cluster, version), "--here", f"--program={program}"]
+                words = [*upgrade(cluster, version), "--local", f"--binary={program}"]
                 before, run = processes(), begin(*words)
-                assert run.wait_told("it runs here" if number else "back up"), run.text
+                assert run.wait_told("local member: will" if number else "saving a snapshot"), (
+                    run.text
+                )
                 if number:
                     wait_until(lambda before=before: processes() != before, "a member stops")
                 run.kill()
@@ -133,7 +135,7 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
         (member,) = cluster.members
         container = {"image": kind, "command": ["etcd", *member.flags()]}
         manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
-        flags = ["--here", f"--manifest={manifest}", "--image=stock3.5", "--wait=10s"]
+        flags = ["--local", f"--manifest={manifest}", "--image=stock3.5", "--wait=10s"]
         run = begin(*upgrade(cluster), *flags)
         wait_until(lambda: manifest.read_text() != old, "a new manifest")
         cluster.stop(0)
@@ -142,7 +144,7 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
         (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
         member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
         cluster.restart(0)
-        assert run.wait_told("m1 runs 3.5" if starts else "It runs as before"), run.text
+        assert run.wait_told("m1 runs 3.5" if starts else "It was rolled back"), run.text
 
 
 @pytest.mark.parametrize(
@@ -163,10 +165,10 @@ def test_a_unit_gets_a_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(
             f"cd /var; cp {unit} /etc/systemd/system; systemctl start member\n"
-            f"kvorum upgrade run --here --program={new} --wait={3 if kind == 'broken' else 60}s"
+            f"kvorum upgrade run --local --binary={new} --wait={3 if kind == 'broken' else 60}s"
         )
         text = machine.run("systemctl is-active member; systemctl cat member").stdout
-    told, count = ("It runs as before", 1) if kind == "broken" else ("default runs 3.5", 2)
+    told, count = ("It was rolled back", 1) if kind == "broken" else ("default runs 3.5", 2)
     assert told in done.stdout, done.stdout
     assert text.count("$MORE") == count, text
 
@@ -178,7 +180,7 @@ def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) 
             f"cd /var/tmp; cp {require_stock_34().etcd} old; cp {require_stock_35().etcd} new\n"
             "ETCD_NAME=mine setpriv --reuid=77 --regid=78 --clear-groups ./old >log 2>&1 &\n"
             "etcdctl --dial-timeout=30s --command-timeout=30s put key value\n"
-            "kvorum upgrade run --here --program=./new --wait=30s\n"
+            "kvorum upgrade run --local --binary=./new --wait=30s\n"
             "stat --format=%u:%g /proc/$(pidof new); etcdctl get key --print-value-only"
         )
     assert {"77:78", "value"} <= set(done.stdout.splitlines()), done.stdout
@@ -186,9 +188,9 @@ def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) 
 
 def test_a_command_of_the_operator_exchanges_a_member(tmp_path: Path) -> None:
     with start_cluster(["kvorum3.4"]) as cluster, runs_in(tmp_path) as begin:
-        done = kvorum(*upgrade(cluster), "--with=exit 7")
-        assert (done.returncode, "ended with 7 for m1" in done.stderr) == (FAILED, True)
-        run = begin(*upgrade(cluster), "--with=echo please move $MEMBER")
+        done = kvorum(*upgrade(cluster), "--restart-command=exit 7")
+        assert (done.returncode, "exited with 7 for m1" in done.stderr) == (FAILED, True)
+        run = begin(*upgrade(cluster), "--restart-command=echo please move $MEMBER")
         assert run.wait_told("please move m1"), run.text
         move(cluster, "m1", "3.5")
         run.wait_done()

@@ -1,1 +1,1 @@
-"""Looking after clusters: any running one by its client API, and one on this machine."""
+"""Cluster operations: backup and restore, maintenance, membership, upgrades and diagnostics."""

@@ -1,6 +1,6 @@
-"""A cluster as its members tell it: who is there, who leads, what is wrong.
+"""Cluster status as the members report it: membership, leader, alarms and health problems.
 
-Only the client API is asked, so a cluster may have members of Kvorum and of stock etcd.
+It uses only the client API, so the cluster may mix Kvorum and stock etcd members.
 """
 
 from __future__ import annotations
@@ -25,41 +25,44 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
 
 NO_QUORUM = (UnavailableError, StatusError)
-"""What a call that needs a majority ends with when there is none. The second: a member of 3.4 may
-answer a moment before our time is over, with the code Unknown."""
-ANSWER_S_MAX = 3.0
-"""A member that says nothing for so long counts as gone."""
+"""The errors of a request that needs quorum when there is none.
+
+StatusError is included because a 3.4 member may respond with the code Unknown just before the
+client's deadline.
+"""
+REQUEST_TIMEOUT_S = 3.0
+"""A member that does not respond within this time is unreachable."""
 REFUSED_S = 0.5
-"""By then it is known whether somebody listens."""
+"""Long enough to learn whether a connection is refused."""
 LAG_ENTRIES_MAX = 5_000
-"""A member that has applied so many entries fewer than another is behind."""
+"""A member whose applied index trails by more than this is lagging."""
 
 
 @dataclass(frozen=True)
 class MemberView:
-    """One member: what the cluster knows of it, and what it says of itself."""
+    """One member: its entry in the member list, and its Status response."""
 
     id: int
     name: str
-    """Empty: it has never been started."""
+    """Empty if it has never been started."""
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     is_learner: bool
     endpoint: str = ""
-    """Where it answered: an endpoint of the client, or one of its client URLs."""
+    """The URL at which it responded: one of the client's endpoints, or of its client URLs."""
     status: StatusResponse | None = None
-    """None: no answer."""
+    """None if it is unreachable."""
     error: str = ""
-    """Why there is no answer."""
+    """Why it is unreachable."""
 
     @property
     def label(self) -> str:
-        """Its name, or its id if it has no name that can be typed."""
+        """Its name, or its ID if the name is empty or unprintable."""
         return self.name if self.name and self.name.isprintable() else f"{self.id:x}"
 
     @property
     def applied_index(self) -> int:
-        """Before 3.4 a member tells only its commit index."""
+        """The applied index; before 3.4 the commit index, since only that is reported."""
         return (self.status.raftAppliedIndex or self.status.raftIndex) if self.status else 0
 
     def has_id(self, word: str) -> bool:
@@ -68,37 +71,39 @@ class MemberView:
 
 @dataclass(frozen=True)
 class ClusterView:
-    """All members at about the same moment."""
+    """The status of all members at about the same moment."""
 
     id: int
     members: tuple[MemberView, ...]
     leader_id: int
-    """0: a majority knows none."""
+    """0 if no quorum agrees on a leader."""
     revision: int
     alarms: tuple[AlarmMember, ...] = ()
     foreign_endpoints: tuple[str, ...] = ()
-    """One sentence for each of the client's endpoints that belongs to another cluster."""
+    """A message for each of the client's endpoints that belongs to another cluster."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
-        return tuple(one for one in self.members if not one.is_learner)
+        return tuple(member for member in self.members if not member.is_learner)
 
     @property
     def learners(self) -> tuple[MemberView, ...]:
-        return tuple(one for one in self.members if one.is_learner)
+        return tuple(member for member in self.members if member.is_learner)
 
     @property
     def quorum(self) -> int:
-        """How many voters must run."""
+        """The number of voting members needed for a majority."""
         return len(self.voters) // 2 + 1
 
     @property
     def healthy(self) -> tuple[MemberView, ...]:
-        """The voters that answer and know the leader."""
+        """The voting members that are reachable and agree on the leader."""
         return tuple(
-            one
-            for one in self.voters
-            if one.status is not None and self.leader_id and one.status.leader == self.leader_id
+            member
+            for member in self.voters
+            if member.status is not None
+            and self.leader_id
+            and member.status.leader == self.leader_id
         )
 
     @property
@@ -106,23 +111,19 @@ class ClusterView:
         return len(self.healthy) >= self.quorum
 
     def member(self, member_id: int) -> MemberView | None:
-        return next((one for one in self.members if one.id == member_id), None)
+        return next((member for member in self.members if member.id == member_id), None)
 
     def named(self, word: str) -> list[MemberView]:
-        """The members that a user may mean by a name, an id or a URL."""
-        found = [one for one in self.members if word and one.name == word]
+        """Return the members that match a name, an ID or a URL."""
+        found = [member for member in self.members if word and member.name == word]
         return found or [
-            one
-            for one in self.members
-            if one.has_id(word) or word in (*one.peer_urls, *one.client_urls)
+            member
+            for member in self.members
+            if member.has_id(word) or word in (*member.peer_urls, *member.client_urls)
         ]
 
     def require_one_cluster(self) -> None:
-        """Refuse to go on if a request could reach another cluster than this one.
-
-        Raises:
-            RefusedError
-        """
+        """Raise RefusedError if an endpoint belongs to a different cluster."""
         if self.foreign_endpoints:
             raise RefusedError(
                 "; ".join(self.foreign_endpoints), "pass the endpoints of one cluster only"
@@ -131,12 +132,10 @@ class ClusterView:
     def require_version(
         self, what: str, since: Version = OLDEST_STOCK, instead: str = ""
     ) -> Version:
-        """Return the lowest minor version of the members, if `what` works with all of them.
-
-        Raises:
-            RefusedError
-        """
-        known = [parse_version(one.status.version).cluster for one in self.members if one.status]
+        """Return the members' lowest minor version; raise RefusedError if one is unsupported."""
+        known = [
+            parse_version(member.status.version).cluster for member in self.members if member.status
+        ]
         for version in known:
             if not since <= version <= NEWEST_STOCK:
                 raise RefusedError(
@@ -146,132 +145,134 @@ class ClusterView:
                 )
         return min(known, default=since)
 
-    def check_well(self) -> list[str]:
-        """What is wrong, in words; empty: the cluster is well."""
-        wrong = list(self.foreign_endpoints)
+    def find_problems(self) -> list[str]:
+        """Return a message for each health problem; empty if the cluster is healthy."""
+        problems = list(self.foreign_endpoints)
         if not self.leader_id:
-            wrong.append("there is no leader")
+            problems.append("there is no leader")
         if not self.has_quorum:
-            wrong.append(
-                f"{len(self.healthy)} of {len(self.voters)} voting members are well, "
-                f"and {self.quorum} are needed for a majority"
+            problems.append(
+                f"{len(self.healthy)} of {len(self.voters)} voting members are healthy; quorum is "
+                f"{self.quorum}"
             )
-        applied = max((one.applied_index for one in self.members), default=0)
+        applied = max((member.applied_index for member in self.members), default=0)
         for one in self.members:
             if one.status is None:
-                wrong.append(
-                    f"{one.label} does not answer: {one.error}"
+                problems.append(
+                    f"{one.label} is unreachable: {one.error}"
                     if one.name
                     else f"{one.label} has not been started ({', '.join(one.peer_urls)})"
                 )
             elif one.status.leader != self.leader_id:
-                wrong.append(f"{one.label} knows no leader, or another one")
+                problems.append(f"{one.label} has no leader, or a different one")
             elif (behind := applied - one.applied_index) > LAG_ENTRIES_MAX:
-                wrong.append(f"{one.label} is {behind} entries behind")
+                problems.append(f"{one.label} is {behind} entries behind")
         for alarm in self.alarms:
             member = self.member(alarm.memberID)
             label = member.label if member else f"{alarm.memberID:x}"
-            wrong.append(f"{label} has raised the alarm {alarm_name(alarm.alarm)}")
-        return wrong
+            problems.append(f"{label} has an active {alarm_name(alarm.alarm)} alarm")
+        return problems
 
 
-async def look(client: Client) -> ClusterView:
-    """Ask every member how it is.
+async def fetch_cluster_status(client: Client) -> ClusterView:
+    """Fetch the member list, each member's Status and the active alarms.
 
-    Works without a quorum too: then the members are those that one member knows.
+    Works without quorum: the member list is then one member's local view.
 
     Raises:
-        WireError: no endpoint answers.
+        WireError: no endpoint is reachable.
     """
     listed = await _list_members(client)
-    urls = [*client.endpoints, *(url for one in listed.members for url in one.clientURLs)]
-    answers = dict(await asyncio.gather(*(_ask(client, url) for url in dict.fromkeys(urls))))
-    members = tuple(
-        _view_of(one, listed.header.cluster_id, client.endpoints, answers)
-        for one in sorted(listed.members, key=lambda one: (one.name, one.ID))
+    urls = [*client.endpoints, *(url for member in listed.members for url in member.clientURLs)]
+    responses = dict(
+        await asyncio.gather(*(_fetch_status(client, url) for url in dict.fromkeys(urls)))
     )
-    statuses = [one.status for one in members if one.status is not None]
-    leader_id = _leader(statuses, sum(not one.is_learner for one in members))
+    members = tuple(
+        _member_view(member, listed.header.cluster_id, client.endpoints, responses)
+        for member in sorted(listed.members, key=lambda member: (member.name, member.ID))
+    )
+    statuses = [member.status for member in members if member.status is not None]
+    leader_id = _leader(statuses, sum(not member.is_learner for member in members))
     return ClusterView(
         id=listed.header.cluster_id,
         members=members,
         leader_id=leader_id,
-        revision=max((one.header.revision for one in statuses), default=0),
+        revision=max((status.header.revision for status in statuses), default=0),
         alarms=await _alarms(client),
-        foreign_endpoints=await _foreign_endpoints(client, listed, leader_id, answers),
+        foreign_endpoints=await _foreign_endpoints(client, listed, leader_id, responses),
     )
 
 
-def client_of(client: Client, member: MemberView) -> Client:
-    """A client that speaks to this member alone, as the same user and with the same TLS.
+def member_client(client: Client, member: MemberView) -> Client:
+    """Return a client for this member only, with the same credentials and TLS settings.
 
     Raises:
-        ConfigError: the member has told no client URL: it was never started.
+        ConfigError: the member has no client URL, because it was never started.
     """
     return client.at(*([member.endpoint] if member.endpoint else member.client_urls))
 
 
 async def _list_members(client: Client) -> MemberListResponse:
     try:
-        return await client.cluster.member_list(timeout_s=ANSWER_S_MAX)
-    except NO_QUORUM:  # perhaps for want of one, which this does not need
-        return await client.cluster.member_list(linearizable=False, timeout_s=ANSWER_S_MAX)
+        return await client.cluster.member_list(timeout_s=REQUEST_TIMEOUT_S)
+    except NO_QUORUM:  # a serializable read needs no quorum
+        return await client.cluster.member_list(linearizable=False, timeout_s=REQUEST_TIMEOUT_S)
 
 
-async def _ask(client: Client, url: str) -> tuple[str, StatusResponse | str]:
-    """The status of who answers at `url`, or why nobody does."""
-    answer: StatusResponse | str = ""
-    for timeout_s in (REFUSED_S, ANSWER_S_MAX - REFUSED_S):
+async def _fetch_status(client: Client, url: str) -> tuple[str, StatusResponse | str]:
+    """Return `url` with its Status response, or with the reason why there is none."""
+    response: StatusResponse | str = ""
+    for timeout_s in (REFUSED_S, REQUEST_TIMEOUT_S - REFUSED_S):
         try:
             return url, await client.maintenance.status(url, timeout_s=timeout_s)
         except WireError as error:
-            answer = reason_of(error)
-        if "refused" in answer:  # nobody listens there, and more time would not help
+            response = reason_of(error)
+        if "refused" in response:  # nothing is listening, so a longer timeout would not help
             break
-    return url, answer
+    return url, response
 
 
 async def _foreign_endpoints(
     client: Client,
     listed: MemberListResponse,
     leader_id: int,
-    answers: dict[str, StatusResponse | str],
+    responses: dict[str, StatusResponse | str],
 ) -> tuple[str, ...]:
     """Find the endpoints that do not belong to the cluster of `listed`.
 
-    Cluster ids are not enough: a copied data directory and --force-new-cluster keep the id.
+    Cluster IDs are not enough: a copied data directory and --force-new-cluster keep the ID.
     """
-    cluster_id, sentences = listed.header.cluster_id, []
+    cluster_id, messages = listed.header.cluster_id, []
     first_url: dict[int, str] = {}
     for url in dict.fromkeys(client.endpoints):
-        status = answers[url]
+        status = responses[url]
         if isinstance(status, str):
             continue
         header = status.header
         if header.cluster_id != cluster_id:
-            sentences.append(f"{url} belongs to cluster {header.cluster_id:x}, not {cluster_id:x}")
+            messages.append(f"{url} belongs to cluster {header.cluster_id:x}, not {cluster_id:x}")
             continue
         first = first_url.setdefault(header.member_id, url)
-        # An endpoint that stops answering proves nothing; learners do not list members.
+        # An endpoint that stops responding proves nothing; learners do not serve MemberList.
         with suppress(WireError):
             if first != url and await _are_copies(client, first, url):
-                sentences.append(
+                messages.append(
                     f"{url} and {first} are separate copies of member {header.member_id:x}"
                 )
             elif status.leader not in {0, leader_id} and (
-                all(status.leader != one.ID for one in listed.members)
+                all(status.leader != member.ID for member in listed.members)
                 or listed.header.member_id not in await _members_at(client, url)
             ):
-                sentences.append(
+                messages.append(
                     f"{url} belongs to a separate cluster with the same id {cluster_id:x}"
                 )
-    return tuple(sentences)
+    return tuple(messages)
 
 
 async def _are_copies(client: Client, first: str, second: str) -> bool:
-    """Whether two URLs that answer with one member id lead to different processes."""
+    """Return whether two URLs that report the same member ID are different processes."""
     before, between, after = [
-        await client.maintenance.status(url, timeout_s=ANSWER_S_MAX)
+        await client.maintenance.status(url, timeout_s=REQUEST_TIMEOUT_S)
         for url in (first, second, first)
     ]
     member_id = before.header.member_id
@@ -289,28 +290,28 @@ async def _are_copies(client: Client, first: str, second: str) -> bool:
 
 
 async def _members_at(client: Client, url: str) -> dict[int, Member]:
-    async with client.at(url) as alone:
-        listed = await alone.cluster.member_list(linearizable=False, timeout_s=ANSWER_S_MAX)
-    return {one.ID: one for one in listed.members}
+    async with client.at(url) as single:
+        listed = await single.cluster.member_list(linearizable=False, timeout_s=REQUEST_TIMEOUT_S)
+    return {member.ID: member for member in listed.members}
 
 
-def _view_of(
+def _member_view(
     member: Member,
     cluster_id: int,
     endpoints: Iterable[str],
-    answers: dict[str, StatusResponse | str],
+    responses: dict[str, StatusResponse | str],
 ) -> MemberView:
-    """A member with its answer, wherever it came from.
+    """Match a member with its Status response by ID, whichever URL that came from.
 
-    A URL such as http://localhost:2379 may lead to another member than the one that tells it.
+    A URL such as http://localhost:2379 may lead to a different member than the one advertising it.
     """
     found, error = None, ""
     for url in (*endpoints, *member.clientURLs):
-        answer = answers[url]
-        if isinstance(answer, str):
-            error = error or (answer if url in member.clientURLs else "")
-        elif (answer.header.cluster_id, answer.header.member_id) == (cluster_id, member.ID):
-            found = (url, answer)
+        response = responses[url]
+        if isinstance(response, str):
+            error = error or (response if url in member.clientURLs else "")
+        elif (response.header.cluster_id, response.header.member_id) == (cluster_id, member.ID):
+            found = (url, response)
             break
     return MemberView(
         id=member.ID,
@@ -320,14 +321,14 @@ def _view_of(
         is_learner=member.isLearner,
         endpoint=found[0] if found else "",
         status=found[1] if found else None,
-        error="" if found else error or "another member answers at its client URLs",
+        error="" if found else error or "another member responds at its client URLs",
     )
 
 
 def _leader(statuses: Sequence[StatusResponse], voters_count: int) -> int:
-    """The leader that a majority of the voters knows; 0: there is none."""
-    told = Counter(one.leader for one in statuses if one.leader and not one.isLearner)
-    for leader_id, count in told.most_common(1):
+    """Return the leader that a majority of the voting members reports, or 0."""
+    votes = Counter(status.leader for status in statuses if status.leader and not status.isLearner)
+    for leader_id, count in votes.most_common(1):
         if 2 * count > voters_count:
             return leader_id
     return 0
@@ -335,6 +336,6 @@ def _leader(statuses: Sequence[StatusResponse], voters_count: int) -> int:
 
 async def _alarms(client: Client) -> tuple[AlarmMember, ...]:
     try:
-        return tuple((await client.maintenance.alarms(timeout_s=ANSWER_S_MAX)).alarms)
-    except NO_QUORUM:  # which is told of anyway
+        return tuple((await client.maintenance.alarms(timeout_s=REQUEST_TIMEOUT_S)).alarms)
+    except NO_QUORUM:  # the loss of quorum is reported anyway
         return ()

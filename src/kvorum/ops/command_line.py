@@ -1,4 +1,4 @@
-"""The command line of a member: its flags, and whether it is Kvorum's."""
+"""Parsing of a running member's command line."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import PurePath
 
 
 def flags_of(words: Sequence[str]) -> dict[str, str]:
-    """The flags of a command line of `etcd` with their values; of a repeated flag, the last."""
+    """Return the flags of an `etcd` command line with their values; the last occurrence wins."""
     flags = {}
     for word, following in zip(words, [*words[1:], ""], strict=False):
         if word.startswith("-"):
@@ -19,12 +19,12 @@ def flags_of(words: Sequence[str]) -> dict[str, str]:
 
 
 def is_kvorum(words: Sequence[str]) -> bool:
-    """Whether a command line is that of Kvorum's `etcd`, which is a Python program."""
+    """Return whether a command line is that of Kvorum's `etcd`, which is a Python program."""
     return bool(words) and PurePath(words[0]).name.startswith("python")
 
 
 def command_line_of(variables: bytes) -> list[str]:
-    """What a member was started with, from its `/debug/vars`; empty: it does not tell."""
+    """Return a member's command line from its `/debug/vars`; empty if it is not there."""
     try:
         return [str(word) for word in json.loads(variables)["cmdline"]]
     except (ValueError, KeyError, TypeError):

@@ -1,9 +1,8 @@
-"""Why no connection to a member could be made, and which flag helps.
+"""Translates gRPC and OpenSSL connection errors into messages that name the flag to fix.
 
-gRPC tells it in words of its own and of OpenSSL's. Those that users meet are replaced here; any
-other is passed on as it is.
+Common errors are replaced; any other is passed on unchanged.
 
-Source: grpcio 1.66 to 1.85 for the texts that are looked for.
+Source: grpcio 1.66 to 1.85 for the matched texts.
 """
 
 from __future__ import annotations
@@ -14,41 +13,44 @@ from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
 from kvorum.errors import WireError
 
 _WANTS_CERTIFICATE: Final = (
-    "it accepts valid certificates of its own CA only: give one with --cert and --key"
+    "it requires a valid client certificate from its CA: pass --cert and --key"
 )
 _REASONS: Final = (
     ("Connection refused", "connection refused"),
-    ("errors resolving", "there is no such host"),
-    ("DNS resolution failed", "there is no such host"),
-    ("WRONG_VERSION_NUMBER", "it does not speak TLS there: write http:// instead of https://"),
+    ("errors resolving", "no such host"),
+    ("DNS resolution failed", "no such host"),
+    ("WRONG_VERSION_NUMBER", "it does not use TLS: write http:// instead of https://"),
     ("certificate has expired", "its certificate has expired: renew it"),
-    ("Hostname Verification Check failed", "its certificate is for other names and addresses"),
+    (
+        "Hostname Verification Check failed",
+        "its certificate is not valid for this host name or address",
+    ),
     (
         "CERTIFICATE_VERIFY_FAILED",
-        "its certificate is not trusted: name the file of its CA with --cacert",
+        "its certificate is not trusted: pass its CA certificate with --cacert",
     ),
-    # With TLS 1.3 the member refuses us after our side of the handshake is over.
+    # With TLS 1.3 the member rejects the client after the client's side of the handshake.
     ("Unwrap failed", _WANTS_CERTIFICATE),
     ("CERTIFICATE_REQUIRED", _WANTS_CERTIFICATE),
     ("ALERT_BAD_CERTIFICATE", _WANTS_CERTIFICATE),
 )
-_BROKEN_OFF: Final = ("Socket closed", "Connection reset by peer")
+_CONNECTION_CLOSED: Final = ("Socket closed", "Connection reset by peer")
 
 
 def reason_of(error: WireError) -> str:
-    """Why a member did not answer: what keeps a connection from it says more than the deadline."""
+    """Return why a request failed, preferring the connection error to the deadline."""
     if isinstance(error, ConnectDeadlineError):
         return explain(error.connection_error)
     return describe(error)
 
 
 def explain(failure: ConnectionFailedError) -> str:
-    """The reason in plain words."""
+    """Return a readable reason for a connection failure."""
     for mark, reason in _REASONS:
         if mark in failure.message:
             return reason
-    if any(mark in failure.message for mark in _BROKEN_OFF):
+    if any(mark in failure.message for mark in _CONNECTION_CLOSED):
         if failure.endpoint.startswith("https://"):
             return _WANTS_CERTIFICATE
-        return "it closes the connection: if it speaks TLS, write https:// before its address"
+        return "it closed the connection: if it uses TLS, write https:// before its address"
     return failure.message

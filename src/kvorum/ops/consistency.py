@@ -1,4 +1,4 @@
-"""Whether the members of a cluster hold the same data."""
+"""The data consistency check: compares the members' hashes at one revision."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from typing import Final
 
 from kvorum.client import Client, describe
 from kvorum.errors import Code, CompactedError, WireError, status_of
-from kvorum.ops.cluster_status import MemberView, client_of
+from kvorum.ops.cluster_status import MemberView, member_client
 from kvorum.ops.keys.reader import read
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
 ATTEMPTS: Final = 4
 PAUSE_S: Final = 0.5
-"""Before the second attempt; it grows with each."""
+"""The delay before the second attempt; it grows with each further one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hashes:
-    """A hash of the keys of each member, all at one revision."""
+    """Each member's hash of the keyspace, all at the same revision."""
 
     by_member: dict[int, int] = field(default_factory=dict)
     problem: str = ""
-    """Why there are none that could be compared."""
+    """Why the hashes could not be compared; empty if they could."""
     method: str = "HashKV"
 
     @property
@@ -36,42 +36,45 @@ class Hashes:
 
 
 async def compare_members(client: Client, members: Iterable[MemberView], s_max: float) -> Hashes:
-    """Hash every voting member at the newest revision that all of them have.
+    """Hash every voting member at the latest revision that all of them have.
 
-    Hashes that differ are asked for again: a member may not be done with a compaction, or there may
-    have been one between the answers.
+    A mismatch is retried: a member may still be compacting, or a compaction may have come between
+    two responses.
     """
-    asked = [one for one in members if not one.is_learner]
-    found = Hashes(problem="the members were compacted while they were asked")
+    voters = [member for member in members if not member.is_learner]
+    hashes = Hashes(problem="a compaction ran during every attempt")
     for attempt in range(ATTEMPTS):
         await asyncio.sleep(attempt * PAUSE_S)
         try:
-            found = await _hashes(client, asked, s_max) or found
+            hashes = await _hashes(client, voters, s_max) or hashes
         except CompactedError:
             continue
         except WireError as error:
             return Hashes(problem=describe(error))
-        if not (found.problem or found.differ):
+        if not (hashes.problem or hashes.differ):
             break
-    return found
+    return hashes
 
 
 async def _hashes(client: Client, members: Sequence[MemberView], s_max: float) -> Hashes | None:
     call = client.maintenance
-    statuses = [await call.status(one.endpoint) for one in members]
-    revision = min((one.header.revision for one in statuses), default=0)
+    statuses = [await call.status(member.endpoint) for member in members]
+    revision = min((status.header.revision for status in statuses), default=0)
     try:
-        answers = await asyncio.gather(
-            *(call.hash_kv(one.endpoint, revision=revision, timeout_s=s_max) for one in members)
+        responses = await asyncio.gather(
+            *(
+                call.hash_kv(member.endpoint, revision=revision, timeout_s=s_max)
+                for member in members
+            )
         )
     except WireError as error:
         # 3.2 has no HashKV; until 3.5.16 there is none at the compaction revision.
         if not isinstance(error, CompactedError) and status_of(error) != Code.UNIMPLEMENTED:
             raise
         return await _range_hashes(client, members)
-    if len({one.compact_revision for one in answers}) > 1:
+    if len({response.compact_revision for response in responses}) > 1:
         return None
-    return Hashes({one.id: answer.hash for one, answer in zip(members, answers, strict=True)})
+    return Hashes({one.id: response.hash for one, response in zip(members, responses, strict=True)})
 
 
 async def _range_hashes(client: Client, members: Sequence[MemberView]) -> Hashes:
@@ -80,20 +83,20 @@ async def _range_hashes(client: Client, members: Sequence[MemberView]) -> Hashes
     if any(later < earlier for earlier, later in pairwise(revisions)):
         last = revisions[len(members) :]
         return Hashes({one.id: at for one, at in zip(members, last, strict=True)}, method="Range")
-    hashes = {one.id: await _range_hash(client, one, revisions[-1]) for one in members}
+    hashes = {member.id: await _range_hash(client, member, revisions[-1]) for member in members}
     return Hashes(hashes, method="Range")
 
 
 async def _revision(client: Client, member: MemberView) -> int:
-    async with client_of(client, member) as alone:
-        return (await alone.kv.get(b"\0", count_only=True)).header.revision
+    async with member_client(client, member) as single:
+        return (await single.kv.get(b"\0", count_only=True)).header.revision
 
 
 async def _range_hash(client: Client, member: MemberView, revision: int) -> int:
     value = 0
     async with (
-        client_of(client, member) as alone,
-        aclosing(read(alone, (b"\0", EVERYTHING_AFTER), revision)) as keys,
+        member_client(client, member) as single,
+        aclosing(read(single, (b"\0", EVERYTHING_AFTER), revision)) as keys,
     ):
         async for one in keys:
             value = zlib.crc32(one.SerializeToString(), value)

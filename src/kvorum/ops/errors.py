@@ -1,4 +1,4 @@
-"""How an operation on a cluster tells what it does, and how it ends early."""
+"""The errors of cluster operations, and their progress callback."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from collections.abc import Callable
 
 from kvorum.errors import KvorumError
 
-Say = Callable[[str], None]
-"""Told of each step, in a sentence for a person."""
+ProgressCallback = Callable[[str], None]
+"""Receives one human-readable line per step."""
 
 
 class OperationError(KvorumError):
-    """An operation could not be done, or not to its end; the text says how far it is."""
+    """An operation failed or is incomplete; the message says how far it got."""
 
 
 class RefusedError(KvorumError):
-    """What was asked for would harm the cluster. Nothing was changed.
+    """A safety check rejected an operation that would harm the cluster. Nothing was changed.
 
     Args:
         reason: what would happen.

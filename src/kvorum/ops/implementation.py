@@ -1,4 +1,4 @@
-"""Whether a member is Kvorum or stock etcd."""
+"""Detects whether a member is Kvorum or stock etcd."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ NAMES: Final = {KVORUM: "Kvorum", STOCK: "stock etcd"}
 
 
 async def implementation_of(client: Client, endpoint: str | None = None) -> str:
-    """Return `KVORUM` or `STOCK`; empty if the member does not answer, or not to this user.
+    """Return `KVORUM` or `STOCK`; empty if the member is unreachable or denies the request.
 
-    Only Kvorum has the service Insight. It rejects this request without doing anything.
+    Only Kvorum has the Insight service. It rejects this request without side effects.
     """
     try:
         await client.maintenance.busiest(0, endpoint=endpoint)

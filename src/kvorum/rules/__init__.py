@@ -1,1 +1,1 @@
-"""When upkeep is due, and for which databases: what users write, read for members and operators."""
+"""Maintenance rules, shared by the server and `kvorum`: cron and defrag expressions."""

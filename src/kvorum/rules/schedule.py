@@ -1,8 +1,8 @@
-"""Cron schedules in UTC, read as Debian's cron reads them.
+"""Cron schedules in UTC, with the syntax of Debian's cron; parsed by cronsim.
 
     minute hour day-of-month month day-of-week      0 */6 * * *     30 2 * * mon-fri
 
-UTC has no daylight saving time: no hour is missing, and none comes twice.
+UTC has no daylight saving time, so no hour is skipped or repeated.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Schedule:
     """A cron expression.
 
     Raises:
-        ConfigError: it cannot be read, or names a day that never comes.
+        ConfigError: it is invalid, or names a date that never occurs.
     """
 
     def __init__(self, text: str) -> None:

@@ -9,9 +9,10 @@ import pytest
 
 from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.doctor.checks import Weight, judge
+from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.evidence import Evidence, Hashes
-from kvorum.ops.doctor.http_probes import Plain, quantile_s, values_of
+from kvorum.ops.doctor.findings import Severity
+from kvorum.ops.doctor.http_probes import HttpProbe, parse_metrics, quantile_s
 from kvorum.proto.rpc_pb2 import ResponseHeader, StatusResponse
 
 GB = 1_000_000_000
@@ -36,40 +37,40 @@ def member(number: int, version: str = "3.5.21") -> MemberView:
     )
 
 
-def evidence(*members: MemberView, **plain: Plain) -> Evidence:
+def evidence(*members: MemberView, **plain: HttpProbe) -> Evidence:
     return Evidence(
         view=ClusterView(id=1, members=members, leader_id=1, revision=9),
-        plain={one.id: plain.get(one.name, Plain()) for one in members},
+        probes={one.id: plain.get(one.name, HttpProbe()) for one in members},
         ping_s={},
         read_s=None,
         hashes=Hashes(),
     )
 
 
-def found(judged: Evidence, subject: str) -> list[tuple[Weight, str]]:
-    return [(one.weight, one.text) for one in judge(judged) if one.subject == subject]
+def found(judged: Evidence, subject: str) -> list[tuple[Severity, str]]:
+    return [(one.severity, one.text) for one in run_checks(judged) if one.check.subject == subject]
 
 
 def test_clocks_that_differ_are_told() -> None:
     both = member(1), member(2)
-    well = evidence(*both, m1=Plain(clock_ahead_s=0.4), m2=Plain(clock_ahead_s=-0.6))
-    assert found(well, "clock") == [(Weight.WELL, "the members' clocks agree")]
-    wrong = evidence(*both, m1=Plain(clock_ahead_s=0.4), m2=Plain(clock_ahead_s=60.0))
-    ((weight, text),) = found(wrong, "clock")
-    assert (weight, "m2 +60 s" in text) == (Weight.WARNING, True)
-    ours = evidence(*both, m1=Plain(clock_ahead_s=60.4), m2=Plain(clock_ahead_s=60.0))
-    ((weight, text),) = found(ours, "clock")
-    assert (weight, "this machine's clock" in text) == (Weight.NOTE, True)
+    well = evidence(*both, m1=HttpProbe(clock_ahead_s=0.4), m2=HttpProbe(clock_ahead_s=-0.6))
+    assert found(well, "clock") == [(Severity.OK, "the members' clocks agree")]
+    wrong = evidence(*both, m1=HttpProbe(clock_ahead_s=0.4), m2=HttpProbe(clock_ahead_s=60.0))
+    ((severity, text),) = found(wrong, "clock")
+    assert (severity, "m2 +60 s" in text) == (Severity.WARNING, True)
+    ours = evidence(*both, m1=HttpProbe(clock_ahead_s=60.4), m2=HttpProbe(clock_ahead_s=60.0))
+    ((severity, text),) = found(ours, "clock")
+    assert (severity, "this machine's clock" in text) == (Severity.NOTE, True)
 
 
 @pytest.mark.parametrize(
-    ("days", "weight"),
-    [(-1, Weight.PROBLEM), (3, Weight.PROBLEM), (20, Weight.WARNING), (90, Weight.WELL)],
+    ("days", "severity"),
+    [(-1, Severity.PROBLEM), (3, Severity.PROBLEM), (20, Severity.WARNING), (90, Severity.OK)],
 )
-def test_certificates_that_end_are_told(days: int, weight: Weight) -> None:
+def test_certificates_that_end_are_told(days: int, severity: Severity) -> None:
     until = datetime.now(UTC) + timedelta(days=days, hours=1)
-    ((told, _),) = found(evidence(member(1), m1=Plain(certificate_until=until)), "certificates")
-    assert told == weight
+    ((told, _),) = found(evidence(member(1), m1=HttpProbe(certificate_until=until)), "certificates")
+    assert told == severity
 
 
 def test_a_database_that_soon_is_full_is_told_unless_it_is_compacted() -> None:
@@ -79,32 +80,32 @@ def test_a_database_that_soon_is_full_is_told_unless_it_is_compacted() -> None:
         "etcd_server_quota_backend_bytes": 2.0 * GB,
         "etcd_mvcc_total_put_size_in_bytes": GB / 10,
     }
-    growing = evidence(member(1), m1=Plain(values=values))
+    growing = evidence(member(1), m1=HttpProbe(values=values))
     assert (
-        Weight.WARNING,
-        "m1: full in 10 hours at the earliest, as it was written to so far",
+        Severity.WARNING,
+        "m1: at the current write rate, the quota lasts at least 10 hours",
     ) in found(growing, "space")
     values = {**values, "etcd_debugging_mvcc_db_compaction_keys_total": 7.0}
-    compacted = evidence(member(1), m1=Plain(values=values))
-    assert all(weight is Weight.WELL for weight, _ in found(compacted, "space"))
+    compacted = evidence(member(1), m1=HttpProbe(values=values))
+    assert all(severity is Severity.OK for severity, _ in found(compacted, "space"))
 
 
 def test_versions_that_lose_data_or_do_not_fit_are_told() -> None:
-    stock = Plain(metrics="etcd_server_version 1")
-    ((weight, text), _) = found(evidence(member(1, "3.5.1"), m1=stock), "versions")
-    assert (weight, "can lose data" in text) == (Weight.WARNING, True)
+    stock = HttpProbe(metrics="etcd_server_version 1")
+    ((severity, text), _) = found(evidence(member(1, "3.5.1"), m1=stock), "versions")
+    assert (severity, "can lose data" in text) == (Severity.WARNING, True)
     ours = replace(stock, metrics="kvorum_long_reads_pending 0")
     assert len(found(evidence(member(1, "3.5.1"), m1=ours), "versions")) == 1
     far = evidence(member(1, "3.4.30"), member(2, "3.6.1"))
-    ((weight, text),) = found(far, "versions")
-    assert (weight, "too far from each other" in text) == (Weight.PROBLEM, True)
+    ((severity, text),) = found(far, "versions")
+    assert (severity, "more than one minor version apart" in text) == (Severity.PROBLEM, True)
     near = evidence(member(1, "3.5.30"), member(2, "3.6.1"))
-    ((weight, text),) = found(near, "versions")
-    assert (weight, "an upgrade is not finished" in text) == (Weight.WARNING, True)
+    ((severity, text),) = found(near, "versions")
+    assert (severity, "an upgrade is not finished" in text) == (Severity.WARNING, True)
 
 
 def test_histograms_are_read() -> None:
-    values = values_of(
+    values = parse_metrics(
         '# HELP t x\nt_bucket{le="0.001"} 98\nt_bucket{le="0.002"} 99\n'
         't_bucket{le="+Inf"} 100\nt_sum 1\nt_count 100\n'
     )

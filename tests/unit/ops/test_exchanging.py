@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.upgrade.process_lookup import process_of
-from kvorum.ops.upgrade.replace_binary import Swap, Wanted, prepare
+from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.ops.upgrade.replace_binary import BinarySwap, TargetBinary, prepare
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.versions import Version
 
@@ -59,15 +59,15 @@ def impostor(folder: Path, user: int) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
-def swap_in(folder: Path) -> Swap:
-    process = process_of(os.getpid(), 1)
+def swap_in(folder: Path) -> BinarySwap:
+    process = find_process(os.getpid(), 1)
     assert process is not None
-    return prepare(process, Wanted(Version(3, 6, 0), "", "", folder / "no manifest"))
+    return prepare(process, TargetBinary(Version(3, 6, 0), "", "", folder / "no manifest"))
 
 
 def test_a_successor_cannot_write_what_the_process_could_only_read(tmp_path: Path) -> None:
     with impostor(tmp_path, STRANGER) as process:
-        swap_in(tmp_path).forth()
+        swap_in(tmp_path).apply()
         assert next_line(process) == b"77 0.wal\n"
     assert (tmp_path / "passwd").read_text() == ""
 
@@ -77,13 +77,13 @@ def test_a_link_leads_a_successor_into_no_other_folder(tmp_path: Path) -> None:
         swap = swap_in(tmp_path)
         (tmp_path / "home").rename(tmp_path / "moved")
         (tmp_path / "home").symlink_to("/")
-        swap.forth()
+        swap.apply()
         assert next_line(process) == b"77 0.wal\n"
 
 
 def test_a_process_of_root_with_the_log_of_a_stranger_is_refused(tmp_path: Path) -> None:
     """A stranger gets such a process from a setuid program, and chooses its words."""
-    with impostor(tmp_path, 0), pytest.raises(RefusedError, match="does not own its log"):
+    with impostor(tmp_path, 0), pytest.raises(RefusedError, match="does not own its WAL"):
         swap_in(tmp_path)
 
 
@@ -92,6 +92,6 @@ def test_a_python_without_pidfds_exchanges_a_process(
 ) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)
     with impostor(tmp_path, STRANGER) as process:
-        swap_in(tmp_path).forth()
+        swap_in(tmp_path).apply()
         assert next_line(process) == b"77 0.wal\n"
     assert process.returncode == -signal.SIGTERM

@@ -13,8 +13,8 @@ import pytest
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys import reader
-from kvorum.ops.keys.kubernetes_restore import make_lasting
-from kvorum.ops.keys.rollback import OPS_MAX, carry_out, plan_rollback, plan_undelete
+from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
+from kvorum.ops.keys.rollback import OPS_MAX, apply_plan, plan_rollback, plan_undelete
 from kvorum.proto.wire import delimited
 from tests.seeds import seeds
 from tests.servers import start_server
@@ -77,7 +77,7 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
         else:
             plain = await plan_rollback(client, keys, rng.randint(oldest, newest))
         try:
-            plan = await make_lasting(client, plain)
+            plan = await adjust_for_kubernetes(client, plain)
         except RefusedError:
             namespace = before.get(root + b"namespaces/shop")
             is_planned = any(b"namespaces/" in change.key for change in plain.changes)
@@ -86,7 +86,7 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
             continue
         if not plan.changes:
             continue
-        revision = await carry_out(client, plan, guard_range=rng.random() < 0.5)
+        revision = await apply_plan(client, plan, guard_range=rng.random() < 0.5)
         after = await stored(client, root)
         alive = {one["uid"] for one in after.values() if "deletionTimestamp" not in one}
         for change in plain.changes:
@@ -101,7 +101,7 @@ async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(clien
         assert extra <= {root + b"namespaces/shop"} - {*before}
         outcomes.update(note.split()[-1].rstrip("0123456789") for note in plan.notes)
         undo = await plan_rollback(client, prefix_range(root), revision - 1, from_revision=revision)
-        await carry_out(client, undo, guard_range=False)
+        await apply_plan(client, undo, guard_range=False)
         assert await stored(client, root) == before
     assert len(outcomes) >= 4, outcomes
 
@@ -111,12 +111,12 @@ async def test_namespace_created_meanwhile_is_not_overwritten(client: Client, co
     for key in (NAMESPACE, *(SECRETS + b"%d" % number for number in range(count))):
         await put(client, key, uid="old")
     await client.kv.delete(*prefix_range(b"/registry/"))
-    plan = await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
+    plan = await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
     await put(client, NAMESPACE, uid="new")
-    with pytest.raises(RefusedError, match="somebody has written"):
-        await carry_out(client, plan, guard_range=False)
+    with pytest.raises(RefusedError, match="modified concurrently"):
+        await apply_plan(client, plan, guard_range=False)
     await client.kv.delete(NAMESPACE)
-    await carry_out(client, plan, guard_range=False)
+    await apply_plan(client, plan, guard_range=False)
     assert len(await stored(client, b"/registry/")) == count + 1
 
 
@@ -124,7 +124,7 @@ async def test_encrypted_object_gets_its_namespace_and_a_note(client: Client) ->
     await put(client, NAMESPACE)
     await client.kv.put(SECRETS + b"db", b"k8s:enc:aescbc:v1:key1:\x00")
     await client.kv.delete(*prefix_range(b"/registry/"))
-    plan = await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
+    plan = await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
     assert [change.key for change in plan.changes] == [NAMESPACE, SECRETS + b"db"]
     assert "it is encrypted" in plan.notes[0]
 
@@ -137,4 +137,4 @@ async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> No
     await client.kv.put(SECRETS + b"db", value)
     await client.kv.delete(SECRETS + b"db")
     with pytest.raises(RefusedError, match="fields that this release of Kvorum does not know"):
-        await make_lasting(client, await plan_undelete(client, prefix_range(SECRETS)))
+        await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))

@@ -10,8 +10,8 @@ import pytest
 
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.keys.reader import _is_punctual
-from kvorum.ops.keys.rollback import CHANGES_BYTES_MAX, carry_out, plan_rollback
+from kvorum.ops.keys.reader import _has_reliable_progress
+from kvorum.ops.keys.rollback import CHANGES_BYTES_MAX, apply_plan, plan_rollback
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 
@@ -34,11 +34,11 @@ async def test_nothing_changes_when_somebody_writes_in_between(client: Client) -
     keys = prefix_range(b"/a/")
     plan = await plan_rollback(client, keys, well)
     await client.kv.put(b"/a/2", b"")  # not one of the keys that would change
-    with pytest.raises(RefusedError, match="somebody has written to these keys"):
-        await carry_out(client, plan)
+    with pytest.raises(RefusedError, match="these keys were modified concurrently"):
+        await apply_plan(client, plan)
     assert (await client.kv.get(b"/a/1")).kvs[0].value == b"new"
     await client.kv.put(b"/b", b"")  # of no concern
-    await carry_out(client, await plan_rollback(client, keys, well))
+    await apply_plan(client, await plan_rollback(client, keys, well))
     assert [(one.key, one.value) for one in (await client.kv.get(*keys)).kvs] == [(b"/a/1", b"old")]
 
 
@@ -50,7 +50,7 @@ async def test_what_does_not_fit_into_one_transaction_is_refused_before(client: 
     with pytest.raises(RefusedError, match="does not fit into one transaction"):
         await plan_rollback(client, prefix_range(b"/large/"), well)
     plan = await plan_rollback(client, (b"/large/1", b""), well)
-    await carry_out(client, plan)
+    await apply_plan(client, plan)
     assert (await client.kv.get(*prefix_range(b"/large/"), count_only=True)).count == 1
 
 
@@ -58,7 +58,7 @@ async def test_what_does_not_fit_into_one_transaction_is_refused_before(client: 
     ("version", "trusted"), [("3.4.30", False), ("3.5.12", False), ("3.5.13", True)]
 )
 def test_progress_is_trusted_only_where_it_is_never_deferred(version: str, trusted: bool) -> None:
-    assert _is_punctual(version) == trusted
+    assert _has_reliable_progress(version) == trusted
 
 
 async def test_delete_just_before_the_transaction_is_reported(
@@ -75,8 +75,8 @@ async def test_delete_just_before_the_transaction_is_reported(
         return response
 
     monkeypatch.setattr(type(client.kv), "get", get_then_delete)
-    with pytest.raises(OperationError, match="somebody deleted other keys"):
-        await carry_out(client, plan)
+    with pytest.raises(OperationError, match="other keys of the range were deleted"):
+        await apply_plan(client, plan)
 
 
 async def test_random_rollback_equals_the_model_or_changes_nothing(client: Client) -> None:
@@ -113,7 +113,7 @@ async def check_rollback(client: Client, rng: random.Random, prefix: bytes) -> N
         if rng.random() < 0.5:
             must_refuse = True
             await write()
-        await carry_out(client, plan)
+        await apply_plan(client, plan)
     except RefusedError:
         assert must_refuse
         expected = model

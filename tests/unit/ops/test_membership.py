@@ -15,7 +15,7 @@ from kvorum.ops.members.plan import (
     Action,
     NewMember,
     Step,
-    check_can_lose,
+    check_can_remove,
     plan_add,
     plan_remove,
     plan_replace,
@@ -115,10 +115,10 @@ def test_who_is_no_member_is_not_replaced() -> None:
 @pytest.mark.parametrize(
     ("members", "old", "reason", "instead"),
     [
-        (["m1"], "m1", "nobody would have the data", "add another member first"),
-        (["m1", "m2", "m3 gone"], "m2", "only 1 of 2 voting members", "not well: m3"),
-        (["m1", "m2 gone", "m3 gone"], "m2", "without a majority", "recover-quorum"),
-        (["m1", "m2 gone"], "m2", "without a majority", "recover-quorum"),
+        (["m1"], "m1", "would leave no voting member", "add another member first"),
+        (["m1", "m2", "m3 gone"], "m2", "only 1 of 2 voting members", "unhealthy members: m3"),
+        (["m1", "m2 gone", "m3 gone"], "m2", "needs quorum", "recover-quorum"),
+        (["m1", "m2 gone"], "m2", "needs quorum", "recover-quorum"),
     ],
 )
 def test_no_removal_takes_the_majority(
@@ -131,12 +131,12 @@ def test_no_removal_takes_the_majority(
 
 
 def test_nobody_joins_beside_members_that_are_gone_or_joining() -> None:
-    with pytest.raises(RefusedError, match=r"m3 must be well.*member remove m3"):
+    with pytest.raises(RefusedError, match=r"m3 must be healthy.*member remove m3"):
         plan_add(cluster("m1", "m2", "m3 gone"), new("m4"))
-    with pytest.raises(RefusedError, match=r"joining already.*member add m3 --peer-url=http://m3"):
+    with pytest.raises(RefusedError, match=r"already joining.*member add m3 --peer-url=http://m3"):
         plan_add(cluster("m1", "m2", "m3 learner"), new("m4"))
     five = cluster("m1", "m2", "m3", "m4 gone", "m5 gone")
-    with pytest.raises(RefusedError, match=r"m5 must be well.*member remove m5"):
+    with pytest.raises(RefusedError, match=r"m5 must be healthy.*member remove m5"):
         plan_replace(five, "m4", new("m6"))
 
 
@@ -157,7 +157,7 @@ def test_a_cluster_shrinks_by_those_that_are_gone_first_and_the_leader_last() ->
     assert told(plan_scale(five, 3, [])) == ["remove m2", "remove m5"]
     assert told(plan_scale(five, 1, []))[-1] == "remove m3"
     assert told(plan_scale(five, 3, [], ["m3", "m4"])) == ["remove m3", "remove m4"]
-    with pytest.raises(ConfigError, match="2 members must leave, and 1 are named"):
+    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 are named"):
         plan_scale(five, 3, [], ["m3"])
     with pytest.raises(ConfigError, match="at least one member"):
         plan_scale(five, 0, [])
@@ -177,8 +177,8 @@ def test_replace_of_running_member_in_place_is_not_done(word: str, was_removed: 
 def test_removal_guard_recognizes_member_whose_status_has_changed() -> None:
     earlier = cluster("m1", "m2", "m3").members[1]
     earlier = replace(earlier, status=StatusResponse(leader=LEADER, raftIndex=7))
-    with pytest.raises(RefusedError, match="no majority"):
-        check_can_lose(cluster("m1", "m2", "m3 gone"), [earlier])
+    with pytest.raises(RefusedError, match="no quorum"):
+        check_can_remove(cluster("m1", "m2", "m3 gone"), [earlier])
 
 
 def test_outcome_is_checked_by_ids_and_names() -> None:
@@ -259,5 +259,5 @@ def test_scale_with_name_or_url_in_use_is_refused(two: tuple[NewMember, NewMembe
 
 
 def test_scale_counts_a_member_named_twice_once() -> None:
-    with pytest.raises(ConfigError, match="2 members must leave, and 1 are named"):
+    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 are named"):
         plan_scale(cluster("m1", "m2", "m3"), 1, [], ["m3", url("m3")])

@@ -14,7 +14,7 @@ from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.recovery.quorum import Survivor, make_alone, read_survivors
+from kvorum.ops.recovery.quorum import Survivor, force_new_cluster, read_survivors
 from kvorum.proto.rpc_pb2 import StatusResponse
 from tests.cluster import start_member
 from tests.robustness.calls import Calls
@@ -39,9 +39,9 @@ async def test_the_copy_of_a_recovery_that_was_given_up_is_not_taken_for_a_new_o
             await asyncio.gather(*(member.stop() for member in members))
     told: list[str] = []
     survivor = Survivor.read(tmp_path / "m1")
-    kept = await make_alone(survivor, told.append)
+    kept = await force_new_cluster(survivor, told.append)
     assert kept.name == "m1.before-recovery-2"
-    assert "left from a recovery that was given up" in told[0]
+    assert "left from an abandoned recovery" in told[0]
     copies = [Survivor.read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
     assert copies[0].last_term < copies[1].last_term == survivor.last_term
     assert Survivor.read(tmp_path / "m1").others == ()
@@ -95,7 +95,7 @@ async def test_safety_copy_follows_links_and_is_flushed_first(
         fsync(fd)
 
     monkeypatch.setattr(os, "fsync", record)
-    copy = await make_alone(Survivor.read(tmp_path / "m1"), print)
+    copy = await force_new_cluster(Survivor.read(tmp_path / "m1"), print)
     assert files_of(copy / "member" / "wal") == before != files_of(tmp_path / "wal")
     assert {path.lstat().st_ino for path in copy.rglob("*")} <= flushed
 

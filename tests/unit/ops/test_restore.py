@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.catalog import Backup, Catalog, Segment, Unusable, iso
-from kvorum.ops.backup.restore import Goal, choose_backups
+from kvorum.ops.backup.catalog import Backup, Catalog, Segment, Unusable, format_time
+from kvorum.ops.backup.restore import RestoreTarget, choose_backups
 from kvorum.ops.errors import OperationError
 
 
@@ -40,7 +40,7 @@ def backup(
     )
 
 
-def chosen(goal: Goal, *backups: Backup) -> str:
+def chosen(goal: RestoreTarget, *backups: Backup) -> str:
     return choose_backups(Catalog(backups), goal)[0].folder
 
 
@@ -51,58 +51,66 @@ SECOND = backup("second", 200, 2000, 300, 3000)
 @pytest.mark.parametrize(
     ("goal", "expected"),
     [
-        (Goal(), "second"),
-        (Goal(revision=300), "second"),
-        (Goal(revision=200), "second"),
-        (Goal(revision=150), "first"),  # the second has it too, but with later users
-        (Goal(revision=150, backup="second"), "second"),
-        (Goal(backup="first"), "first"),
-        (Goal(time_ms=1999), "first"),
-        (Goal(time_ms=2020), "first"),  # which was there to see the changes of that moment
-        (Goal(time_ms=2060), "second"),
-        (Goal(time_ms=2000), "second"),
-        (Goal(time_ms=3000), "second"),
+        (RestoreTarget(), "second"),
+        (RestoreTarget(revision=300), "second"),
+        (RestoreTarget(revision=200), "second"),
+        (RestoreTarget(revision=150), "first"),  # the second has it too, but with later users
+        (RestoreTarget(revision=150, backup="second"), "second"),
+        (RestoreTarget(backup="first"), "first"),
+        (RestoreTarget(time_ms=1999), "first"),
+        (RestoreTarget(time_ms=2020), "first"),  # which was there to see the changes of that moment
+        (RestoreTarget(time_ms=2060), "second"),
+        (RestoreTarget(time_ms=2000), "second"),
+        (RestoreTarget(time_ms=3000), "second"),
     ],
 )
-def test_the_backup_that_has_the_goal_is_chosen(goal: Goal, expected: str) -> None:
+def test_the_backup_that_has_the_goal_is_chosen(goal: RestoreTarget, expected: str) -> None:
     assert chosen(goal, FIRST, SECOND) == expected
 
 
 @pytest.mark.parametrize(
     ("goal", "nearest"),
     [
-        (Goal(revision=49), "--to-revision=50"),
-        (Goal(revision=301), "--to-revision=300 or --to-revision=450"),
-        (Goal(revision=501), "--to-revision=500"),
-        (Goal(time_ms=999), f"--to-time={iso(1000)}"),
-        (Goal(time_ms=3001), f"--to-time={iso(3000)} or --to-time={iso(5000)}"),
-        (Goal(time_ms=9999), f"--to-time={iso(5000)}"),
+        (RestoreTarget(revision=49), "--to-revision=50"),
+        (RestoreTarget(revision=301), "--to-revision=300 or --to-revision=450"),
+        (RestoreTarget(revision=501), "--to-revision=500"),
+        (RestoreTarget(time_ms=999), f"--to-time={format_time(1000)}"),
+        (
+            RestoreTarget(time_ms=3001),
+            f"--to-time={format_time(3000)} or --to-time={format_time(5000)}",
+        ),
+        (RestoreTarget(time_ms=9999), f"--to-time={format_time(5000)}"),
     ],
 )
-def test_what_no_backup_has_is_refused_with_the_nearest_points(goal: Goal, nearest: str) -> None:
+def test_what_no_backup_has_is_refused_with_the_nearest_points(
+    goal: RestoreTarget, nearest: str
+) -> None:
     with pytest.raises(ConfigError, match=f"Nearest: {nearest}$"):
         chosen(goal, FIRST, SECOND, backup("third", 500, 5000, 500, 5000))
 
 
 def test_time_between_two_backups_of_one_revision_is_restored() -> None:
-    assert chosen(Goal(time_ms=4000), SECOND, backup("idle", 300, 5000, 300, 5000)) == "second"
+    assert (
+        chosen(RestoreTarget(time_ms=4000), SECOND, backup("idle", 300, 5000, 300, 5000))
+        == "second"
+    )
 
 
 def test_a_single_backup_beside_the_service_does_not_hide_later_changes() -> None:
-    assert chosen(Goal(), FIRST, SECOND, backup("once", 250, 2500, 250, 2500)) == "second"
+    assert chosen(RestoreTarget(), FIRST, SECOND, backup("once", 250, 2500, 250, 2500)) == "second"
 
 
 def test_single_backup_in_a_lineage_of_its_own_does_not_hide_the_service() -> None:
     once = backup("once", 250, 2500, 250, 2500, lineage="two")
-    assert chosen(Goal(), FIRST, SECOND, once) == "second"
+    assert chosen(RestoreTarget(), FIRST, SECOND, once) == "second"
 
 
 def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
     restored = backup("restored", 120, 4000, 130, 4100, lineage="two")
-    assert chosen(Goal(), FIRST, SECOND, restored) == "restored"
-    assert chosen(Goal(time_ms=2500), FIRST, SECOND, restored) == "second"
+    assert chosen(RestoreTarget(), FIRST, SECOND, restored) == "restored"
+    assert chosen(RestoreTarget(time_ms=2500), FIRST, SECOND, restored) == "second"
     other = backup("other", 5, 4000, 6, 4100, cluster="b", lineage="two")
-    for goal in (Goal(revision=250), Goal(time_ms=2500)):
+    for goal in (RestoreTarget(revision=250), RestoreTarget(time_ms=2500)):
         with pytest.raises(ConfigError, match=r"--lineage=one \(cluster a\) has revisions 50-300"):
             chosen(goal, FIRST, SECOND, other)
         assert chosen(replace(goal, lineage="one"), FIRST, SECOND, other) == "second"
@@ -111,8 +119,8 @@ def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
 def test_older_state_is_not_passed_off_as_the_newest() -> None:
     behind_gap = replace(SECOND.segments[0], first=310, last=320)
     with pytest.raises(OperationError, match=r"gap after revision 300.*--to-revision=300"):
-        chosen(Goal(), replace(SECOND, stranded=(behind_gap,)))
+        chosen(RestoreTarget(), replace(SECOND, stranded=(behind_gap,)))
     catalog = Catalog([SECOND], [Unusable("000009-20261217T134500Z-3fa9", "Permission denied")])
     with pytest.raises(OperationError, match=r"000009.*Permission denied"):
-        choose_backups(catalog, Goal())
-    assert choose_backups(catalog, Goal(revision=300)) == [SECOND]
+        choose_backups(catalog, RestoreTarget())
+    assert choose_backups(catalog, RestoreTarget(revision=300)) == [SECOND]

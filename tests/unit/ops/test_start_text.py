@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.deploy.member import Start, client_url_beside, inherited_flags
+from kvorum.ops.deploy.member import MemberSpec, default_client_url, inherited_flags
 
-START = Start(
+START = MemberSpec(
     name="m 4",
     peer_urls=("https://10.0.0.4:2380",),
     client_urls=("https://10.0.0.4:2379",),
@@ -33,7 +33,7 @@ def test_who_forgets_the_certificates_is_told() -> None:
 
 
 def test_a_shell_reads_the_command_line() -> None:
-    assert shlex.split(START.text("command").replace("\\\n", "")) == START.words()
+    assert shlex.split(START.text("command").replace("\\\n", "")) == START.args()
 
 
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
@@ -81,10 +81,10 @@ def test_what_the_operator_says_goes_before_what_kubeadm_has() -> None:
 
 
 def test_members_listen_on_addresses_and_are_reached_by_name() -> None:
-    words = replace(START, peer_urls=("http://m4.example:2380",)).words()
+    words = replace(START, peer_urls=("http://m4.example:2380",)).args()
     assert "--listen-peer-urls=http://0.0.0.0:2380" in words
     assert "--initial-advertise-peer-urls=http://m4.example:2380" in words
-    assert client_url_beside("http://[::1]:2380") == "http://[::1]:2379"
+    assert default_client_url("http://[::1]:2380") == "http://[::1]:2379"
 
 
 def test_separate_wal_dir_is_mounted_in_a_pod_and_made_for_a_unit() -> None:

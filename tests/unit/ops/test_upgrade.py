@@ -9,7 +9,7 @@ import pytest
 from kvorum.config.deprecated import DEPRECATED
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import OperationError
-from kvorum.ops.upgrade.preflight import check_upgrade, members_to_move, next_version
+from kvorum.ops.upgrade.preflight import check_upgrade, members_to_upgrade, next_version
 from kvorum.proto.rpc_pb2 import DowngradeInfo, StatusResponse
 from kvorum.proto.versions import parse_version
 
@@ -42,15 +42,17 @@ def blocks(view: ClusterView, to: str, words: Sequence[str] = STOCK) -> list[str
 def test_the_leader_moves_last_and_who_has_moved_stays() -> None:
     view = cluster("3.5.26", "3.6.1", "3.5.26")
     assert next_version(view) == (3, 6, 0)
-    assert [one.label for one in members_to_move(view, next_version(view))] == ["m3", "m1"]
+    assert [one.label for one in members_to_upgrade(view, next_version(view))] == ["m3", "m1"]
     assert next_version(cluster("3.5.26")) == (3, 6, 0)
 
 
 def test_old_patches_of_stock_must_move_up_first() -> None:
-    too_old = "it runs 3.5.25, which cannot safely move to 3.6"
+    too_old = "it runs 3.5.25, which cannot be safely upgraded to 3.6"
     assert blocks(cluster("3.5.26", "3.5.25", "3.5.26"), "3.6") == [too_old]
     assert blocks(cluster("3.5.1"), "3.6", KVORUM) == []
-    assert blocks(cluster("3.6.10"), "3.7") == ["it runs 3.6.10, which cannot safely move to 3.7"]
+    assert blocks(cluster("3.6.10"), "3.7") == [
+        "it runs 3.6.10, which cannot be safely upgraded to 3.7"
+    ]
 
 
 def test_flags_that_are_gone_are_named_however_they_are_written() -> None:
@@ -70,7 +72,7 @@ def test_every_flag_whose_end_is_announced_for_3_7_is_named() -> None:
 
 
 def test_a_cluster_goes_back_as_long_as_one_has_not_moved_or_it_is_allowed() -> None:
-    beyond = ["the cluster has moved beyond 3.5 as a whole"]
+    beyond = ["the cluster version is already above 3.5"]
     assert blocks(cluster("3.6.1", "3.5.26"), "3.5") == []
     assert blocks(cluster("3.6.1", "3.6.1"), "3.5") == beyond
     assert blocks(cluster("3.6.1", "3.6.1", downgrade_to="3.5.0"), "3.5") == []
@@ -78,7 +80,7 @@ def test_a_cluster_goes_back_as_long_as_one_has_not_moved_or_it_is_allowed() -> 
 
 def test_members_that_tell_no_version_are_an_error() -> None:
     silent = MemberView(1, "m1", (), (), is_learner=False)
-    with pytest.raises(OperationError, match="no member tells its version"):
+    with pytest.raises(OperationError, match="no member reports its version"):
         next_version(ClusterView(id=9, members=(silent,), leader_id=0, revision=0))
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import client_of, look
+from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from tests.cluster import start_cluster
 from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
 from tests.servers import free_port, start_server
@@ -19,31 +19,31 @@ async def test_a_mixed_cluster_tells_who_is_gone() -> None:
     with start_cluster(["kvorum3.5", "stock3.5", "stock3.5"]) as cluster:
         leader = cluster.wait_leader()
         async with Client(cluster.endpoints[:1]) as client:
-            view = await look(client)
+            view = await fetch_cluster_status(client)
             assert {one.name for one in view.healthy} == {"m1", "m2", "m3"}
-            assert view.check_well() == []
+            assert view.find_problems() == []
             assert view.leader_id == cluster.status(leader).header.member_id
             (second,) = view.named("m2")
-            async with client_of(client, second) as alone:
+            async with member_client(client, second) as alone:
                 told = await alone.maintenance.status()
             assert told.header.member_id == second.id
 
             cluster.kill(2)
             cluster.wait_leader()
-            view = await look(client)
-            (problem,) = view.check_well()
-            assert problem.startswith("m3 does not answer: ")
+            view = await fetch_cluster_status(client)
+            (problem,) = view.find_problems()
+            assert problem.startswith("m3 is unreachable: ")
             assert view.has_quorum
 
             cluster.kill(1)
-            view = await look(client)
+            view = await fetch_cluster_status(client)
             assert not view.has_quorum
             assert [one.name for one in view.members if one.status] == ["m1"]
 
 
 async def foreign_among(*endpoints: str) -> tuple[str, ...]:
     async with Client(endpoints) as client:
-        return (await look(client)).foreign_endpoints
+        return (await fetch_cluster_status(client)).foreign_endpoints
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock"])
@@ -81,7 +81,7 @@ async def test_member_started_with_force_new_cluster_is_a_separate_cluster() -> 
 def test_endpoints_of_two_clusters_are_reported_and_refuse_every_change() -> None:
     with start_server() as first, start_server() as second:
         at = f"--endpoints={first.client_url},{second.client_url}"
-        findings = answer_of("doctor", at, "--busy-time=0", code=FAILED)["findings"]
+        findings = answer_of("doctor", at, "--sample-time=0", code=FAILED)["findings"]
         assert [one["subject"] for one in findings if one["weight"] == "problem"] == ["endpoints"]
         for line in (
             "member add m2 --peer-url=http://127.0.0.1:1 --wait=1s",

@@ -1,4 +1,4 @@
-"""kvorum: what is ours alone and no part of etcd's own programs."""
+"""`kvorum`: the operations tool, for everything that etcd's own programs do not cover."""
 
 from kvorum.cli.kvorum.program import main
 

@@ -1,16 +1,18 @@
-"""What `kvorum backup --list` and `--verify` print. Each value can be given back to `restore`."""
+"""The output of `kvorum backup --list` and `--verify`. `restore` accepts each value as printed."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvorum.ops.backup.catalog import Backup, Catalog, iso
-from kvorum.ops.backup.lineage import Lineage, lineages_of, spans_text
+from kvorum.cli.kvorum.table import format_table
+from kvorum.ops.backup.catalog import Backup, Catalog, format_time
+from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.legacy import with_legacy_fields
 
 
 def backup_document(one: Backup) -> dict[str, object]:
-    """A backup for programs."""
-    return {
+    """Return a backup's JSON form."""
+    document = {
         "name": one.folder,
         "format": one.format,
         "lineage": one.lineage,
@@ -22,22 +24,23 @@ def backup_document(one: Backup) -> dict[str, object]:
         "member_count": one.member_count,
         "revision": one.revision,
         "compact_revision": one.compact_revision,
-        "time": iso(one.time_ms),
+        "time": format_time(one.time_ms),
         "newest_revision": one.newest,
-        "newest_time": iso(one.newest_ms),
+        "newest_time": format_time(one.newest_ms),
         "size_bytes": one.size_bytes,
         "sha256": one.sha256,
         "hash_kv": one.hash_kv,
-        "pieces": len(one.segments),
+        "segments": len(one.segments),
         "stranded_segments": len(one.stranded),
         "gap": one.gap,
     }
+    return with_legacy_fields(document, segments="pieces")
 
 
 def catalog_document(catalog: Catalog) -> dict[str, object]:
-    """A store for programs."""
+    """Return a store's JSON form."""
     return {
-        "backups": [backup_document(one) for one in catalog.backups],
+        "backups": [backup_document(backup) for backup in catalog.backups],
         "lineages": [
             {
                 "id": one.id,
@@ -46,17 +49,20 @@ def catalog_document(catalog: Catalog) -> dict[str, object]:
                 "ranges": one.ranges,
                 "gaps": one.gaps,
             }
-            for one in lineages_of(catalog.backups)
+            for one in group_lineages(catalog.backups)
         ],
-        "unusable": [{"name": one.folder, "reason": one.reason} for one in catalog.unusable],
+        "unusable": [{"name": entry.folder, "reason": entry.reason} for entry in catalog.unusable],
     }
 
 
 def catalog_text(catalog: Catalog) -> str:
-    lineages = lineages_of(catalog.backups)
-    parts = ["\n".join(_lineage_lines(one, is_newest=one is lineages[-1])) for one in lineages]
-    parts += [f"{one.folder}  cannot be restored: {one.reason}" for one in catalog.unusable]
-    return "\n\n".join(parts) or "there is no whole backup"
+    lineages = group_lineages(catalog.backups)
+    parts = [
+        "\n".join(_lineage_lines(lineage, is_newest=lineage is lineages[-1]))
+        for lineage in lineages
+    ]
+    parts += [f"{entry.folder}  cannot be restored: {entry.reason}" for entry in catalog.unusable]
+    return "\n\n".join(parts) or "no complete backup"
 
 
 def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
@@ -64,12 +70,21 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
     source = f", {last.implementation} {last.server_version}" if last.server_version else ""
     size = f", {last.member_count} member{'s' * (last.member_count > 1)}" * bool(last.member_count)
     yield f"lineage {lineage.id}{' (newest)' * is_newest}: cluster {last.cluster_id}{source}{size}"
-    yield f"restorable revisions: {spans_text(lineage.ranges)}"
+    yield f"restorable revisions: {format_ranges(lineage.ranges)}"
     if lineage.gaps:
-        yield f"gaps: {spans_text(lineage.gaps)}"
-    for one in lineage.backups:
-        stranded = f"; {len(one.stranded)} later segments lie behind a gap" * bool(one.stranded)
-        yield (
-            f"{one.folder}  revision {one.revision} of {iso(one.time_ms)}, changes up to revision"
-            f" {one.newest} of {iso(one.newest_ms)}{stranded}"
-        )
+        yield f"gaps: {format_ranges(lineage.gaps)}"
+    yield format_table(
+        ("BACKUP", "REVISION", "TIME", "LATEST REVISION", "LATEST TIME", "SEGMENTS"),
+        [
+            (
+                backup.folder,
+                backup.revision,
+                format_time(backup.time_ms),
+                backup.newest,
+                format_time(backup.newest_ms),
+                f"{len(backup.segments)}"
+                + f" (and {len(backup.stranded)} after a gap)" * bool(backup.stranded),
+            )
+            for backup in lineage.backups
+        ],
+    )

@@ -1,4 +1,4 @@
-"""The order of a restore below Kubernetes, as steps that the operator confirms one by one.
+"""The interactive checklist for restoring the etcd of a Kubernetes cluster.
 
 Source: kubernetes.io, "Operating etcd clusters for Kubernetes", "Restoring an etcd cluster".
 """
@@ -14,15 +14,15 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.ops.errors import OperationError
 
 _RESTORE: Final = (
-    "This command makes the data directories, with a revision that no client has seen."
+    "This command creates the data directories, at a revision that no client has seen."
 )
 STEPS: Final = (
     "Stop ALL API servers (kubeadm: move kube-apiserver.yaml out of /etc/kubernetes/manifests).",
-    "Stop all members of etcd.",
+    "Stop all etcd members.",
     _RESTORE,
-    "On every machine, move the old data directory away and put that member's own new one in its"
-    " place.",
-    "Start all members. `kvorum doctor`, given the endpoints of all, must find no problem.",
+    "On every machine, move the old data directory away and put that member's new one in its "
+    "place.",
+    "Start all members. `kvorum doctor` with all endpoints must report no problem.",
     "Start the API servers.",
     "Restart the schedulers, the controller managers and the kubelets.",
 )
@@ -30,11 +30,11 @@ LINES: Final = tuple(f"{number}/{len(STEPS)} {step}" for number, step in enumera
 
 
 @contextmanager
-def walking_through() -> Iterator[None]:
-    """Lead through the steps; the block restores.
+def prompt_steps() -> Iterator[None]:
+    """Prompt for each step; the body of the `with` block is the restore step.
 
     Raises:
-        OperationError: the input ended before a step was confirmed.
+        OperationError: stdin ended before a step was confirmed.
     """
     for index, line in enumerate(LINES):
         write_error(f"{line}\n")
@@ -47,6 +47,6 @@ def walking_through() -> Iterator[None]:
             confirmed = sys.stdin.readline()
         finally:  # also after Ctrl-C
             if not confirmed:
-                write_error("\n".join(["These steps are left:", *LINES[index:], ""]))
+                write_error("\n".join(["Remaining steps:", *LINES[index:], ""]))
         if not confirmed:
-            raise OperationError(f"nobody confirmed step {index + 1}")
+            raise OperationError(f"step {index + 1} was not confirmed")

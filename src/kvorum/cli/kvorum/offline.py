@@ -1,4 +1,4 @@
-"""Commands of `kvorum` that work without a cluster, with the exit codes of those that need one."""
+"""Error and signal handling for the `kvorum` commands that need no running cluster."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from kvorum.errors import ConfigError, KvorumError
 
 @contextmanager
 def offline() -> Iterator[None]:
-    """Run the work. Interrupted, it cleans up, and the process dies of the signal.
+    """Map errors to the exit codes of `runner`. On a signal, clean up and die of it.
 
     Raises:
-        CommandError: the work failed, with an Outcome as its code.
+        CommandError: the work failed; the code is an `Outcome`.
     """
     with cleaning_up():
         try:
             yield
         except (KvorumError, OSError) as error:
-            wrong = isinstance(error, ConfigError)
-            code = Outcome.WRONG_USE if wrong else Outcome.FAILED
+            is_usage_error = isinstance(error, ConfigError)
+            code = Outcome.WRONG_USE if is_usage_error else Outcome.FAILED
             raise CommandError(code, describe(error)) from None

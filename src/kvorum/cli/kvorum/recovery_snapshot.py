@@ -1,9 +1,10 @@
-"""A snapshot from the data directories that a lost cluster has left, ours or stock's.
+"""Builds a snapshot from the surviving data directories of a cluster, Kvorum's or stock etcd's.
 
-The one with the newest log counts. A copy of it is started as a cluster of one, so that what stands
-only in the log is applied too. The directories themselves are not changed.
+The directory with the most recent Raft log is used. A copy of it is started as a single-member
+cluster, so that entries that exist only in the WAL are applied too. The originals are not changed.
 
-That member listens only in a private folder, and we ask it from inside, which needs no password.
+That member listens only on Unix sockets in a private directory, and is called in-process, which
+needs no credentials.
 """
 
 from __future__ import annotations
@@ -16,28 +17,34 @@ from tempfile import TemporaryDirectory
 
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.embed import Config, Member
-from kvorum.ops.backup.full import QUIET
-from kvorum.ops.errors import Say
-from kvorum.ops.recovery.quorum import newest, read_survivors
+from kvorum.logs.logger import NO_LOG
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.recovery.quorum import most_recent, read_survivors
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 
 
 def snapshot_of_newest(
-    data_dirs: Sequence[Path], folder: Path, say: Say, wal_dirs: Sequence[Path] = ()
+    data_dirs: Sequence[Path],
+    folder: Path,
+    report_progress: ProgressCallback,
+    wal_dirs: Sequence[Path] = (),
 ) -> Path:
-    """Write the newest state of some data directories into a snapshot file in `folder`.
+    """Write the latest state of the data directories to a snapshot file in `folder`.
 
     `wal_dirs` is empty, or has the WAL directory of each data directory, in the same order.
 
     Raises:
-        ConfigError: a member runs on one, or it is no data directory.
-        CorruptionError: one is damaged; leave it out.
+        ConfigError: a directory is in use, or is not a data directory.
+        CorruptionError: a directory is corrupt; omit it.
     """
     survivors = read_survivors(data_dirs, wal_dirs)
-    chosen = newest(survivors)
-    for one in survivors:
-        end = f"{one.data_dir} ends at entry {one.last_index} of term {one.last_term}"
-        say(f"{end}, and is taken" if one is chosen else end)
+    chosen = most_recent(survivors)
+    for survivor in survivors:
+        end = (
+            f"{survivor.data_dir} ends at Raft index {survivor.last_index}, term "
+            f"{survivor.last_term}"
+        )
+        report_progress(f"{end}: using it" if survivor is chosen else end)
     copy = folder / "survivor"
     with StoppedMember(chosen.data_dir):
         chosen.copy_member_to(copy)
@@ -57,12 +64,12 @@ async def _save(data_dir: Path, snapshot: Path, version: Version, sockets: str) 
         listen_client_urls=(f"unix://{sockets}/clients",),
         listen_peer_urls=(f"unix://{sockets}/peers",),
     )
-    async with Member(config, QUIET) as member:
+    async with Member(config, NO_LOG) as member:
         source = await member.server.api.snapshot()
         try:
             with snapshot.open("xb") as file:
-                while piece := await source.read():
-                    file.write(piece)
+                while chunk := await source.read():
+                    file.write(chunk)
                 file.write(source.digest)
         finally:
             await source.close()

@@ -1,4 +1,4 @@
-"""Which data directories `kvorum restore` makes, from its flags and the backup's manifest."""
+"""Plans the data directories of `kvorum restore` from its flags and the backup's manifest."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvorum.datadir.restore import RestoreOptions
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog import Backup
-from kvorum.ops.errors import Say
+from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.implementation import STOCK
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
@@ -26,40 +26,50 @@ from kvorum.proto.versions import (
 from kvorum.storage.buckets import KEY
 
 BUMP_REVISION = 1_000_000_000
-"""What Kubernetes' documentation suggests. It is too little for a second restore."""
+"""The value that the Kubernetes documentation suggests. It is too small for a second restore."""
 
 
-def stock_version(call: Call, backup: Backup | None, say: Say) -> Version | None:
-    """Return the version of stock etcd to make the directories for; None: for Kvorum."""
+def stock_version(
+    call: Call, backup: Backup | None, report_progress: ProgressCallback
+) -> Version | None:
+    """Return the stock etcd version to write the directories for, or None for Kvorum."""
     if text := call.text("for-stock"):
         version = parse_target_version(text, lowest=OLDEST_STOCK)
         if version > NEWEST_STOCK:
-            raise ConfigError(f"--for-stock ends at {NEWEST_STOCK.short}")
+            raise ConfigError(f"--for-stock supports versions up to {NEWEST_STOCK.short}")
         return version
     if backup is None or not backup.implementation:
         if call.on("kubernetes"):
-            say("the directories will be Kvorum's; if the members run stock etcd, add --for-stock")
+            report_progress(
+                "the directories will be in Kvorum's format; if the members run stock etcd, add "
+                "--for-stock"
+            )
         return None
     source = parse_version(backup.server_version).cluster
     if source > DEFAULT_SERVER_VERSION:
-        say(f"a member of Kvorum needs --emulated-version={source.short} for this backup")
+        report_progress(f"a Kvorum member needs --emulated-version={source.short} for this backup")
     if backup.implementation != STOCK:
         return None
     version = min(max(source, OLDEST_STOCK), NEWEST_STOCK)
-    if call.on("kubernetes"):  # Kvorum starts on such a directory too
-        say(f"the backup is of stock etcd, so --for-stock={version.short} applies")
+    if call.on("kubernetes"):  # Kvorum can start from such a directory too
+        report_progress(f"the backup is from stock etcd, so --for-stock={version.short} applies")
         return version
-    say(f"the backup is of stock etcd, which needs --for-stock={version.short}; this is for Kvorum")
+    report_progress(
+        f"the backup is from stock etcd, which needs --for-stock={version.short}; restoring for "
+        "Kvorum"
+    )
     return None
 
 
-def members(call: Call, backup: Backup | None, say: Say) -> list[RestoreOptions]:
-    """Return what is to be made. The snapshot is not known yet, nor the bump that it needs."""
-    folder, wal_dir = call.text("data-dir"), call.text("wal-dir")
+def members(
+    call: Call, backup: Backup | None, report_progress: ProgressCallback
+) -> list[RestoreOptions]:
+    """Return the restore options of each member, without the snapshot and the final bump."""
+    data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
     given, kubernetes = call.flag_set.changed, call.on("kubernetes")
     options = RestoreOptions(
         snapshot=Path(),
-        data_dir=Path(folder),
+        data_dir=Path(data_dir),
         wal_dir=Path(wal_dir) if wal_dir else None,
         name=call.text("name"),
         initial_cluster=call.text("initial-cluster"),
@@ -68,32 +78,36 @@ def members(call: Call, backup: Backup | None, say: Say) -> list[RestoreOptions]
         bump_revision=call.number("bump-revision") or (BUMP_REVISION if kubernetes else 0),
         mark_compacted=call.on("mark-compacted") or kubernetes,
     )
-    every_member = call.on("every-member")
+    all_members = call.on("all-members")
     recorded = backup.initial_cluster if backup else ""
-    if recorded and "initial-cluster" not in given and (kubernetes or every_member):
-        say(f"the members are those of the backup: --initial-cluster={recorded}")
+    if recorded and "initial-cluster" not in given and (kubernetes or all_members):
+        report_progress(f"the members are those of the backup: --initial-cluster={recorded}")
         options, peers = replace(options, initial_cluster=recorded), parse_initial_cluster(recorded)
-        every_member |= len(peers) > 1 and "name" not in given
+        all_members |= len(peers) > 1 and "name" not in given
         name = options.name if "name" in given else next(iter(peers))
         if name in peers and "initial-advertise-peer-urls" not in given:
             options = replace(options, name=name, initial_advertise_peer_urls=",".join(peers[name]))
     peers = parse_initial_cluster(options.initial_cluster)
     if backup and backup.member_count not in {0, len(peers)}:
-        say(
-            f"warning: the backup is of {backup.member_count} members, and this makes a cluster of"
-            f" {len(peers)}. Copies of one directory do not form a cluster: see --every-member"
+        report_progress(
+            f"warning: the backup has {backup.member_count} members, and this creates a cluster "
+            f"of {len(peers)}. Copies of one directory do not form a cluster: see --all-members"
         )
     elif kubernetes and not recorded and "initial-cluster" not in given:
-        say("warning: this makes a cluster of one member; for more, see --every-member")
-    if not every_member:
+        report_progress(
+            "warning: this creates a single-member cluster; for more members, see --all-members"
+        )
+    if not all_members:
         if kubernetes and len(peers) > 1 and "bump-revision" not in given:
-            say(
-                "warning: all members need the same bump, so it is fixed. If this cluster was"
-                f" restored before, give each of them --bump-revision={_clock_revision()}"
+            report_progress(
+                "warning: all members need the same bump, so it is fixed. If this cluster was "
+                f"restored before, pass each of them --bump-revision={_clock_revision()}"
             )
         return [options]
     if wal_dir:
-        raise ConfigError("--wal-dir is of one member; with --every-member the logs are inside")
+        raise ConfigError(
+            "--wal-dir applies to one member; with --all-members each WAL is in its data directory"
+        )
     return [
         replace(
             options,
@@ -113,7 +127,7 @@ def bump(call: Call, planned: list[RestoreOptions], snapshot: Path, revision: in
     is_whole = len(planned) == len(parse_initial_cluster(planned[0].initial_cluster))
     if is_whole and "bump-revision" not in call.flag_set.changed and _clock_revision() > revision:
         amount = _clock_revision() - revision
-    # It counts from the last row, and a compaction may have removed the newest rows.
+    # The bump counts from the last row, and a compaction may have removed the newest rows.
     amount += revision - bumped(snapshot, 0)
     if bumped(snapshot, amount) >= 2**63:
         raise ConfigError(f"--bump-revision is too large: revisions end at {2**63 - 1}")
@@ -128,5 +142,5 @@ def bumped(snapshot: Path, amount: int) -> int:
 
 
 def _clock_revision() -> int:
-    """The time in microseconds: beyond whatever any earlier restore and its writes reached."""
+    """Return the time in microseconds, which exceeds any revision of an earlier restore."""
     return unix_ms() * 1000

@@ -1,8 +1,8 @@
-"""The tree of commands."""
+"""The command tree of `kvorum`."""
 
 from __future__ import annotations
 
-from kvorum.cli.shared.cobra import Group
+from kvorum.cli.shared.cobra import VERSION_FLAG, Group
 
 NAME = "kvorum"
 
@@ -11,7 +11,7 @@ _COMMANDS = "kvorum.cli.kvorum.commands"
 
 ROOT = Group(
     NAME,
-    "Clusters of etcd members: what etcd's own programs do not do",
+    "Operate etcd clusters: backups, maintenance, membership, upgrades and diagnostics",
     {
         "backup": f"{_COMMANDS}.backup:backup",
         "completion": "kvorum.cli.shared.completion:completion",
@@ -33,9 +33,11 @@ ROOT = Group(
     is_own=True,
 )
 
+ROOT.flags.append(VERSION_FLAG)
+
 DEPLOY = Group(
     "deploy",
-    "Print files that run, back up and watch a cluster, filled in for yours",
+    "Generate systemd units, Kubernetes manifests, alerts and a dashboard",
     {
         "Containerfile": f"{_COMMANDS}.deploy.member:containerfile",
         "alerts.yaml": f"{_COMMANDS}.deploy.monitoring:alerts",
@@ -50,11 +52,11 @@ DEPLOY = Group(
     },
     word="FILE",
 )
-"""Each is called like its file in `deploy/`."""
+"""Each subcommand is named after its file in `deploy/`."""
 
 KEYS = Group(
     "keys",
-    "Look into the keys: what fills the database, what was there before; and bring it back",
+    "Inspect key sizes, traffic and history; roll back or undelete keys",
     {
         "busy": f"{_COMMANDS}.keys.busy:busy",
         "diff": f"{_COMMANDS}.keys.inspect:diff",
@@ -68,7 +70,7 @@ KEYS = Group(
 
 MEMBER = Group(
     "member",
-    "Change who belongs to a running cluster, in whole steps",
+    "List, add, remove and replace the members of a running cluster",
     {
         "add": f"{_COMMANDS}.member.changes:add",
         "list": f"{_COMMANDS}.member.list:list_members",
@@ -80,7 +82,7 @@ MEMBER = Group(
 
 PKI = Group(
     "pki",
-    "Make certificates for members, peers and clients, and look after them",
+    "Issue, renew and revoke TLS certificates for servers, peers and clients",
     {
         "init": f"{_COMMANDS}.pki.ca:init",
         "issue": f"{_COMMANDS}.pki.issue:issue",
@@ -93,7 +95,7 @@ PKI = Group(
 
 UPGRADE = Group(
     "upgrade",
-    "Move a cluster to another version, one member at a time",
+    "Check and run a rolling upgrade",
     {
         "check": f"{_COMMANDS}.upgrade.check:check",
         "run": f"{_COMMANDS}.upgrade.run:run",

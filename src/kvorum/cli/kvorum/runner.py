@@ -1,4 +1,4 @@
-"""What the operations of `kvorum` on a cluster share: connection, progress, result, exit code.
+"""The runner of `kvorum` commands on a live cluster: connection, progress, result and exit code.
 
     @command("list", "", "…")
     @connection_flags
@@ -6,11 +6,11 @@
         run_operation(call, _list)
 
     async def _list(operation: Operation) -> None:
-        view = await look(operation.client)
+        view = await fetch_cluster_status(operation.client)
         operation.result({"members": …}, text)
 
-Progress goes to standard error, the result to standard output: as text, or with --output=json for
-programs. A ConfigError is wrong use, a RefusedError is a refusal, all others are failures.
+Progress goes to stderr; the result goes to stdout, as text or as JSON. ConfigError exits with 2,
+RefusedError with 3, any other error with 1.
 """
 
 from __future__ import annotations
@@ -63,16 +63,16 @@ CONNECTION_FLAGS = (
     "dial-timeout",
     "command-timeout",
 )
-"""Flags of `etcdctl`, with the same meaning and the same variables."""
+"""Flags shared with `etcdctl`, including their environment variables."""
 
-_CURES = (
-    (UserEmptyError, ": the cluster has users; say which you are with --user"),
-    (UserNotFoundError, ": your certificate names none; say which you are with --user"),
-    (PermissionDeniedError, ": a user with the role root may do this"),
+_AUTH_HINTS = (
+    (UserEmptyError, ": authentication is enabled; pass --user"),
+    (UserNotFoundError, ": the client certificate's common name is not a user; pass --user"),
+    (PermissionDeniedError, ": this needs a user with the root role"),
 )
 
 Work = Callable[["Operation"], Awaitable[None]]
-"""What a command does once it has a client."""
+"""The body of a command, run once it has a client."""
 
 OwnerT = TypeVar("OwnerT", bound=Callable[..., None])
 
@@ -84,31 +84,30 @@ class Outcome(IntEnum):
     FAILED = 1
     WRONG_USE = 2
     REFUSED = 3
-    """It would harm the cluster; nothing was changed."""
+    """A safety check failed; nothing was changed."""
 
 
 def connection_flags(owner: OwnerT) -> OwnerT:
-    """Decorator that gives a command what it needs to reach a cluster, and --output."""
+    """Add the connection flags and --output to a command."""
     vars(owner).setdefault("flags", []).extend(
-        one for one in ETCDCTL.flags if one.name in CONNECTION_FLAGS
+        flag for flag in ETCDCTL.flags if flag.name in CONNECTION_FLAGS
     )
     return flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS)(owner)
 
 
-dry_run_flag = flag("dry-run", BOOL, False, "say what would be done, and change nothing")
+dry_run_flag = flag("dry-run", BOOL, False, "print what would be done, and change nothing")
 
 
 class Operation:
-    """One run of a command on a cluster."""
+    """One invocation of a command, with its client."""
 
     def __init__(self, call: Call, client: Client, settings: Settings) -> None:
         self.call, self.client, self._settings = call, client, settings
         self.dry_run = bool(call.flag_set.values.get("dry-run"))
-        """Say what would be done, and change nothing."""
 
-    def say(self, text: str) -> None:
-        """Tell of a step; on standard error, so that the result stands alone."""
-        say(text)
+    def report_progress(self, text: str) -> None:
+        """Print a progress line to stderr, so that stdout has only the result."""
+        report_progress(text)
 
     def command_line(self, *words: str) -> str:
         """Return a `kvorum` command for a shell that reaches this cluster, without a password."""
@@ -126,18 +125,18 @@ class Operation:
         return " ".join(map(_shell_word, ("kvorum", *words[:end], *flags, *words[end:])))
 
     def result(self, document: Mapping[str, Any], text: str = "") -> None:
-        """Print what came out: `text`, or with --output=json the document."""
+        """Print the result: `text`, or `document` with --output=json."""
         show_result(self.call, document, text)
 
     async def http_get(self, endpoint: str, path: str) -> bytes:
-        """What a member answers to a plain GET on its client port; empty: nothing."""
+        """Return the body of an HTTP GET on a member's client port; empty on failure."""
         try:
             return await asyncio.to_thread(http_get, self._settings, endpoint, path)
         except (OSError, HTTPException):
             return b""
 
     def refuse(self, reason: str, instead: str) -> NoReturn:
-        """End with exit code 3: it would harm the cluster, and nothing was changed."""
+        """Abort with exit code 3, for an unsafe operation that has changed nothing yet."""
         raise RefusedError(reason, instead)
 
 
@@ -148,18 +147,18 @@ def _shell_word(word: str) -> str:
     return "$'" + "".join(f"\\x{byte:02x}" for byte in to_bytes(word)) + "'"
 
 
-def say(text: str) -> None:
-    """Write a line to standard error. Text from a cluster may have control characters."""
+def report_progress(text: str) -> None:
+    """Write a line to stderr, escaping control characters: it may quote data from a cluster."""
     write_error(f"{escape(text)}\n")
 
 
 def show(text: str) -> None:
-    """Write text to standard output, escaped as by `say`."""
+    """Write text to stdout, escaping control characters."""
     write_text(escape(text))
 
 
 def show_result(call: Call, document: Mapping[str, Any], text: str = "") -> None:
-    """What `Operation.result` does, for a command that needs no cluster."""
+    """Print a command's result: `text`, or `document` with --output=json."""
     if call.text("output") == "json":
         show(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
     elif text:
@@ -170,10 +169,10 @@ def show_result(call: Call, document: Mapping[str, Any], text: str = "") -> None
 
 
 def run_operation(call: Call, work: Work) -> None:
-    """Connect, do the work, close.
+    """Connect to the cluster, run `work` and close the client.
 
     Raises:
-        CommandError: with an Outcome as its code.
+        CommandError: the operation failed; the code is an `Outcome`.
     """
     settings = ask_password(with_discovered(_settings(call)))
     start_transport_log(settings)
@@ -186,25 +185,25 @@ def run_operation(call: Call, work: Work) -> None:
         raise CommandError(Outcome.WRONG_USE, str(error)) from None
     except ConnectDeadlineError as error:
         failure = error.connection_error
-        text = f"no member answers; the last to be tried was {failure.endpoint}: {explain(failure)}"
+        text = f"no endpoint is reachable; last tried {failure.endpoint}: {explain(failure)}"
         raise CommandError(Outcome.FAILED, text) from None
     except WireError as error:
-        # Members of 3.4 tell of their own deadline with the code Unknown.
+        # 3.4 members report their own deadline with the code Unknown.
         if DeadlineExceededError.text in describe(error):
             text = (
-                "the cluster did not answer in time: `kvorum doctor` tells whether it is well; "
-                "--command-timeout gives it longer"
+                "the request timed out: check the cluster with `kvorum doctor`, or raise "
+                "--command-timeout"
             )
             if call.text("user"):
                 text += (
-                    ". A login needs a majority. If that is lost for good, "
-                    "`kvorum recover-quorum --data-dir=DIR` needs no login"
+                    ". Authentication needs quorum. If quorum is lost permanently, `kvorum "
+                    "recover-quorum --data-dir=DIR` works without it"
                 )
             raise CommandError(Outcome.FAILED, text) from None
-        # Before 3.6, some calls tell these errors with the code Unknown and another prefix.
-        told = error.message.replace("auth:", "etcdserver:")
-        cure = next((text for kind, text in _CURES if told == kind.text), "")
-        raise CommandError(Outcome.FAILED, describe(error) + cure) from None
+        # Before 3.6, some RPCs return these errors with the code Unknown and another prefix.
+        message = error.message.replace("auth:", "etcdserver:")
+        hint = next((text for kind, text in _AUTH_HINTS if message == kind.text), "")
+        raise CommandError(Outcome.FAILED, describe(error) + hint) from None
     except KvorumError as error:
         raise CommandError(Outcome.FAILED, str(error)) from None
     except OSError as error:
@@ -218,7 +217,7 @@ async def _run(call: Call, settings: Settings, work: Work) -> None:
 
 
 def _settings(call: Call) -> Settings:
-    """The flags, completed by the variables of `etcdctl`; a flag goes before its variable."""
+    """Merge the flags with the `ETCDCTL_*` variables; a flag takes precedence over its variable."""
     flag_set = call.flag_set
     for name in CONNECTION_FLAGS:
         value = os.environ.get(variable_of(name))
@@ -227,5 +226,5 @@ def _settings(call: Call) -> Settings:
                 flag_set.set(name, value)
             except FlagError as error:
                 raise CommandError(Outcome.WRONG_USE, f"{variable_of(name)}: {error}") from None
-    defaults = {one.name: one.default for one in ETCDCTL.flags}
+    defaults = {flag.name: flag.default for flag in ETCDCTL.flags}
     return Settings(defaults | flag_set.values)

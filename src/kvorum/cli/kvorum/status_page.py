@@ -1,10 +1,10 @@
-"""The status page of the backup service: plain HTTP, read only.
+"""The backup service's read-only HTTP status page.
 
-    /            what it is doing, as JSON
+    /            the status as JSON
     /metrics     the same for Prometheus
-    /health      200 while it is well, else 503
+    /health      200 while healthy, else 503
 
-A thread of its own serves it, so it answers also while the service is busy.
+It has its own thread, so it responds even while the service is busy.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from urllib.parse import urlsplit
 
 from kvorum.cluster.urls import split_host_port
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.resolving import listening_socket, resolve
 
 CLIENT_S_MAX: Final = 10.0
-"""A client that says nothing for so long is sent away."""
+"""The idle timeout of a connection."""
 
 
 @contextmanager
-def status_page(url: str, figures: Figures) -> Iterator[None]:
-    """Serve the page at `url` while the context lasts; an empty `url`: no page.
+def status_page(url: str, metrics: ServiceMetrics) -> Iterator[None]:
+    """Serve the page at `url` for the duration of the context; do nothing if `url` is empty.
 
     Raises:
-        ConfigError: nobody can listen there.
+        ConfigError: the URL is invalid or cannot be bound.
     """
     if not url:
         yield
@@ -39,8 +39,8 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
     try:
         parts = urlsplit(url)
         if parts.scheme != "http" or not parts.hostname or parts.port is None:
-            raise ValueError("it must be like http://127.0.0.1:2390")
-        server = _Server(parts.hostname, parts.port, _handler(figures))
+            raise ValueError("expected a URL like http://127.0.0.1:2390")
+        server = _Server(parts.hostname, parts.port, _handler(metrics))
     except (OSError, ValueError) as error:
         raise ConfigError(f"--listen-status-url {url}: {error}") from None
     server.daemon_threads = True
@@ -55,7 +55,7 @@ def status_page(url: str, figures: Figures) -> Iterator[None]:
 
 
 class _Server(ThreadingHTTPServer):
-    """Listens as a member does: a name gets its IPv4 address, a wildcard both families."""
+    """Binds as a member does: a host name to its IPv4 address, a wildcard to both families."""
 
     def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
         super().__init__((host, port), handler, bind_and_activate=False)
@@ -70,19 +70,19 @@ class _Server(ThreadingHTTPServer):
             raise
 
 
-def _handler(figures: Figures) -> type[BaseHTTPRequestHandler]:
+def _handler(metrics: ServiceMetrics) -> type[BaseHTTPRequestHandler]:
     class Handler(BaseHTTPRequestHandler):
         timeout = CLIENT_S_MAX
 
         def do_GET(self) -> None:
             status, kind = 200, "application/json"
             if self.path == "/metrics":
-                kind, text = "text/plain; version=0.0.4; charset=utf-8", figures.metrics()
+                kind, text = "text/plain; version=0.0.4; charset=utf-8", metrics.to_prometheus()
             elif self.path == "/health":
-                status = 200 if figures.healthy else 503
-                text = json.dumps({"healthy": figures.healthy, "reason": figures.last_error})
+                status = 200 if metrics.healthy else 503
+                text = json.dumps({"healthy": metrics.healthy, "reason": metrics.last_error})
             elif self.path == "/":
-                text = json.dumps(figures.document(), indent=1)
+                text = json.dumps(metrics.document(), indent=1)
             else:
                 status, text = 404, json.dumps({"paths": ["/", "/metrics", "/health"]})
             body = text.encode()
@@ -93,6 +93,6 @@ def _handler(figures: Figures) -> type[BaseHTTPRequestHandler]:
             self.wfile.write(body)
 
         def log_message(self, format: str, *args: object) -> None:
-            """Say nothing: standard error is the service's log."""
+            """Suppress the access log: stderr is the service's log."""
 
     return Handler

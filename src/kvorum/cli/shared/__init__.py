@@ -1,15 +1,15 @@
-"""What the client programs (etcdctl, etcdutl) have in common: commands, flags, output, exit codes.
+"""The command-line framework of etcdctl, etcdutl and kvorum.
 
-cobra, pflag       commands and flags with the habits and the error texts of Go's libraries
-program, helptext   from the command line to an exit code; the help
-grid, log           texts as stock prints them
-stdio, exits        the standard streams as bytes; how a command ends
-interrupts          Ctrl-C, and cleaning up before the end
-progress, console   what a person sees of work that takes a while
-completion, shells  what shells offer when Tab is pressed
+cobra, pflag        commands and flags, with the behavior and error texts of Go's libraries
+program, helptext   the entry point; help output
+grid, log           tables and log lines in stock etcd's formats
+stdio, exits        binary standard streams; exit codes
+interrupts          signal handling and cleanup
+progress, console   progress bars and the console logger
+completion, shells  shell completion
 
-Scripts call the programs in loops, and such a run is imports for the most part. So what every
-command needs (cobra, pflag, program, stdio, exits) does without `typing` and `dataclasses`, which
-take longer than all of it; types that only a type checker reads stand under a TYPE_CHECKING of the
-module's own. See docs/internals/hot-path.md.
+Scripts call these programs in loops, and imports dominate a run. The modules that every command
+needs (cobra, pflag, program, stdio, exits) therefore avoid `typing` and `dataclasses`, which take
+longer to import than all of them; names for the type checker are under a module-local
+TYPE_CHECKING. See docs/internals/hot-path.md.
 """

@@ -1,9 +1,9 @@
-"""Commands with the habits of Go's cobra.
+"""Command trees that behave like Go's cobra.
 
-What scripts rely on: global flags may stand before or after the command; the beginning of a
-command's name is enough when no other begins so; errors read as stock's.
+Scripts rely on this: global flags may come before or after the command, an unambiguous prefix of a
+command's name selects it, and errors match stock etcdctl's.
 
-Source: spf13/cobra 1.1.3, as stock etcdctl 3.5.1 has it.
+Source: spf13/cobra 1.1.3, as in stock etcdctl 3.5.1.
 """
 
 from __future__ import annotations
@@ -21,21 +21,23 @@ if TYPE_CHECKING:
 
 SUGGESTION_DISTANCE_MAX = 2
 HELP_FLAG = Flag(name="help", kind=BOOL, default=False, text="show this help", shorthand="h")
+VERSION_FLAG = Flag(name="version", kind=BOOL, default=False, text="print the version")
+"""A root that has this flag runs `version` instead of the selected command."""
 
 
 class Call:
-    """One run of a command: its arguments and flags, and the global flags among them."""
+    """The context of one invocation: its arguments and its flags, global flags included."""
 
     __slots__ = ("flag_set", "root")
 
     def __init__(self, flag_set: FlagSet, root: Group) -> None:
         self.flag_set = flag_set
         self.root = root
-        """The commands of the whole program."""
+        """The program's root command."""
 
     @property
     def words(self) -> list[str]:
-        """The arguments."""
+        """The positional arguments."""
         return self.flag_set.arguments
 
     @property
@@ -45,11 +47,11 @@ class Call:
 
     @property
     def words_to_pass_on(self) -> list[str]:
-        """The arguments behind `--`, which are another program's."""
+        """The arguments after `--`, which are passed on to another program."""
         return self.words[len(self.own_words) :]
 
     def on(self, flag: str) -> bool:
-        """Whether a bool flag is on."""
+        """Return the value of a bool flag."""
         return bool(self.flag_set.values[flag])
 
     def text(self, flag: str) -> str:
@@ -71,8 +73,9 @@ def flag(
     shorthand: str = "",
     required: bool = False,
     choices: tuple[str, ...] = (),
+    aliases: tuple[str, ...] = (),
 ) -> Callable[[OwnerT], OwnerT]:
-    """Decorator that gives a command a flag; `text` is what its help says of it."""
+    """Return a decorator that adds a flag to a command; `text` is its help."""
     declared = Flag(
         name=name,
         kind=kind,
@@ -81,6 +84,7 @@ def flag(
         shorthand=shorthand,
         required=required,
         choices=choices,
+        aliases=aliases,
     )
 
     def decorate(owner: OwnerT) -> OwnerT:
@@ -91,17 +95,16 @@ def flag(
 
 
 def flags_of(command: Command | Group) -> list[Flag]:
-    """The flags that a command declares."""
     return command.flags
 
 
 def flag_set_of(command: Command | Group, inherited: Iterable[Flag]) -> FlagSet:
-    """What reads the flags of `command`."""
+    """Return a flag set with the command's own flags, the inherited ones and --help."""
     return FlagSet([HELP_FLAG, *inherited, *command.flags])
 
 
 class Command:
-    """A command that runs; see `command`, which makes it."""
+    """A runnable command, created by the `command` decorator."""
 
     def __init__(
         self,
@@ -120,11 +123,7 @@ class Command:
         self._words_count = words_count
 
     def check_words(self, words: Sequence[str]) -> None:
-        """Refuse a wrong number of arguments, where the command leaves that to us.
-
-        Raises:
-            FlagError: there are more or fewer than there should be.
-        """
+        """Raise FlagError if the command declares an argument count and it does not match."""
         if self._words_count is not None and len(words) != self._words_count:
             raise FlagError(f"accepts {self._words_count} arg(s), received {len(words)}")
 
@@ -138,15 +137,16 @@ def command(
     words_count: int | None = None,
     hidden: bool = False,
 ) -> Callable[[Callable[[Call], None]], Command]:
-    """Decorator that makes a function a command.
+    """Return a decorator that turns a function into a command.
 
     Args:
-        name: what it is called.
-        usage: its arguments. Shells offer files for `FILE` and `DIR`, and words for `one|other`.
-        summary: half a sentence for lists of commands.
-        text: more, for its help.
-        words_count: how many arguments it takes; None: it checks that itself.
-        hidden: it is in no list.
+        name: the command's name.
+        usage: its arguments. Completion offers files for `FILE` and `DIR`, and the choices for
+            `one|other`.
+        summary: one line for command lists.
+        text: the long description in its help.
+        words_count: the number of arguments; None if the command checks that itself.
+        hidden: omit it from command lists.
     """
 
     def decorate(run: Callable[[Call], None]) -> Command:
@@ -164,7 +164,7 @@ def command(
 
 
 class Group:
-    """A command with others below it. Each of those is imported when it is needed."""
+    """A command with subcommands, each of which is imported on first use."""
 
     def __init__(
         self,
@@ -181,33 +181,33 @@ class Group:
         self.flags: list[Flag] = []
         self._modules = modules
         self._in_full = in_full
-        """Commands that a beginning does not name, so that it goes on naming another."""
+        """Commands that prefix matching skips, so that an existing prefix keeps its meaning."""
         self.usage_on_stderr = usage_on_stderr
-        """Of a program: where usage goes that was not asked for; else to standard output."""
+        """For a root: print the usage after an error to stderr instead of stdout."""
         self.is_own = is_own
-        """Of a program that etcd has not: wrong use gets a short error and exit code 2."""
+        """For a root with no etcd counterpart: a usage error is brief and exits with 2."""
 
     @property
     def names(self) -> list[str]:
-        """The commands below."""
+        """The names of the subcommands."""
         return list(self._modules)
 
     def child(self, name: str) -> Command | Group:
-        """The command called `name`."""
+        """Import and return a subcommand."""
         module, _, attribute = self._modules[name].partition(":")
         found = getattr(import_module(module), attribute)
         assert isinstance(found, (Command, Group)), found
         return found
 
     def named(self, word: str) -> str | None:
-        """The command that `word` names: in full, or by a beginning that no other shares."""
+        """Return the subcommand whose name is `word`, or the only one that starts with it."""
         if word in self._modules:
             return word
         names = [name for name in self._modules.keys() - self._in_full if name.startswith(word)]
         return names[0] if len(names) == 1 else None
 
     def suggestions(self, word: str) -> list[str]:
-        """Names that may have been meant by `word`."""
+        """Return the subcommands for a "Did you mean this?" hint."""
         return [
             name
             for name in self._modules
@@ -217,7 +217,7 @@ class Group:
 
 
 def distance(one: str, other: str) -> int:
-    """How many letters to insert, drop or replace to make `one` into `other` (Levenshtein)."""
+    """Return the Levenshtein distance between two strings."""
     row = list(range(len(other) + 1))
     for i, letter in enumerate(one, 1):
         diagonal, row[0] = row[0], i
@@ -229,7 +229,7 @@ def distance(one: str, other: str) -> int:
 
 
 class Found:
-    """A command, how it was named, and what is left of the command line."""
+    """A resolved command, its path from the root, and the rest of the command line."""
 
     __slots__ = ("command", "line", "path", "unknown")
 
@@ -242,11 +242,11 @@ class Found:
     ) -> None:
         self.path, self.command, self.line = path, command, line
         self.unknown = unknown
-        """A word that should have named a command and does not."""
+        """The argument in a subcommand's position that names none."""
 
 
 def find(root: Group, line: Sequence[str]) -> Found:
-    """Which command of `root` a command line names."""
+    """Resolve the command that a command line selects."""
     path: list[str] = []
     command: Command | Group = root
     known = flags_of(root)
@@ -259,7 +259,7 @@ def find(root: Group, line: Sequence[str]) -> Found:
         if name is None:
             if command is root or root.is_own:
                 return Found(tuple(path), command, rest, unknown=rest[words[0]])
-            break  # a group of etcd's programs shows its help, whatever follows it
+            break  # in etcd's programs a group prints its help, whatever follows
         del rest[words[0]]
         path.append(name)
         command = command.child(name)
@@ -267,14 +267,15 @@ def find(root: Group, line: Sequence[str]) -> Found:
 
 
 def _word_positions(line: Sequence[str], flags: Iterable[Flag]) -> list[int]:
-    """Where the words of a command line stand that are neither flags nor values of flags.
+    """Return the positions of the arguments that are neither flags nor flag values.
 
-    A flag that is not known here is taken to have a value: `--prefix get k` names the command `k`.
+    An unknown flag is assumed to take a value: `--prefix get k` selects the command `k`.
     """
     without_value = set()
     for known in flags:
         if known.kind.is_bool:
-            without_value |= {f"--{known.name}", f"-{known.shorthand}"}
+            without_value |= {f"--{name}" for name in (known.name, *known.aliases)}
+            without_value.add(f"-{known.shorthand}")
     positions, position = [], 0
     while position < len(line):
         word = line[position]
@@ -287,7 +288,7 @@ def _word_positions(line: Sequence[str], flags: Iterable[Flag]) -> list[int]:
         )
         if takes_next:
             if position + 2 >= len(line):
-                break  # it would take the last word; then nothing names a command
+                break  # it would consume the last argument, leaving none for a command
             position += 1
         elif word and not word.startswith("-"):
             positions.append(position)

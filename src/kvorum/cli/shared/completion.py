@@ -1,12 +1,11 @@
-"""Completion in shells: scripts that ask the program itself what could come next.
+"""Shell completion: the scripts ask the program for the candidates.
 
-    etcdutl __complete "etcdutl snapshot st"      answers  `status<TAB>Show hash, ...`
+    etcdutl __complete "etcdutl snapshot st"      prints  `status<TAB>Show hash, ...`
 
-and last a line `:none` or `:files`: whether names of files could stand there as well. So a script
-knows nothing of commands and flags and never grows old; a press of TAB costs one start of the
-program (measured: some 0.1 s).
+The last line, `:none` or `:files`, says whether file names are candidates too. The scripts know no
+commands or flags, so they never go stale; each TAB costs one program start (about 0.1 s).
 
-Source: the idea is that of cobra's second completion; the protocol and the scripts are ours.
+Source: the idea is cobra's (completion V2); the protocol and the scripts are Kvorum's own.
 """
 
 from __future__ import annotations
@@ -26,39 +25,35 @@ _FILE_WORDS: Final = frozenset({"FILE", "DIR"})
 
 
 @dataclass(slots=True)
-class Offer:
-    """What could come next."""
+class Candidates:
+    """The completion candidates at the cursor."""
 
     rows: list[tuple[str, str]] = field(default_factory=list)
-    """Words, and what they mean."""
+    """Each candidate with its description."""
     files: bool = False
 
 
-def candidates(root: Group, line: str) -> Offer:
-    """What could stand at the end of a command line.
-
-    Args:
-        root: the commands of the program.
-        line: the line up to the cursor, with the program's name.
-    """
+def candidates(root: Group, line: str) -> Candidates:
+    """Return the candidates for `line`: the text up to the cursor, program name included."""
     before, last = _split(line)
     words = before[1:]
     if words[:1] == ["help"]:
         words = words[1:]
     found = find(root, words)
     if found.unknown is not None or "--" in words:
-        return Offer()
-    known = {one.name: one for one in (HELP_FLAG, *flags_of(root), *flags_of(found.command))}
+        return Candidates()
+    flags = (HELP_FLAG, *flags_of(root), *flags_of(found.command))
+    known = {name: flag for flag in flags for name in (flag.name, *flag.aliases)}
     awaited = _awaiting_value(words, known)
     if awaited is not None:
         return _values(awaited, "", last)
     if isinstance(found.command, Group) and _is_unknown(words, last, known):
-        # A flag of a command that is still to come, as in `etcdutl --data-dir d snapshot restore`.
-        return Offer(files=True)
+        # A flag of a later subcommand, as in `etcdutl --data-dir d snapshot restore`.
+        return Candidates(files=True)
     if last.startswith("--") and "=" in last:
         name, _, value = last.partition("=")
         flag = known.get(name[2:])
-        return Offer() if flag is None else _values(flag, f"{name}=", value)
+        return Candidates() if flag is None else _values(flag, f"{name}=", value)
     if last.startswith("-"):
         return _flags(found.command, root, last)
     if isinstance(found.command, Group):
@@ -67,14 +62,14 @@ def candidates(root: Group, line: str) -> Offer:
 
 
 def _split(line: str) -> tuple[list[str], str]:
-    """The words before the cursor, and the beginning of the one at it."""
+    """Return the arguments before the cursor, and the partial one at it."""
     lexer = shlex.shlex(line, posix=True, punctuation_chars=False)
     lexer.whitespace_split, lexer.commenters = True, ""
     words: list[str] = []
     try:
         words.extend(lexer)
     except ValueError:
-        words.append(lexer.token)  # a quote that is still open
+        words.append(lexer.token)  # an unclosed quote
         return words[:-1], words[-1]
     if not words or line[-1].isspace():
         return words, ""
@@ -82,7 +77,7 @@ def _split(line: str) -> tuple[list[str], str]:
 
 
 def _awaiting_value(words: Sequence[str], known: dict[str, Flag]) -> Flag | None:
-    """The flag at the end of the line that still needs its value."""
+    """Return the flag at the end of the line if it still needs a value."""
     if not words:
         return None
     flag = None
@@ -94,7 +89,7 @@ def _awaiting_value(words: Sequence[str], known: dict[str, Flag]) -> Flag | None
 
 
 def _is_unknown(words: Sequence[str], last: str, known: dict[str, Flag]) -> bool:
-    """Whether the value of a flag that we do not know is to come next."""
+    """Return whether the cursor is at the value of an unknown flag."""
     if last.startswith("--") and "=" in last:
         return last.partition("=")[0][2:] not in known
     if not words or not words[-1].startswith("--") or "=" in words[-1]:
@@ -102,15 +97,15 @@ def _is_unknown(words: Sequence[str], last: str, known: dict[str, Flag]) -> bool
     return words[-1][2:] not in known
 
 
-def _values(flag: Flag, prefix: str, value: str) -> Offer:
+def _values(flag: Flag, prefix: str, value: str) -> Candidates:
     choices = ("true", "false") if flag.kind.is_bool else flag.choices
     rows = [(f"{prefix}{choice}", "") for choice in choices if choice.startswith(value)]
-    return Offer(rows, files=flag.kind is PATH)
+    return Candidates(rows, files=flag.kind is PATH)
 
 
-def _flags(command: Command | Group, root: Group, beginning: str) -> Offer:
+def _flags(command: Command | Group, root: Group, beginning: str) -> Candidates:
     known = {flag.name: flag for flag in (*root.flags, *command.flags, HELP_FLAG)}
-    return Offer(
+    return Candidates(
         [
             (f"--{name}", flag.text)
             for name, flag in sorted(known.items())
@@ -119,9 +114,9 @@ def _flags(command: Command | Group, root: Group, beginning: str) -> Offer:
     )
 
 
-def _commands(group: Group, beginning: str) -> Offer:
+def _commands(group: Group, beginning: str) -> Candidates:
     below = {name: group.child(name) for name in group.names if name.startswith(beginning)}
-    return Offer(
+    return Candidates(
         [
             (name, command.summary)
             for name, command in below.items()
@@ -131,7 +126,7 @@ def _commands(group: Group, beginning: str) -> Offer:
 
 
 def _arguments_in(line: Sequence[str], known: dict[str, Flag]) -> list[str]:
-    """The words of a line that are neither flags nor values of flags."""
+    """Return the positional arguments of a line."""
     arguments: list[str] = []
     awaited = False
     for word in line:
@@ -144,25 +139,25 @@ def _arguments_in(line: Sequence[str], known: dict[str, Flag]) -> list[str]:
     return arguments
 
 
-def _arguments(command: Command, given: int, beginning: str) -> Offer:
+def _arguments(command: Command, given: int, beginning: str) -> Candidates:
     usage = command.usage.split()
     if given >= len(usage) and not command.usage.endswith(("...", "...]")):
-        return Offer()
+        return Candidates()
     wanted = usage[min(given, len(usage) - 1)].strip("[.]").split("|")
     if not _FILE_WORDS.isdisjoint(wanted):
-        return Offer(files=True)
+        return Candidates(files=True)
     if len(wanted) > 1:
-        return Offer([(word, "") for word in wanted if word.startswith(beginning)])
-    return Offer()
+        return Candidates([(word, "") for word in wanted if word.startswith(beginning)])
+    return Candidates()
 
 
 def print_candidates(root: Group, words: Sequence[str]) -> None:
-    """Answer a script: `words` holds the line up to the cursor."""
+    """Print the candidates for a script; `words[0]` is the line up to the cursor."""
     offer = candidates(root, words[0] if words else "")
-    write_text("".join(f"{line}\n" for line in _answer(offer)))
+    write_text("".join(f"{line}\n" for line in _format_lines(offer)))
 
 
-def _answer(offer: Offer) -> Iterator[str]:
+def _format_lines(offer: Candidates) -> Iterator[str]:
     for word, meaning in offer.rows:
         yield f"{word}\t{' '.join(meaning.split())}".rstrip("\t")
     yield ":files" if offer.files else ":none"
@@ -171,7 +166,7 @@ def _answer(offer: Offer) -> Iterator[str]:
 @command(
     "completion",
     "bash|zsh|fish|powershell",
-    "Print a script that completes commands and flags in a shell",
+    "Print a shell completion script",
     "bash: source <(PROGRAM completion bash); zsh: the same with zsh, after compinit; fish:"
     " PROGRAM completion fish | source; PowerShell: PROGRAM completion powershell | Out-String |"
     " Invoke-Expression.",

@@ -1,4 +1,4 @@
-"""The client that the settings of a program describe."""
+"""Builds a client from the connection flags: TLS, SRV discovery and credentials."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ def new_client(
     *,
     on_failure: Callable[[Failure], None] | None = None,
 ) -> Client:
-    """A client with the settings' options; `on_failure` is told of failed calls.
+    """Return a client for the settings; `on_failure` is called for each failed request.
 
     Raises:
-        CommandError: TLS files that cannot be used.
+        CommandError: the TLS files are invalid.
     """
     known_user = settings.user and settings.password
     try:
@@ -65,7 +65,7 @@ def _positive(value: NumberT, otherwise: NumberT) -> NumberT:
 
 
 def tls_options(settings: Settings) -> TlsOptions | None:
-    """The files to speak TLS with; None: only to endpoints that ask for it."""
+    """Return the TLS options; None to use TLS only for https endpoints."""
     configured = bool(
         settings.cert or settings.key or settings.cacert or not settings.insecure_transport
     )
@@ -79,14 +79,14 @@ def tls_options(settings: Settings) -> TlsOptions | None:
 
 
 def with_discovered(settings: Settings) -> Settings:
-    """The settings, with the endpoints that DNS knows, if it is to be asked."""
+    """Return the settings with the endpoints from DNS SRV discovery, if that is enabled."""
     if settings.discovery_srv and (found := _discovered(settings)):
         return settings.but(endpoints=found)
     return settings
 
 
 def _discovered(settings: Settings) -> tuple[str, ...]:
-    """Endpoints by DNS. Without --insecure-discovery those without TLS are left out."""
+    """Look up the endpoints in DNS. Without --insecure-discovery, only https ones are kept."""
     try:
         found = client_endpoints(settings.discovery_srv, settings.discovery_srv_name)
     except LookupFailedError as error:
@@ -100,7 +100,7 @@ def _discovered(settings: Settings) -> tuple[str, ...]:
 
 
 def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
-    """What a member answers on its client port to a plain GET, such as of `/metrics`.
+    """Return the body of an HTTP GET on a member's client port, such as `/metrics`.
 
     Raises:
         OSError, http.client.HTTPException
@@ -119,7 +119,7 @@ def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
 
 
 def ask_password(settings: Settings, prompt: str = "Password: ") -> Settings:
-    """Split `--user name:password`; ask for a password that is not there.
+    """Split `--user name:password`, or prompt for a missing password.
 
     Source: etcdctl's getUsernamePassword.
     """
@@ -132,5 +132,5 @@ def ask_password(settings: Settings, prompt: str = "Password: ") -> Settings:
 
 
 def start_transport_log(settings: Settings) -> None:
-    """GRPC reads its log level when it is imported. Its log would stand between our lines."""
+    """Silence gRPC's own log unless --debug is set. gRPC reads the level at import."""
     os.environ.setdefault("GRPC_VERBOSITY", "DEBUG" if settings.debug else "NONE")

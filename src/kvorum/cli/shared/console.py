@@ -1,10 +1,10 @@
-"""The log of a tool on standard error, as stock's tools write it: a line an event, parted by tabs.
+"""The console logger of the tools: one tab-separated line per event on stderr, like stock etcd's.
 
     2026-11-21T14:20:54Z	info	datadir/restore.py:91	restoring snapshot	{"path": "s.db"}
 
-What differs: `caller` names a place in our source, and there is no field `stack`.
+Unlike stock etcd's, `caller` is a location in Kvorum's source, and there is no `stack` field.
 
-Source: what stock etcdutl 3.5.1 prints (uber-go/zap's console encoder with RFC 3339 times).
+Source: the output of stock etcdutl 3.5.1 (uber-go/zap's console encoder with RFC 3339 times).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvorum.logs.logger import Event, Level, Logger
 
 
 def console_logger(before_line: Callable[[], None] | None = None) -> Logger:
-    """A logger for a tool; `before_line` is called before each line, to clear the terminal's."""
+    """Return a console logger; `before_line` runs before each line, to clear a progress bar."""
 
     def sink(event: Event) -> None:
         if before_line is not None:
@@ -29,7 +29,7 @@ def console_logger(before_line: Callable[[], None] | None = None) -> Logger:
 
 
 def line_of(event: Event, now: datetime) -> str:
-    """The line of an event, with its newline."""
+    """Format an event as a line, including the newline."""
     stamp = now.isoformat(timespec="seconds").replace("+00:00", "Z")
     parts = [stamp, event.level.name.lower()]
     if event.logger:

@@ -1,4 +1,4 @@
-"""How a command ends: exit codes, and the error that carries one.
+"""Exit codes, and the error that carries one.
 
 Source: docs/facts/commands.md, "Exit codes of commands".
 """
@@ -22,7 +22,7 @@ class Exit(IntEnum):
 
 
 class CommandError(Exception):
-    """A command ends with `code`, and `Error: <text>` on standard error unless text is None."""
+    """Exits a command with `code`, printing `Error: <text>` to stderr unless `text` is None."""
 
     def __init__(self, code: int, text: str | None) -> None:
         super().__init__(text or "")
@@ -30,5 +30,5 @@ class CommandError(Exception):
 
 
 def bad_args(text: str) -> CommandError:
-    """The arguments of a command are not what it needs."""
+    """Return the error for invalid arguments."""
     return CommandError(Exit.BAD_ARGS, text)

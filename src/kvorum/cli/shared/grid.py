@@ -1,8 +1,8 @@
-"""Tables of text: a grid of `+`, `-` and `|`, headings centred, cells to the right.
+"""ASCII tables for `--write-out=table`: centered headers, right-aligned cells.
 
-A cell wider than 30 columns is broken between words; the lines are made as even as they can be.
+A cell wider than 30 columns is wrapped at word boundaries, into lines as even as possible.
 
-Source: olekukonko/tablewriter 0.0.5 (SetAlignment(ALIGN_RIGHT)), as stock etcdctl 3.5.1 has it.
+Source: olekukonko/tablewriter 0.0.5 (SetAlignment(ALIGN_RIGHT)), as in stock etcdctl 3.5.1.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def _right(text: str, columns: int) -> str:
 
 
 def width(text: str) -> int:
-    """Columns that a text takes in a terminal."""
+    """Return the display width of a text in a terminal."""
     if text.isascii():
         return len(text)
     return sum(
@@ -60,7 +60,7 @@ def width(text: str) -> int:
 
 
 def _columns(cell: str) -> int:
-    """Columns that a cell needs: one that was broken still takes the whole of what it may."""
+    """Return the width of a cell; a wrapped one always takes at least `WRAP_COLUMNS`."""
     columns = max(map(width, cell.split("\n")))
     if columns <= WRAP_COLUMNS:
         return columns
@@ -76,9 +76,9 @@ def wrap(text: str) -> list[str]:
 
 
 def _wrap_words(words: list[str]) -> list[str]:
-    """Break between words so that the squares of the room left in the lines add up to the least.
+    """Wrap words so that the sum of the squared slack of the lines is minimal.
 
-    The last line is free: what is left in it costs nothing.
+    The slack of the last line is free.
     """
     if not words:
         return [""]
@@ -92,8 +92,8 @@ def _wrap_words(words: list[str]) -> list[str]:
             columns += 1 + width(words[after - 1])
             if columns > limit:
                 break
-            room = 0 if after == count else (limit - columns) ** 2
-            cost = room + best_cost[after]
+            slack = 0 if after == count else (limit - columns) ** 2
+            cost = slack + best_cost[after]
             if cheapest is None or cost < cheapest:
                 cheapest, next_break[first] = cost, after
         assert cheapest is not None, words

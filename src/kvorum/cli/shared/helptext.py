@@ -1,4 +1,4 @@
-"""The help of a command: how it is used, what it does, its flags, and those of every command."""
+"""Help output: a command's usage, description, subcommands and flags."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from kvorum.cli.shared.pflag import Flag
 
 COLUMNS_MIN, COLUMNS_MAX = 50, 78
 NAME_COLUMNS_MAX = 30
-"""What has a longer name is explained on the next line."""
+"""The description of a longer name starts on the next line."""
 
 _INDENT = "  "
 _MORE = "Run '{} {} --help' for more.\n"
 
 
 def help_of(root: Group, found: Found) -> str:
-    """The help of a command, as wide as the terminal."""
+    """Return a command's help, wrapped to the terminal's width."""
     command = found.command
     own = [] if command is root else command.flags
     name = " ".join((root.name, *found.path))
@@ -42,19 +42,19 @@ def help_of(root: Group, found: Found) -> str:
 
 
 def usage_of(command: Command | Group, name: str) -> str:
-    """How a command is used, in a line."""
+    """Return a command's usage line."""
     words = command.word if isinstance(command, Group) else command.usage
     beginning = f"Usage: {name} "
     return _wrapped(f"[flags] {words}", beginning, " " * len(beginning)) + "\n"
 
 
 def global_options(root: Group) -> str:
-    """The flags that every command has."""
+    """Return the section on the global flags."""
     return _section("Global options", _rows(root.flags)) if root.flags else ""
 
 
 def _children(group: Group) -> Iterator[tuple[str, str]]:
-    """What is right below: all that a newcomer can take in at once."""
+    """Yield only the direct subcommands, to keep the list short."""
     for name in group.names:
         below = group.child(name)
         if isinstance(below, Group):
@@ -93,7 +93,7 @@ def _section(heading: str, rows: Sequence[tuple[str, str]]) -> str:
 
 
 def _wrapped(text: str, first_indent: str, indent: str) -> str:
-    if text.startswith(_INDENT):  # examples: their lines are commands
+    if text.startswith(_INDENT):  # examples are commands, so they are not wrapped
         return textwrap.indent(text.rstrip(), indent)
     return textwrap.fill(text, _columns(), initial_indent=first_indent, subsequent_indent=indent)
 

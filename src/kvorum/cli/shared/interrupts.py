@@ -1,7 +1,7 @@
-"""Ctrl-C and other signals that end a program: work cleans up behind itself before it ends.
+"""Signal handling: clean up on SIGINT, SIGTERM and SIGHUP before the process exits.
 
-cleaning_up        ordinary work: it breaks off, cleans up, and the process dies of the signal
-interrupt_event    work on an event loop that ends when it is told to
+cleaning_up        for synchronous work: unwind the stack, then die of the signal
+interrupt_event    for work on an event loop that stops gracefully
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ T = TypeVar("T")
 
 
 class _InterruptedError(KeyboardInterrupt):
-    """Unwinds the stack, past every handler of errors.
+    """Unwinds the stack past every `except Exception`.
 
-    A KeyboardInterrupt, because asyncio lets no other exception out of a callback.
+    It is a KeyboardInterrupt because asyncio lets no other exception out of a callback.
     """
 
     def __init__(self, signal_number: int) -> None:
@@ -36,11 +36,11 @@ class _InterruptedError(KeyboardInterrupt):
 
 @contextmanager
 def cleaning_up() -> Iterator[None]:
-    """Let context managers inside clean up on Ctrl-C, SIGTERM and SIGHUP; then die of the signal.
+    """Unwind the stack on SIGINT, SIGTERM or SIGHUP so that cleanup runs; then die of the signal.
 
-    Without it those end the process at once. A signal that is ignored (`nohup`) stays so.
+    Without this they terminate the process at once. An ignored signal (`nohup`) stays ignored.
     """
-    before = {one: signal.getsignal(one) for one in _SIGNALS}
+    before = {signum: signal.getsignal(signum) for signum in _SIGNALS}
     for one, handler in before.items():
         if handler is not signal.SIG_IGN:
             signal.signal(one, _interrupt)
@@ -54,9 +54,9 @@ def cleaning_up() -> Iterator[None]:
 
 
 def _interrupt(signal_number: int, frame: FrameType | None) -> NoReturn:
-    # Not a second time: what runs from now on is the cleaning up.
-    for one in _SIGNALS:
-        signal.signal(one, signal.SIG_IGN)
+    # Ignore further signals while the cleanup runs.
+    for signum in _SIGNALS:
+        signal.signal(signum, signal.SIG_IGN)
     raise _InterruptedError(signal_number)
 
 
@@ -68,25 +68,22 @@ def _die(signal_number: int) -> NoReturn:
 
 @asynccontextmanager
 async def interrupt_event() -> AsyncIterator[asyncio.Event]:
-    """An event that the first Ctrl-C or SIGTERM sets, for work that goes on until then.
-
-    Every signal asks for the same; a second one does no more than the first.
-    """
+    """Yield an event that SIGINT or SIGTERM sets. A second signal has no further effect."""
     import asyncio  # noqa: PLC0415 - etcdutl runs without
 
     loop, event = asyncio.get_running_loop(), asyncio.Event()
-    for one in _END_SIGNALS:
-        loop.add_signal_handler(one, event.set)
+    for signum in _END_SIGNALS:
+        loop.add_signal_handler(signum, event.set)
     try:
         yield event
     finally:
-        for one in _END_SIGNALS:
-            loop.remove_signal_handler(one)
+        for signum in _END_SIGNALS:
+            loop.remove_signal_handler(signum)
         die_of_interrupts()
 
 
 async def unless_interrupted(event: asyncio.Event, work: Coroutine[Any, Any, T]) -> T | None:
-    """The result of `work`; None if `event` was set before: then it has been cancelled."""
+    """Return the result of `work`, or cancel it and return None if `event` is set first."""
     import asyncio  # noqa: PLC0415
 
     task = asyncio.ensure_future(work)

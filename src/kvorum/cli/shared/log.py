@@ -1,9 +1,9 @@
-"""Log lines as stock etcdctl writes them to standard error: one JSON object a line.
+"""Stock etcdctl's log lines on stderr: one JSON object per line.
 
-Programs read these lines, so they are stock's down to the field "caller", which names the place in
-the Go source that would have written them.
+Scripts parse these lines, so they match stock etcd's exactly, including the Go source location in
+"caller".
 
-Source: uber-go/zap's JSON encoder, as stock etcdctl 3.5.1 has it.
+Source: uber-go/zap's JSON encoder, as in stock etcdctl 3.5.1.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from enum import Enum
 
 
 class Stamp(Enum):
-    """How the time of a line is written."""
+    """The timestamp format of a line."""
 
     SECONDS = "float seconds since 1970"
     ISO_8601 = "ISO 8601 with milliseconds"
@@ -36,7 +36,7 @@ class LogLine:
         self._fields.append((name, value))
 
     def text(self) -> str:
-        """The line with its newline."""
+        """Return the line, including the newline."""
         return json.dumps(dict(self._fields), ensure_ascii=False, separators=(",", ":")) + "\n"
 
 

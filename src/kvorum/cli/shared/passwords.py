@@ -1,6 +1,6 @@
-"""Passwords that are typed, or piped into the command. They are never shown nor part of an error.
+"""Password input from a terminal or a pipe. A password is never echoed or put in an error.
 
-What surrounds a password does not belong to it, as in stock: a pipe may end it with a newline.
+Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newline.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ from kvorum.golang.quote import to_text
 
 
 def ask(prompt: str) -> str:
-    """Ask for a password; what is typed on a terminal is not shown.
+    """Prompt for a password, with terminal echo off.
 
-    Ctrl-C ends us by the signal, as always, but not before the terminal is as it was.
+    Ctrl-C still kills the process by its signal, but only after the terminal has been restored.
     """
     import termios  # noqa: PLC0415 - rarely needed
 
     try:
         before = termios.tcgetattr(0)
     except termios.error:  # no terminal
-        return _answer(prompt)
+        return _prompt(prompt)
     silent = [*before]
     silent[3] &= ~termios.ECHO
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         termios.tcsetattr(0, termios.TCSADRAIN, silent)
-        return _answer(prompt)
+        return _prompt(prompt)
     except KeyboardInterrupt:
         pass
     finally:
@@ -38,7 +38,7 @@ def ask(prompt: str) -> str:
     raise KeyboardInterrupt
 
 
-def _answer(prompt: str) -> str:
+def _prompt(prompt: str) -> str:
     write_text(prompt)
     password = read_piped()
     write_text("\n")
@@ -46,10 +46,10 @@ def _answer(prompt: str) -> str:
 
 
 def ask_twice(user: str) -> str:
-    """Ask for the new password of a user, and once more for the same.
+    """Prompt for a user's new password and its confirmation.
 
     Raises:
-        CommandError: there is none, or two.
+        CommandError: the password is empty, or the two differ.
     """
     password = ask(f"Password of {user}: ")
     if not password:
@@ -60,5 +60,5 @@ def ask_twice(user: str) -> str:
 
 
 def read_piped() -> str:
-    """The next line of standard input, without asking; empty: there is none."""
+    """Return the next line of stdin without prompting; empty at EOF."""
     return to_text(stdin().readline()).strip()

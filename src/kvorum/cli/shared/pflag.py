@@ -1,9 +1,9 @@
-"""Flags as etcdctl and etcdutl read them: Go's pflag, with its forms and its error texts.
+"""Go's pflag, as etcdctl and etcdutl use it: the same syntax and the same error texts.
 
     --limit 5   --limit=5   --prefix   --prefix=false   -w json   -wjson   -w=json   -i
-    a `--` ends the flags; flags and arguments may be mixed
+    `--` ends the flags; flags and arguments may be interspersed
 
-Source: spf13/pflag 1.0.5, as stock etcdctl 3.5.1 has it.
+Source: spf13/pflag 1.0.5, as in stock etcdctl 3.5.1.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 
 class FlagError(Exception):
-    """Flags that cannot be read. The message is pflag's."""
+    """A command line cannot be parsed. The message is pflag's."""
 
 
 class Kind:
-    """What the value of a flag is, and how it is read and shown."""
+    """The type of a flag's value, with its parser and its formatter."""
 
     __slots__ = ("adds_up", "is_bool", "name", "read", "show")
 
@@ -46,7 +46,7 @@ class Kind:
     ) -> None:
         self.name, self.read, self.show, self.is_bool = name, read, show, is_bool
         self.adds_up = adds_up
-        """Given again, its values are added to those before."""
+        """Whether a repeated flag appends to the earlier values."""
 
 
 def _strings(text: str) -> list[str]:
@@ -76,9 +76,9 @@ STRINGS = Kind("strings", _strings, lambda values: f"[{','.join(values)}]", adds
 
 
 class Flag:
-    """One flag of a command."""
+    """The declaration of a flag."""
 
-    __slots__ = ("choices", "default", "kind", "name", "required", "shorthand", "text")
+    __slots__ = ("aliases", "choices", "default", "kind", "name", "required", "shorthand", "text")
 
     def __init__(
         self,
@@ -90,20 +90,23 @@ class Flag:
         shorthand: str = "",
         required: bool = False,
         choices: tuple[str, ...] = (),
+        aliases: tuple[str, ...] = (),
     ) -> None:
         self.name, self.kind, self.default, self.text = name, kind, default, text
         self.shorthand, self.required = shorthand, required
+        self.aliases = aliases
+        """Former names: accepted, but not shown in help or completion."""
         self.choices = choices
-        """What a shell offers as its value; a strict `FlagSet` takes no other."""
+        """The values that shell completion offers. A strict `FlagSet` rejects any other."""
 
     @property
     def label(self) -> str:
-        """How an error names it."""
+        """The flag's name in error messages."""
         return f"-{self.shorthand}, --{self.name}" if self.shorthand else f"--{self.name}"
 
 
 class FlagSet:
-    """The flags of one command line, and then their values."""
+    """The flags of a command and, after `parse`, their values."""
 
     __slots__ = ("arguments", "arguments_count_at_dash", "changed", "flags", "is_strict", "values")
 
@@ -111,18 +114,23 @@ class FlagSet:
         self.flags = {flag.name: flag for flag in flags}
         self.values: dict[str, Any] = {flag.name: flag.default for flag in self.flags.values()}
         self.changed: set[str] = set()
-        """Names of the flags that were given."""
+        """The flags that were set, by their current names."""
         self.is_strict = False
-        """Refuse empty values, and values outside of a flag's `choices`; pflag takes both."""
+        """Reject empty values, and values outside a flag's `choices`; pflag accepts both."""
         self.arguments: list[str] = []
         self.arguments_count_at_dash: int | None = None
-        """How many arguments stood before `--`; None: there was no `--`."""
+        """The number of arguments before `--`, or None if there was no `--`."""
+
+    def lookup(self, name: str) -> Flag | None:
+        """Return the flag that has this name or alias."""
+        aliased = (flag for flag in self.flags.values() if name in flag.aliases)
+        return self.flags.get(name) or next(aliased, None)
 
     def set(self, name: str, text: str) -> None:
-        """Give a flag a value.
+        """Parse `text` and set the flag to it.
 
         Raises:
-            FlagError: the flag cannot have it.
+            FlagError: the value is invalid.
         """
         flag = self.flags[name]
         try:
@@ -132,7 +140,7 @@ class FlagSet:
                 f"invalid argument {quote(text)} for {quote(flag.label)} flag: {error}"
             ) from None
         if self.is_strict:
-            # Most often a shell variable that is not set; the default is not what was meant.
+            # Usually an unset shell variable, in which case the default is not what was meant.
             if not text or (flag.kind.adds_up and "" in value):
                 raise FlagError(f"--{name} must not be empty")
             if flag.choices and text not in flag.choices:
@@ -143,31 +151,27 @@ class FlagSet:
         self.changed.add(name)
 
     def parse(self, line: Sequence[str]) -> None:
-        """Read a command line.
+        """Parse a command line.
 
         Raises:
-            FlagError: it cannot be read.
+            FlagError: a flag is unknown, or its value is missing or invalid.
         """
         rest = list(line)
         while rest:
-            word = rest.pop(0)
-            if word == "--":
+            arg = rest.pop(0)
+            if arg == "--":
                 self.arguments_count_at_dash = len(self.arguments)
                 self.arguments += rest
                 return
-            if word.startswith("--"):
-                self._long(word, rest)
-            elif word.startswith("-") and word != "-":
-                self._short(word[1:], rest)
+            if arg.startswith("--"):
+                self._long(arg, rest)
+            elif arg.startswith("-") and arg != "-":
+                self._short(arg[1:], rest)
             else:
-                self.arguments.append(word)
+                self.arguments.append(arg)
 
     def check_required(self) -> None:
-        """Refuse a command line without the flags that must be given.
-
-        Raises:
-            FlagError: they are missing.
-        """
+        """Raise FlagError if a required flag is not set."""
         missing = sorted(
             name for name, flag in self.flags.items() if flag.required and name not in self.changed
         )
@@ -175,11 +179,11 @@ class FlagSet:
             names = ", ".join(f'"{name}"' for name in missing)
             raise FlagError(f"required flag(s) {names} not set")
 
-    def _long(self, word: str, rest: list[str]) -> None:
-        name, has_value, value = word[2:].partition("=")
+    def _long(self, arg: str, rest: list[str]) -> None:
+        name, has_value, value = arg[2:].partition("=")
         if not name or name.startswith("-"):
-            raise FlagError(f"bad flag syntax: {word}")
-        flag = self.flags.get(name)
+            raise FlagError(f"bad flag syntax: {arg}")
+        flag = self.lookup(name)
         if flag is None:
             raise FlagError(f"unknown flag: --{name}")
         if not has_value:
@@ -188,11 +192,11 @@ class FlagSet:
             elif rest:
                 value = rest.pop(0)
             else:
-                raise FlagError(f"flag needs an argument: {word}")
-        self.set(name, value)
+                raise FlagError(f"flag needs an argument: {arg}")
+        self.set(flag.name, value)
 
     def _short(self, letters: str, rest: list[str]) -> None:
-        """Read `-abc`: each letter a flag, until one takes what follows as its value."""
+        """Parse `-abc`: each letter is a flag, until one takes the rest as its value."""
         shorthands = {flag.shorthand: flag for flag in self.flags.values() if flag.shorthand}
         left = letters
         while left:

@@ -1,4 +1,4 @@
-"""A client program: from the command line to an exit code."""
+"""The entry point of a command-line program: from the arguments to an exit code."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from kvorum import ETCD_VERSION, __version__
 from kvorum.cli import die_of_interrupts
 from kvorum.cli.shared.cobra import (
+    VERSION_FLAG,
     Call,
     Found,
     Group,
@@ -22,24 +23,24 @@ from kvorum.cli.shared.pflag import FlagError
 from kvorum.cli.shared.stdio import escape, write_error, write_text
 
 COMPLETE = "__complete"
-"""The command that the scripts of `completion` run."""
+"""The hidden command that the completion scripts call."""
 WRONG_USE = 2
-"""How a program of our own ends when its command line cannot be read; etcd's end with 1."""
+"""The exit code for a usage error in Kvorum's own programs; etcd's programs exit with 1."""
 GARBAGE_OBJECTS_MAX = 50_000
-"""So many new objects are looked through for garbage at once; Python's 700 suit no import."""
+"""The GC's generation 0 threshold. Python's default of 700 slows imports down."""
 
 
 def main_of(run: Callable[[Sequence[str]], int]) -> None:
-    """Run the command that the process was started with."""
+    """Run the command in `sys.argv` and exit."""
     die_of_interrupts()
-    gc.set_threshold(GARBAGE_OBJECTS_MAX)  # importing what a put needs takes a twelfth less
+    gc.set_threshold(GARBAGE_OBJECTS_MAX)  # cuts a twelfth off the import time of a put
     code = run(sys.argv[1:])
-    gc.freeze()  # Python would look through all that was imported for garbage: 50 ms after a put
+    gc.freeze()  # skips the final GC pass over all imported objects: 50 ms after a put
     sys.exit(code)
 
 
 def run_program(root: Group, line: Sequence[str]) -> int:
-    """Run a command line of the program whose commands `root` holds; the exit code."""
+    """Run a command line against the command tree `root` and return the exit code."""
     try:
         return _run(root, line)
     except CommandError as error:
@@ -61,6 +62,9 @@ def _run(root: Group, line: Sequence[str]) -> int:
     flag_set.is_strict = root.is_own
     try:
         flag_set.parse(found.line)
+        if VERSION_FLAG in root.flags and flag_set.values["version"]:
+            version.run(Call(flag_set, root))
+            return Exit.SUCCESS
         if flag_set.values["help"] or isinstance(found.command, Group):
             write_text(help_of(root, found))
             return Exit.SUCCESS
@@ -78,7 +82,7 @@ def _run(root: Group, line: Sequence[str]) -> int:
 
 
 def _show_usage(root: Group, found: Found, error: FlagError) -> None:
-    """Say what is wrong with the flags, twice, as stock does."""
+    """Print the usage and the flag error; the error twice, as stock etcdctl does."""
     usage = help_of(root, found)
     if root.usage_on_stderr:
         write_error(f"Error: {error}\n{usage}\nError: {error}\n")
@@ -88,7 +92,7 @@ def _show_usage(root: Group, found: Found, error: FlagError) -> None:
 
 
 def help_of(root: Group, found: Found) -> str:
-    """The help of a command."""
+    """Return a command's help text."""
     from kvorum.cli.shared import helptext  # noqa: PLC0415 - rarely needed
 
     return helptext.help_of(root, found)
@@ -111,7 +115,6 @@ def _unknown_command(root: Group, found: Found, word: str) -> int:
 
 @command("help", "[COMMAND]", "Show the help of a command")
 def help_command(call: Call) -> None:
-    """`help [COMMAND]` of any program."""
     root = call.root
     found = find(root, call.words)
     if found.unknown is not None:
@@ -126,8 +129,9 @@ def help_command(call: Call) -> None:
 
 @command("version", "", "Print the version of this program and of etcd's API")
 def version(call: Call) -> None:
-    """`version` of any program: that of the etcd which Kvorum stands for; and `kvorum`'s own."""
+    """Print the emulated etcd version or, for `kvorum`, Kvorum's own."""
     name = call.root.name
-    own = __version__ if name == "kvorum" else ETCD_VERSION  # the others are etcd's programs
+    # The others stand in for etcd's programs
+    own = __version__ if name == "kvorum" else ETCD_VERSION
     api = ETCD_VERSION.rpartition(".")[0]
     write_text(f"{name} version: {own}\nAPI version: {api}\n")

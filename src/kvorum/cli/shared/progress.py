@@ -1,10 +1,9 @@
-"""A progress bar on standard error, for work that takes a while and only on a terminal.
+"""A progress bar on stderr for long operations, shown only on a terminal.
 
     with ProgressBar("Restoring") as bar:
         work(progress=bar.report)
 
-Nothing is drawn in a pipe or a file, nor before the work has taken `DELAY_S`. The bar is gone at
-the end: what stays on the screen is what the command prints.
+It appears after `DELAY_S` and is erased at the end, so that only the command's output remains.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ if TYPE_CHECKING:
     from rich.progress import TaskID
 
 DELAY_S: Final = 0.5
-"""Shorter work ends before anybody could read a bar. (rich takes 60 ms to import.)"""
+"""Shorter work ends before a bar could be read, and rich takes 60 ms to import."""
 
 
 class ProgressBar:
-    """Draws how far the work is, once it has taken a while and only on a terminal."""
+    """A progress bar that appears after a delay, and only on a terminal."""
 
     def __init__(self, title: str) -> None:
         self._title = title
@@ -38,7 +37,7 @@ class ProgressBar:
         self.clear()
 
     def report(self, done_bytes: int, total_bytes: int) -> None:
-        """Show how far the work is."""
+        """Update the bar."""
         if not self._wanted or monotonic() - self._begin_s < DELAY_S:
             return
         if self._drawn is None:
@@ -49,7 +48,7 @@ class ProgressBar:
         self._drawn.update(self._task, completed=done_bytes, total=total_bytes)
 
     def clear(self) -> None:
-        """Take the bar off the screen, so that a line can be written; the next report redraws."""
+        """Erase the bar so that a line can be printed; the next report redraws it."""
         if self._drawn is not None:
             self._drawn.stop()
             self._drawn = self._task = None

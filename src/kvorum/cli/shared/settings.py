@@ -1,10 +1,10 @@
-"""The global flags, completed by `ETCDCTL_*` variables, as one object.
+"""etcdctl's global flags, merged with the `ETCDCTL_*` environment variables.
 
-A variable gives a flag its value when the flag was not given; both at once is an error that ends
-etcdctl. Other `ETCDCTL_*` variables are warned of. That happens when a command is about to connect,
-not before: a command that fails for its arguments says only that.
+A variable sets a flag that was not given; giving both is a fatal error. An unknown `ETCDCTL_*`
+variable logs a warning. Both happen only when a command is about to connect, so a command with bad
+arguments reports only those.
 
-A variable with a value that the flag cannot have is passed over, as stock does.
+A variable with an invalid value is ignored, as in stock etcdctl.
 
 Source: docs/facts/commands.md, "Global flags".
 """
@@ -28,17 +28,17 @@ PREFIX = "ETCDCTL_"
 NS = 1_000_000_000
 
 SINCE_36 = frozenset({"auth-jwt-token", "max-recv-bytes", "max-request-bytes"})
-"""Flags that --debug tells only when they are given, so that all others are told as by 3.5."""
+"""Flags that --debug prints only when they are given, so that its output matches 3.5's."""
 
 _SECRET_WORDS = ("PASS", "TOKEN")
 _HIDDEN = "***"
 
-# What the process itself looks at, outside of the flags.
+# Variables that are read directly and have no flag.
 SPECIAL_VARIABLES = frozenset({"ETCDCTL_API"})
 
 
 class Settings:
-    """What the global flags say. Times in seconds."""
+    """The values of the global flags. Durations are in seconds."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self.endpoints: tuple[str, ...] = tuple(values["endpoints"])
@@ -49,7 +49,7 @@ class Settings:
         self.keepalive_time_s: float = values["keepalive-time"] / NS
         self.keepalive_timeout_s: float = values["keepalive-timeout"] / NS
         self.max_request_bytes: int = values["max-request-bytes"]
-        """Up to 0: the client's own limit; likewise for the next."""
+        """0 or less selects the client's default, here and in `max_recv_bytes`."""
         self.max_recv_bytes: int = values["max-recv-bytes"]
         self.user: str = values["user"]
         self.password: str = values["password"]
@@ -65,7 +65,7 @@ class Settings:
         self.debug: bool = values["debug"]
 
     def but(self, **changes: object) -> Settings:
-        """A copy with some of them changed."""
+        """Return a copy with the given fields replaced."""
         assert changes.keys() <= vars(self).keys(), changes
         other = Settings.__new__(Settings)
         vars(other).update(vars(self), **changes)
@@ -73,7 +73,7 @@ class Settings:
 
 
 def variable_of(flag: str) -> str:
-    """The environment variable of a flag."""
+    """Return the name of a flag's environment variable."""
     return PREFIX + flag.upper().replace("-", "_")
 
 
@@ -82,22 +82,26 @@ def load_settings(
     known_variables: frozenset[str] = frozenset(),
     own_flags: frozenset[str] = frozenset(),
 ) -> Settings:
-    """Read the settings of a run; completes its flags from the environment, so only once.
+    """Apply the environment to the flags and return the settings. Call it only once.
 
     Args:
-        call: the run.
-        known_variables: variables that are not flags and that the command reads itself.
-        own_flags: flags of the command that have variables, too.
+        call: the invocation.
+        known_variables: variables without a flag that the command reads itself.
+        own_flags: the command's own flags that also have variables.
 
     Raises:
-        CommandError: a flag and its variable are both given.
+        CommandError: both a flag and its variable are set.
     """
     flag_set, environment = call.flag_set, os.environ
     global_flags = frozenset(flag.name for flag in flags_of(call.root))
     given = set(flag_set.changed)
-    by_variable = {variable_of(name): name for name in global_flags | own_flags}
+    by_variable = {
+        variable_of(spelling): name
+        for name in global_flags | own_flags
+        for spelling in (name, *flag_set.flags[name].aliases)
+    }
     for variable, name in by_variable.items():
-        if name not in given and environment.get(variable):
+        if name not in flag_set.changed and environment.get(variable):
             with suppress(FlagError):
                 flag_set.set(name, environment[variable])
     for variable, value in environment.items():
@@ -145,7 +149,7 @@ def _print_flags(flag_set: FlagSet, global_flags: frozenset[str]) -> None:
 
 
 def _without_secrets(variable: str, value: str) -> str:
-    """`variable=value` for a log; also of a variable that was misspelt."""
+    """Return `variable=value` with secrets masked, even if the name is misspelled."""
     if value and any(word in variable for word in _SECRET_WORDS):
         value = _HIDDEN
     elif "USER" in variable and ":" in value:

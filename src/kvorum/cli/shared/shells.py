@@ -1,7 +1,7 @@
-"""The scripts of `completion`, a shell each. `PROGRAM` and `COMPLETE` are filled in.
+"""The completion script of each shell, with the placeholders `PROGRAM` and `COMPLETE`.
 
-All do the same: hand the line up to the cursor to the program, and offer what it answers (the
-protocol is told in `kvorum.cli.shared.completion`). The program is called as it was typed.
+Each passes the line up to the cursor to the program, invoked as it was typed, and offers the
+candidates that it prints. `kvorum.cli.shared.completion` describes the protocol.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _PROGRAM_complete() {
     local line="${COMP_LINE:0:COMP_POINT}" answer row word prefix=""
     answer="$("${COMP_WORDS[0]}" COMPLETE "$line" 2>/dev/null)" || return 0
     COMPREPLY=()
-    # bash cuts words at "=" and ":": what stands before the last of them must not be offered again.
+    # bash splits words at "=" and ":", so strip everything up to the last of them from candidates.
     local typed="${line##*[[:space:]]}"
     if [[ "$typed" == *[=:]* && "$COMP_WORDBREAKS" == *[=:]* ]]; then
         prefix="${typed%"${typed##*[=:]}"}"
@@ -23,7 +23,7 @@ _PROGRAM_complete() {
         case "$row" in
             :none) ;;
             :files)
-                # Without words of ours, bash completes names of files as it always does.
+                # If there are no candidates, fall back to file name completion.
                 compopt -o default
                 ;;
             *)

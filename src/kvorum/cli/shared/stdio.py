@@ -1,7 +1,7 @@
-"""The standard streams, as bytes.
+"""Unbuffered binary I/O on the standard streams.
 
-Values of keys are bytes and are written as they are. Nothing is kept back: a watch may run for days
-before its next event, and the process may end by a signal.
+Values are bytes and are written unchanged. Nothing is buffered: a watch may wait days for its next
+event, and a signal may kill the process.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ STDOUT, STDERR = 1, 2
 
 
 def write(data: bytes) -> None:
-    """Write bytes to standard output.
+    """Write bytes to stdout.
 
     Raises:
-        CommandError: it takes no more, as on a full disk.
+        CommandError: the write failed, for example on a full disk.
     """
     try:
         _write(STDOUT, data)
     except BrokenPipeError:
         _die_of_broken_pipe()
     except OSError as error:
-        if error.errno != errno.EBADF:  # closed by whoever started us: not wanted
+        if error.errno != errno.EBADF:  # closed by the parent, which wants no output
             reason = (error.strerror or str(error)).lower()
             raise CommandError(Exit.IO, f"write /dev/stdout: {reason}") from error
 
@@ -44,7 +44,7 @@ def write_text(text: str) -> None:
 
 
 def write_error(text: str) -> None:
-    """Write text to standard error. Nobody can be told if that fails."""
+    """Write text to stderr, ignoring errors: there is nowhere to report them."""
     try:
         _write(STDERR, to_bytes(text))
     except OSError:
@@ -65,7 +65,7 @@ def escape(text: str, keep: str = "\n\t") -> str:
 
 
 def stdin() -> BinaryIO:
-    """Standard input; empty when it was closed by whoever started us."""
+    """Return stdin, or an empty stream if the parent closed it."""
     return io.BytesIO() if sys.stdin is None else sys.stdin.buffer
 
 
@@ -76,10 +76,10 @@ def _write(descriptor: int, data: bytes) -> None:
 
 
 def _die_of_broken_pipe() -> NoReturn:
-    """End as other programs do when nobody reads their output, as in `etcdctl get ... | head`.
+    """Die of SIGPIPE, as other programs do in a pipeline like `etcdctl get ... | head`.
 
-    The signal's own default could do that at once, but it would also strike when gRPC writes to its
-    inner socket pair after the event loop has closed it.
+    The signal's default action cannot simply stay enabled: it would also fire when gRPC writes to
+    its internal socket pair after the event loop has closed it.
     """
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     os.kill(os.getpid(), signal.SIGPIPE)

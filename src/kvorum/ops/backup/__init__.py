@@ -1,1 +1,1 @@
-"""Backups of a cluster: full ones, the changes in between, and where they are kept."""
+"""Full and incremental backups, their stores, and point-in-time restore."""

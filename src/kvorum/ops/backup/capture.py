@@ -1,9 +1,9 @@
-"""Captures every revision of a cluster through one watch that stays open.
+"""Change capture for incremental backups: every revision, through one long-lived watch.
 
-A watch that is in sync gets each revision as it is made, so no compaction can overtake it. After a
-reconnect the watch starts at the last revision that was captured, not after it: that revision must
-come again unchanged, and the next one cannot be the compaction revision, whose deletes stock before
-3.5.16 drops. The client's `Watcher` reconnects silently, so the stream is read directly.
+A synced watch receives each revision as it is committed, so no compaction can overtake it. After a
+reconnect the watch resumes at the last captured revision, not after it: that revision must be
+replayed unchanged, and the next one cannot be the compaction revision, whose deletes stock etcd
+before 3.5.16 drops. The client's `Watcher` reconnects silently, so the stream is read directly.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from kvorum.client.watcher import cancel_error
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import CompactedError, KvorumError, WireError
 from kvorum.ops.backup.incremental import Spool
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.position import Position, read_position
-from kvorum.ops.backup.sources import choose_members, names_as_corrupt
-from kvorum.ops.backup.tasks import Backoff, first_of
-from kvorum.ops.cluster_status import client_of, look
+from kvorum.ops.backup.sources import choose_members, has_corrupt_alarm
+from kvorum.ops.backup.tasks import Backoff, race
+from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.errors import OperationError
 from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 
 SILENCE_S_MAX: Final = 15.0
-"""A member that has new revisions and sends none for so long is left for another."""
+"""Fail over when a member has new revisions but sends no events for this long."""
 POLL_S_MAX: Final = 5.0
 RECONNECT_S_MAX: Final = 2.0
-"""Short, because a compaction can overtake a watch that is closed."""
+"""Short, because a compaction can overtake a closed watch."""
 POLLS_MAX: Final = 10_000
 
 
@@ -45,32 +45,34 @@ class BrokenChainError(OperationError):
 
 
 class DivergedError(BrokenChainError):
-    """The endpoints serve another history now."""
+    """The endpoints now serve a different history."""
 
 
 class Capture:
-    """Puts contiguous revisions of one history into a spool.
+    """Writes contiguous revisions of one history to a spool.
 
     Attributes:
-        first: the first revision that is captured; 0 until the watch has been opened.
-        revision: the last one.
-        position: the cluster's, when it was last polled and found to continue the history.
-        polls: time and revision of the polls whose revision has not been stored yet.
-        connections: how often the watch has been opened.
+        first: the first captured revision; 0 until the watch has been opened.
+        revision: the last captured revision.
+        position: the cluster's position at the last poll that continued the history.
+        polls: the time and revision of each poll whose revision is not stored yet.
+        connections: how many times the watch has been opened.
     """
 
-    def __init__(self, client: Client, spool: Spool, poll_s: float, figures: Figures) -> None:
-        self._client, self._spool, self._figures = client, spool, figures
+    def __init__(
+        self, client: Client, spool: Spool, poll_s: float, metrics: ServiceMetrics
+    ) -> None:
+        self._client, self._spool, self._metrics = client, spool, metrics
         self._poll_s = min(poll_s, POLL_S_MAX)
         self.first = self.revision = self.connections = 0
         self.position: Position | None = None
         self.polls: deque[tuple[float, int]] = deque()
         self._poll_now = asyncio.Event()
         self._last_events: Sequence[Event] | None = None
-        self._expects_joint = False
-        self._heard_s = 0.0
+        self._expects_replay = False
+        self._last_response_s = 0.0
         self._polled_ms = self._complete_ms = unix_ms()
-        """When the last poll began; and the last one whose revision has been captured."""
+        """The start of the last poll, and of the last one whose revision has been captured."""
 
     def poll_soon(self) -> None:
         self._poll_now.set()
@@ -85,8 +87,8 @@ class Capture:
         while True:
             connections = self.connections
             try:
-                member = choose_members(await look(self._client))[0]
-                async with client_of(self._client, member) as source:
+                member = choose_members(await fetch_cluster_status(self._client))[0]
+                async with member_client(self._client, member) as source:
                     await self._follow(source)
             except CompactedError:
                 text = f"revision {self.revision + 1} was compacted before it was captured"
@@ -94,7 +96,7 @@ class Capture:
             except BrokenChainError:
                 raise
             except KvorumError as error:
-                self._figures.failed("watch", f"changes are not captured: {error}; trying again")
+                self._metrics.failed("watch", f"cannot capture changes: {error}; retrying")
             if self.connections > connections:
                 backoff.reset()
             await backoff.wait()
@@ -102,7 +104,7 @@ class Capture:
     async def _follow(self, source: Client) -> None:
         position = await self._poll(source)
         start = self.revision
-        self._expects_joint = bool(self.first)
+        self._expects_replay = bool(self.first)
         if not self.first:
             self.revision = position.revision
             self.first = start = position.revision + 1
@@ -112,15 +114,15 @@ class Capture:
         stream = await source.transport.open_stream(WATCH)
         try:
             await stream.send(WatchRequest(create_request=create))
-            self._heard_s = monotonic_s()
-            await first_of(self._read(stream, position), self._keep_polling(source))
+            self._last_response_s = monotonic_s()
+            await race(self._read(stream, position), self._keep_polling(source))
         finally:
             stream.cancel()
 
     async def _read(self, stream: Stream[WatchRequest, WatchResponse], opened: Position) -> None:
         cluster_id = int(opened.cluster_id, 16)
         unfinished: list[Event] = []
-        """Of a revision that goes on in the next fragment."""
+        """The events of a revision that continues in the next fragment."""
         while True:
             response = await stream.receive()
             if response.canceled:
@@ -129,7 +131,7 @@ class Capture:
                 raise DivergedError("the watch reached another cluster")
             if response.created:
                 self.connections += 1
-                self._figures.succeeded("watch")
+                self._metrics.succeeded("watch")
                 self._spool.notify()
             for revision, events in groupby(response.events, lambda one: one.kv.mod_revision):
                 if unfinished and unfinished[0].kv.mod_revision != revision:
@@ -140,20 +142,20 @@ class Capture:
                 self._add(unfinished)
                 unfinished = []
             if self._spool.is_full:
-                self._heard_s = float("inf")  # the member is not silent; we are not listening
+                self._last_response_s = float("inf")  # backpressure: the member is not at fault
                 await self._spool.wait_for(lambda: not self._spool.is_full)
-            self._heard_s = monotonic_s()
+            self._last_response_s = monotonic_s()
 
     def _add(self, events: Sequence[Event]) -> None:
-        """Take all events of one revision."""
+        """Append all events of one revision."""
         revision = events[0].kv.mod_revision
-        if self._expects_joint:
-            self._expects_joint = False
-            is_again = revision == self.revision
+        if self._expects_replay:
+            self._expects_replay = False
+            is_replay = revision == self.revision
             known = self._last_events
-            if known is not None and _digest(known) != _digest(events if is_again else ()):
+            if known is not None and _digest(known) != _digest(events if is_replay else ()):
                 raise DivergedError(f"revision {self.revision} is not the one that was captured")
-            if is_again:
+            if is_replay:
                 return
         if revision != self.revision + 1:
             raise BrokenChainError(f"the watch went from revision {self.revision} to {revision}")
@@ -172,37 +174,37 @@ class Capture:
             self._poll_now.clear()
             assert self.position is not None
             if self.position.revision <= self.revision:
-                self._heard_s = max(self._heard_s, monotonic_s())
-            elif monotonic_s() - self._heard_s > SILENCE_S_MAX:
+                self._last_response_s = max(self._last_response_s, monotonic_s())
+            elif monotonic_s() - self._last_response_s > SILENCE_S_MAX:
                 raise OperationError("the member sends no events")
             try:
                 await self._poll(source)
             except WireError:
-                # During an election the watch is better kept: a compaction may follow at once.
-                if monotonic_s() - self.position.asked_s > SILENCE_S_MAX:
+                # Keep the watch during an election: a compaction may follow at once.
+                if monotonic_s() - self.position.requested_s > SILENCE_S_MAX:
                     raise
 
     async def _poll(self, source: Client) -> Position:
-        """Ask how far the cluster is, and check that its history is still the same."""
-        captured, known, asked_ms = self.revision, self.position, unix_ms()
+        """Read the cluster's position, and check that its history has not diverged."""
+        captured, known, started_ms = self.revision, self.position, unix_ms()
         position = await read_position(source)
         if known is not None:
             reached = max(captured, known.revision)
             if reason := position.divergence(known.cluster_id, reached, known.raft_offset_min):
                 raise DivergedError(reason)
-        if names_as_corrupt(position.status, position.status.header.member_id):
-            raise OperationError("CORRUPT is raised for the member")
+        if has_corrupt_alarm(position.status, position.status.header.member_id):
+            raise OperationError("the member has a CORRUPT alarm")
         if self.polls and (self.polls[-1][1] == position.revision or len(self.polls) >= POLLS_MAX):
             self.polls.pop()
-        self.polls.append((position.asked_s, position.revision))
+        self.polls.append((position.requested_s, position.revision))
         self._note_complete()
-        self.position, self._polled_ms = position, asked_ms
+        self.position, self._polled_ms = position, started_ms
         self._spool.notify()
         return position
 
 
 def _digest(events: Sequence[Event]) -> bytes:
-    """Of the puts alone: a compaction at their revision may have dropped the deletes."""
+    """Hash only the puts: a compaction at their revision may have dropped the deletes."""
     total = sha256()
     for event in events:
         if event.type == Event.PUT:

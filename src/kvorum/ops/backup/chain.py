@@ -1,4 +1,4 @@
-"""One full backup that the service appends segments to, and its checks against the stores."""
+"""A backup chain: one full backup, the segments appended to it, and their verification."""
 
 from __future__ import annotations
 
@@ -19,33 +19,37 @@ from kvorum.ops.backup.catalog import (
 )
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.fanout import in_any, put_proved
+from kvorum.ops.backup.fanout import put_verified, run_on_stores
 from kvorum.ops.backup.fetch import check_files, fetch_full, fetch_segments
-from kvorum.ops.backup.incremental import Spooled
-from kvorum.ops.backup.sources import choose_members, hash_of, matches
+from kvorum.ops.backup.incremental import SpooledSegment
+from kvorum.ops.backup.sources import choose_members, fetch_hash, matches_hash
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.threads import apart
-from kvorum.ops.cluster_status import look
-from kvorum.ops.errors import Say
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.errors import ProgressCallback
 
 
 class Chain:
-    """A backup as the stores should have it.
+    """The expected state of one backup in the stores.
 
     Attributes:
-        reached: the last revision that was stored.
-        complete: the stores that have all of it, as far as is known.
-        until: a later backup takes over at this revision; None: this is the newest.
-        is_confirmed: the capture was seen to be of the same history, after the snapshot.
-        proved: the last revision at which the stored chain had a member's hash.
+        reached: the last stored revision.
+        complete: the stores believed to have the whole chain.
+        until: the revision at which a later backup takes over; None for the latest chain.
+        is_confirmed: after the snapshot, the capture was seen to be of the same history.
+        verified: the last revision at which the stored chain matched a member's hash.
     """
 
     def __init__(
-        self, backup: Backup, stores: Sequence[Store], complete: set[Store], say: Say
+        self,
+        backup: Backup,
+        stores: Sequence[Store],
+        complete: set[Store],
+        report_progress: ProgressCallback,
     ) -> None:
         self.backup, self.complete = backup, complete
-        self._stores, self._say = stores, say
-        self.reached = self.proved = backup.revision
+        self._stores, self._report_progress = stores, report_progress
+        self.reached = self.verified = backup.revision
         self.until: int | None = None
         self.is_confirmed = False
         self.taken_s = monotonic_s()
@@ -53,9 +57,9 @@ class Chain:
         self._digest, self._end_ms = backup.sha256, backup.time_ms
         self._damaged: set[Store] = set()
 
-    async def append(self, spooled: Spooled, packer: Packer) -> None:
+    async def append(self, spooled: SpooledSegment, packer: Packer) -> None:
         """Store the next segment. Raises StoreError."""
-        # Times rise strictly along a chain, so that each listed time names one end of it.
+        # Times increase strictly along a chain, so that each listed time is unambiguous.
         begin_ms = max(spooled.segment.begin_ms, self._end_ms + 1)
         segment = replace(
             spooled.segment,
@@ -70,9 +74,9 @@ class Chain:
 
     async def _put(self, name: str, path: Path) -> set[Store]:
         def put(store: Store) -> None:
-            put_proved(store, f"{self.backup.folder}/{name}", path)
+            put_verified(store, f"{self.backup.folder}/{name}", path)
 
-        return await apart(in_any, self._stores, put, self._say)
+        return await to_daemon_thread(run_on_stores, self._stores, put, self._report_progress)
 
     async def audit(self) -> dict[Store, Backup]:
         """List the chain in each store, and return those that have all of it.
@@ -92,7 +96,7 @@ class Chain:
                 if stored.newest >= reached and stored.sha256 == self.backup.sha256:
                     found[store] = stored
 
-        await apart(in_any, self._stores, read, self._say)
+        await to_daemon_thread(run_on_stores, self._stores, read, self._report_progress)
         intact = {store: stored for store, stored in found.items() if store not in self._damaged}
         if self.reached == reached or not intact:
             self.complete = set(intact)
@@ -102,56 +106,58 @@ class Chain:
         """Read the chain back from the stores, and compare it with the members' hashes.
 
         Returns:
-            False if members reported a hash and none had that of the chain. A store with a damaged
-            file is taken out of `complete` for good.
+            False if members reported a hash and none matched the chain's. A store with a corrupt
+                file is removed from `complete` permanently.
 
         Raises:
-            StoreError, WireError, OperationError: it could not be done.
+            StoreError, WireError, OperationError: the verification could not be run.
         """
         stored = await self.audit()
         revision = min((one.newest for one in stored.values()), default=self.reached)
         compacted = self.backup.compact_revision
-        first, *others = choose_members(await look(client))
-        # Before the download: the revision may be compacted during it.
-        told = await hash_of(client, first, revision, compacted)
-        with TemporaryDirectory(dir=folder, ignore_cleanup_errors=True) as place:
-            full, changes = Path(place, "full.db"), Path(place, "changes")
+        first, *others = choose_members(await fetch_cluster_status(client))
+        # Hash before the download: the revision may be compacted meanwhile.
+        response = await fetch_hash(client, first, revision, compacted)
+        with TemporaryDirectory(dir=folder, ignore_cleanup_errors=True) as temp_dir:
+            full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
             if not await self._read_back(stored, unpacker, full, changes):
                 return True
-            verdict = await matches(told, full, changes, revision)
+            verdict = await matches_hash(response, full, changes, revision)
             for member in others if verdict is False else ():
-                told = await hash_of(client, member, revision, compacted)
-                verdict = verdict or bool(await matches(told, full, changes, revision))
+                response = await fetch_hash(client, member, revision, compacted)
+                verdict = verdict or bool(await matches_hash(response, full, changes, revision))
         if verdict:
-            self.proved = revision
+            self.verified = revision
         return verdict is not False
 
     async def _read_back(
         self, stored: dict[Store, Backup], unpacker: Unpacker, full: Path, changes: Path
     ) -> bool:
-        """Unpack the chain from one store and check the others. Return whether one is intact."""
+        """Unpack the chain from one store and checksum the others. Return whether one is intact."""
         is_unpacked = False
         for store, backup in stored.items():
             try:
                 if is_unpacked:
-                    await apart(check_files, store, backup)
+                    await to_daemon_thread(check_files, store, backup)
                     continue
-                await apart(fetch_full, store, backup, unpacker, full)
-                await apart(fetch_segments, store, backup, backup.segments, unpacker, changes)
+                await to_daemon_thread(fetch_full, store, backup, unpacker, full)
+                await to_daemon_thread(
+                    fetch_segments, store, backup, backup.segments, unpacker, changes
+                )
                 is_unpacked = True
             except CorruptionError as error:
-                self._say(str(error))
+                self._report_progress(str(error))
                 self._damaged.add(store)
                 self.complete.discard(store)
         return is_unpacked
 
     @property
     def is_damaged(self) -> bool:
-        """Whether some store has a damaged file of it."""
+        """Whether any store has a corrupt file of this chain."""
         return bool(self._damaged)
 
     async def refute(self, folder: Path) -> None:
-        """Mark the segments that no hash has confirmed, so that nobody restores them."""
+        """Mark the segments that no hash has confirmed, so that they are never restored."""
         marker = folder / "refuted"
-        marker.write_text("The later segments did not have the hash of any member.\n")
-        await self._put(f"{REFUTED}{self.proved}", marker)
+        marker.write_text("The later segments did not match the hash of any member.\n")
+        await self._put(f"{REFUTED}{self.verified}", marker)

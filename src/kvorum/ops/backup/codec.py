@@ -1,10 +1,10 @@
 """Compression and encryption of backups: zstd, then age.
 
-Other tools read the result:
+Standard tools can read the result:
 
     age --decrypt --identity key.txt full.db.zst.age | zstd --decompress > full.db
 
-Only this module knows the two packages, and imports them when they are needed.
+Only this module imports the two optional packages, and only on first use.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.errors import install_hint
 
 LEVEL: Final = 3
-"""zstd's own default: 300 MB/s and more on one core."""
+"""zstd's default: 300 MB/s or more on one core."""
 COMPRESSED: Final = ".zst"
 ENCRYPTED: Final = ".age"
 PRIVATE: Final = "AGE-SECRET-KEY-"
-"""What private keys begin with."""
+"""The prefix of age private keys."""
 _INSTALL: Final = install_hint("backup")
 
 
 class Packer:
-    """Packs for the recipients; for none, it compresses only.
+    """Compresses files and, if there are recipients, encrypts them.
 
-    It also encrypts for a key that exists only in its memory, so that it can verify its files.
+    It also encrypts to an ephemeral in-memory key, so that it can verify its own files.
 
     Args:
         recipients: public keys, `age1…` or `ssh-…`.
 
     Raises:
-        ConfigError: one is no such key, or a package is missing.
+        ConfigError: a key is invalid, or a package is missing.
     """
 
     def __init__(self, recipients: Iterable[str] = ()) -> None:
@@ -44,10 +44,10 @@ class Packer:
         self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
         self.suffix = COMPRESSED + (ENCRYPTED if self._recipients else "")
-        """Behind the name of what is packed."""
+        """The file name suffix of its output."""
 
     def pack(self, source: BinaryIO, target: BinaryIO) -> None:
-        """Pack a file. Memory does not grow with it."""
+        """Compress and encrypt a stream, in constant memory."""
         compressor = self._zstd.ZstdCompressor(level=LEVEL, write_checksum=True)
         if not self._recipients:
             compressor.copy_stream(source, target)
@@ -56,7 +56,7 @@ class Packer:
             _age().encrypt_io(compressed, target, self._recipients)
 
     def unpacker(self) -> Unpacker:
-        """Return what unpacks the files of this packer."""
+        """Return an unpacker for this packer's output."""
         return Unpacker(keys=self._own_keys)
 
     def pack_bytes(self, content: bytes) -> bytes:
@@ -66,14 +66,14 @@ class Packer:
 
 
 class Unpacker:
-    """Undoes what a Packer did.
+    """Decrypts and decompresses the output of a `Packer`.
 
     Args:
-        identities: files with private keys of age, or of ssh.
-        keys: private keys that are in no file.
+        identities: files with age or SSH private keys.
+        keys: in-memory private keys.
 
     Raises:
-        ConfigError: there is no key in one, or a package is missing.
+        ConfigError: a file has no key, or a package is missing.
     """
 
     def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
@@ -81,15 +81,15 @@ class Unpacker:
         self._identities = [*keys, *(key for path in identities for key in _identities(path))]
 
     def can_try(self, name: str) -> bool:
-        """Whether a file is not encrypted, or there is a key to try."""
+        """Return whether a file is unencrypted, or there is a key to try."""
         return bool(self._identities) or not name.endswith(ENCRYPTED)
 
     def unpack(self, name: str, source: BinaryIO, target: BinaryIO) -> None:
-        """Unpack a file; `name` is the one it was stored under.
+        """Decrypt and decompress a stream; `name` is its name in the store.
 
         Raises:
-            ConfigError: it is encrypted for somebody else.
-            CorruptionError: it is damaged.
+            ConfigError: it is encrypted to another key.
+            CorruptionError: it is corrupt.
         """
         try:
             if not name.endswith(ENCRYPTED):
@@ -97,7 +97,7 @@ class Unpacker:
                 return
             if not self._identities:
                 raise ConfigError(
-                    f"{name} is encrypted; name the file with the key: --age-identity"
+                    f"{name} is encrypted; pass the private key file with --age-identity"
                 )
             writer = self._zstd.ZstdDecompressor().stream_writer(target, closefd=False)
             _age().decrypt_io(source, writer, self._identities)
@@ -105,7 +105,7 @@ class Unpacker:
         except self._zstd.ZstdError as error:
             raise _damaged(name, error) from None
         except Exception as error:
-            # pyrage may not be installed. It tells of damage behind the head as an OSError.
+            # pyrage may not be installed. It reports corruption after the header as an OSError.
             is_its_own = type(error).__name__ == "DecryptError"
             if not is_its_own and not (isinstance(error, OSError) and error.errno is None):
                 raise
@@ -137,15 +137,15 @@ def _age() -> Any:
 def _recipient(text: str) -> Any:
     age = _age()
     if text.strip().startswith(PRIVATE):
-        raise ConfigError(  # which is not repeated here
-            "--age-recipient has a private key; give the public one: `age-keygen -y KEY-FILE`"
+        raise ConfigError(  # never echo the private key
+            "--age-recipient has a private key; pass the public one: `age-keygen -y KEY-FILE`"
         )
     kind = age.ssh if text.startswith("ssh-") else age.x25519
     try:
         return kind.Recipient.from_str(text.strip())
     except age.RecipientError:
         raise ConfigError(
-            f"{text!r} is no public key of age; `age-keygen` makes a pair and shows it: age1…"
+            f"{text!r} is not an age public key (age1…); `age-keygen` generates a key pair"
         ) from None
 
 
@@ -164,4 +164,4 @@ def _identities(path: Path) -> list[Any]:
             return [age.x25519.Identity.from_str(one) for one in keys]
     except age.IdentityError as error:
         raise ConfigError(f"{path}: {error}") from None
-    raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` makes one")
+    raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` generates one")

@@ -1,7 +1,7 @@
-"""The same work at several stores at once. One must do it, and none waits long for another.
+"""Runs one operation on several stores concurrently; at least one must succeed.
 
-A store that hangs is left to itself, and gets no other work until it has ended. What it misses is
-copied to it later (`copying`).
+A hung store is abandoned, and gets no new work until its call returns. `sync_stores` later copies
+what it missed.
 """
 
 from __future__ import annotations
@@ -17,71 +17,80 @@ from weakref import WeakKeyDictionary
 from kvorum.clock import monotonic_s
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of
-from kvorum.ops.errors import Say
+from kvorum.ops.errors import ProgressCallback
 
 GRACE_S: Final = 10.0
-"""When one store has done it, so long for the others."""
+"""How long to wait for the other stores after the first success."""
 
 Work = Callable[[Store], object]
-Ended = SimpleQueue[tuple[Store, Exception | None]]
+Results = SimpleQueue[tuple[Store, Exception | None]]
 
 _hanging: WeakKeyDictionary[Store, Thread] = WeakKeyDictionary()
-"""The work of each store that was not waited for."""
+"""The abandoned thread of each hung store."""
 
 
-def in_any(
-    stores: Sequence[Store], work: Work, say: Say, *, grace_s: float = GRACE_S
+def run_on_stores(
+    stores: Sequence[Store],
+    work: Work,
+    report_progress: ProgressCallback,
+    *,
+    grace_s: float = GRACE_S,
 ) -> set[Store]:
-    """Do something with each store; return when one has done it, and the others had their time.
+    """Run `work` on each store; return `grace_s` after the first success at the latest.
 
     Returns:
-        The stores that did it.
+        The stores on which it succeeded.
 
     Raises:
-        StoreError: none did.
+        StoreError: it failed on all of them.
     """
     if len(stores) == 1:
         work(stores[0])
         return set(stores)
-    errors, waiting, done, ended = [], dict[Store, Thread](), set[Store](), Ended()
+    errors, waiting, done, results = [], dict[Store, Thread](), set[Store](), Results()
     for store in stores:
         if store in _hanging and _hanging[store].is_alive():
-            errors.append(StoreError(f"the store {store.url} hangs; it gets this later"))
+            errors.append(
+                StoreError(f"the store {store.url} is not responding; it will be synced later")
+            )
             continue
-        waiting[store] = Thread(target=_do, args=(store, work, ended), daemon=True)
+        waiting[store] = Thread(target=_run, args=(store, work, results), daemon=True)
         waiting[store].start()
-    give_up_s: float | None = None
+    deadline_s: float | None = None
     while waiting:
         try:
-            store, error = ended.get(
-                timeout=None if give_up_s is None else max(give_up_s - monotonic_s(), 0)
+            store, error = results.get(
+                timeout=None if deadline_s is None else max(deadline_s - monotonic_s(), 0)
             )
         except Empty:
             break
         del waiting[store]
         if error is None:
             done.add(store)
-            give_up_s = give_up_s or monotonic_s() + grace_s
+            deadline_s = deadline_s or monotonic_s() + grace_s
         elif isinstance(error, StoreError):
             errors.append(error)
         else:
             raise error
     _hanging.update(waiting)
-    errors += [StoreError(f"the store {one.url} hangs; it gets this later") for one in waiting]
-    if give_up_s is None:
+    errors += [
+        StoreError(f"the store {one.url} is not responding; it will be synced later")
+        for one in waiting
+    ]
+    if deadline_s is None:
         raise errors[0]
     for failure in errors:
-        say(str(failure))
+        report_progress(str(failure))
     return done
 
 
-def _do(store: Store, work: Work, ended: Ended) -> None:
+def _run(store: Store, work: Work, results: Results) -> None:
     try:
         work(store)
-    except Exception as error:  # the caller raises it
-        ended.put((store, error))
+    except Exception as error:  # re-raised by the caller
+        results.put((store, error))
     else:
-        ended.put((store, None))
+        results.put((store, None))
 
 
 def sha256_of(path: Path) -> str:
@@ -89,14 +98,16 @@ def sha256_of(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def put_proved(store: Store, name: str, path: Path) -> None:
-    """Store a file and read it back.
+def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
+    """Store a file and verify it by reading it back. Pass its `sha256` if it is known.
 
     Raises:
-        StoreError: the store does not take it, or has something else now; then it was removed.
+        StoreError: the write failed, or the checksum differs; the file is then removed.
     """
-    expected = sha256_of(path)  # before a store that hangs can outlive the file
+    expected = sha256 or sha256_of(path)  # first: a hung store may outlive the file
     store.put(name, path)
     if digest_of(store, name) != expected:
         store.remove(name)
-        raise StoreError(f"the store {store.url}: {name} came back damaged, and was removed")
+        raise StoreError(
+            f"the store {store.url}: {name} was corrupt when read back, and was removed"
+        )

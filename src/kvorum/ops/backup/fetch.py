@@ -1,4 +1,4 @@
-"""Reads files back from a store. Restore, `--verify` and the service all go through here."""
+"""Downloads and checksums backup files, for restore, `--verify` and the service."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from kvorum.datadir.inputs import open_input
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment
 from kvorum.ops.backup.codec import Unpacker
-from kvorum.ops.backup.errors import failures_told
+from kvorum.ops.backup.errors import translate_store_errors
 from kvorum.ops.backup.store import READ_BYTES, Store
 
 
 def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | None) -> None:
-    """Read a stored file into `target`, or only check it.
+    """Download a stored file into `target`, or only checksum it if `target` is None.
 
     Raises:
         StoreError
-        CorruptionError: its checksum does not begin with `expected_sha256`.
+        CorruptionError: its checksum does not start with `expected_sha256`.
     """
     total = sha256()
-    with failures_told(store.url):
+    with translate_store_errors(store.url):
         source = store.open(name)
     with source:
         while True:
-            with failures_told(store.url):
+            with translate_store_errors(store.url):
                 block = source.read(READ_BYTES)
             if not block:
                 break
@@ -38,11 +38,11 @@ def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | N
             if target is not None:
                 target.write(block)
     if not total.hexdigest().startswith(expected_sha256):
-        raise _damaged(store, name, "it is not what was stored: its SHA-256 differs")
+        raise _damaged(store, name, "SHA-256 mismatch")
 
 
 def check_files(store: Store, backup: Backup) -> None:
-    """Check the checksum of every file of a chain. Raises as `download`."""
+    """Verify the checksum of every file of a chain. Raises StoreError or CorruptionError."""
     download(store, f"{backup.folder}/{backup.file}", backup.sha256, None)
     for segment in backup.segments:
         download(store, f"{backup.folder}/{segment.name}", segment.sha256, None)
@@ -58,7 +58,7 @@ def fetch_full(store: Store, backup: Backup, unpacker: Unpacker, path: Path) -> 
     name = f"{backup.folder}/{backup.file}"
     _fetch(store, name, backup.sha256, unpacker, path, "wb")
     if revisions_of(path) != (backup.compact_revision, backup.revision):
-        raise _damaged(store, name, "it does not have the revisions that its manifest names")
+        raise _damaged(store, name, "its revisions do not match its manifest")
 
 
 def fetch_segments(
@@ -75,7 +75,8 @@ def fetch_segments(
     `until` is the last revision that is needed; by default that of the last segment.
 
     Raises:
-        StoreError, CorruptionError, ConfigError: as `fetch_full`.
+        StoreError, CorruptionError
+        ConfigError: a segment is encrypted to another key.
     """
     path.write_bytes(b"")
     for segment in segments:

@@ -1,12 +1,12 @@
 """Takes a full backup and verifies it.
 
-    1. a member sends its snapshot into the work directory
-    2. the snapshot must have the hash that this member and a second one report
-    3. it is packed, and unpacked again; a member restored from that must have the same hash
-    4. it is stored, and read back from each store
-    5. the manifest is stored; only now there is a backup
+    1. A member streams its snapshot into the work directory.
+    2. The snapshot must match the HashKV of this member and of a second one.
+    3. It is packed and unpacked; a member restored from the result must have the same hash.
+    4. It is stored, and read back from each store.
+    5. The manifest is stored, which commits the backup.
 
-Whatever ends this earlier leaves a folder without a manifest, which nobody takes for a backup.
+An interruption leaves a directory without a manifest, which is never treated as a backup.
 """
 
 from __future__ import annotations
@@ -28,112 +28,121 @@ from kvorum.clock import unix_ms
 from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
-from kvorum.logs.logger import Level, Logger
+from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog import (
     FORMAT,
     Backup,
     new_folder,
-    number_of,
     read_catalog,
+    sequence_number,
 )
 from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.errors import MANIFEST
-from kvorum.ops.backup.fanout import in_any, put_proved, sha256_of
+from kvorum.ops.backup.fanout import put_verified, run_on_stores, sha256_of
 from kvorum.ops.backup.fetch import revisions_of
-from kvorum.ops.backup.lineage import Lineage, divergence, lineages_of, witnesses_of
+from kvorum.ops.backup.lineage import Lineage, divergence, group_lineages, witnesses_of
 from kvorum.ops.backup.position import Position, read_position
-from kvorum.ops.backup.sources import choose_members, hash_of, matches, member_hash
+from kvorum.ops.backup.sources import choose_members, fetch_hash, matches_hash, member_hash
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.threads import apart
-from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, client_of, look
-from kvorum.ops.errors import OperationError, Say
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import (
+    NO_QUORUM,
+    ClusterView,
+    MemberView,
+    fetch_cluster_status,
+    member_client,
+)
+from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import implementation_of
 from kvorum.proto.rpc_pb2 import HashKVResponse
 
 SILENCE_S_MAX: Final = 900.0
-"""A member that sends nothing for so long is given up. Before the first piece, it reads the whole
-database, which takes minutes if that is large and the machine busy."""
+"""The timeout for each snapshot chunk.
+
+Before the first chunk the member reads the whole database, which can take minutes.
+"""
 START_S_MAX: Final = 900.0
-"""The member on the restored copy has so long to start and to tell its hash."""
+"""The timeout for the member on the restored copy to start and report its hash."""
 ATTEMPTS_MAX: Final = 3
-"""So many snapshots are taken, if a compaction overtakes the proof of each."""
-QUIET: Final = Logger(lambda _: None, Level.ERROR)
+"""How many snapshots to take if a compaction overtakes the verification of each."""
 
 
-class UnprovedError(OperationError):
-    """A restored backup is not what the member has, or nothing shows that it is."""
+class VerificationError(OperationError):
+    """A backup does not match the member's data, or could not be verified."""
 
 
-class OutvotedError(UnprovedError):
-    """No other member has the hash of the source."""
+class HashMismatchError(VerificationError):
+    """No other member has the source member's hash."""
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class StoredBackup:
     """A full backup that was just stored."""
 
     backup: Backup
     stores: set[Store]
-    """Those that have it."""
+    """The stores that have it."""
     position: Position
-    """The cluster's, just before the snapshot."""
+    """The cluster's position just before the snapshot."""
 
 
 async def take_backup(
     client: Client,
     stores: Sequence[Store],
     packer: Packer,
-    workplace: Path,
-    say: Say,
+    work_dir: Path,
+    report_progress: ProgressCallback,
     *,
     new_lineage: str = "",
     watched_lineage: str = "",
-) -> Taken:
-    """Take a full backup of the cluster, verify it, and store it in one of the stores or more.
+) -> StoredBackup:
+    """Take a full backup of the cluster, verify it, and store it in at least one store.
 
-    `workplace` needs room for three databases. The caller may know more of the cluster's history
-    than the snapshots show: `new_lineage` says why it is another one, and `watched_lineage` names
-    the lineage whose every revision it has seen.
+    `work_dir` needs disk space for three databases. The caller may know more of the cluster's
+    history than the snapshots show: `new_lineage` is the reason to start a new lineage, and
+    `watched_lineage` names the lineage whose every revision the caller has seen.
 
     Raises:
-        WireError: the member does not give it.
-        UnprovedError: the verification failed, or could not be made. Nothing was stored.
-        StoreError: it could not be stored.
-        KvorumError, OSError: it could not be restored beside.
+        WireError: the Snapshot RPC failed.
+        UnprovedError: the verification failed, or could not be run. Nothing was stored.
+        StoreError: no store accepted the backup.
+        KvorumError, OSError: the test restore failed.
     """
-    # First: whatever the stores have by now is older than the snapshot.
-    names, lineages = await apart(_read_stores, stores, say)
-    view = await look(client)
+    # List first, so that everything listed is older than the snapshot.
+    names, lineages = await to_daemon_thread(_read_stores, stores, report_progress)
+    view = await fetch_cluster_status(client)
     for warning in view.foreign_endpoints:
-        say(f"warning: {warning}")
-    with TemporaryDirectory(dir=workplace, ignore_cleanup_errors=True) as place:
-        snapshot = Path(place, "full.db")
-        backup, position = await _receive_from_any(client, view, snapshot, say)
+        report_progress(f"warning: {warning}")
+    with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
+        snapshot = Path(temp_dir, "full.db")
+        backup, position = await _receive_from_any(client, view, snapshot, report_progress)
         backup = replace(
             backup, folder=new_folder(names, unix_ms()), file=f"full.db{packer.suffix}"
         )
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
-        # Only a cluster's latest lineage can go on: an older one has ended with a restore.
-        own = [one for one in lineages if one.last.cluster_id == backup.cluster_id]
-        for lineage in [one for one in own if one.id == watched_lineage] or own[-1:]:
+        # Only a cluster's latest lineage can continue: an older one ended with a restore.
+        own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
+        for lineage in [lineage for lineage in own if lineage.id == watched_lineage] or own[-1:]:
             with open_input(snapshot) as database:
                 is_watched = lineage.id == watched_lineage
                 reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
             if reason:
-                say(f"this starts a new lineage, after {lineage.id}: {reason}")
+                report_progress(f"this starts a new lineage, after {lineage.id}: {reason}")
             else:  # a watch has the revisions in between, even if they are not stored yet
-                gap = [] if is_watched else _gap(lineage, backup, say)
+                gap = [] if is_watched else _gap(lineage, backup, report_progress)
                 backup = replace(backup, lineage=lineage.id, gap=gap)
-        packed, restored = Path(place, backup.file), Path(place, "restored")
+        packed, restored = Path(temp_dir, backup.file), Path(temp_dir, "restored")
         await asyncio.to_thread(_pack, packer, snapshot, packed)
         options = RestoreOptions(snapshot=snapshot, data_dir=restored)
-        await asyncio.to_thread(restore, options, QUIET)
-        await prove_start(snapshot, restored)
-        backup, having = await apart(_store, backup, packed, stores, say)
-    return Taken(backup, having, position)
+        await asyncio.to_thread(restore, options, NO_LOG)
+        await verify_restore(snapshot, restored, backup)
+        backup, succeeded = await to_daemon_thread(_store, backup, packed, stores, report_progress)
+    return StoredBackup(backup, succeeded, position)
 
 
-def _read_stores(stores: Sequence[Store], say: Say) -> tuple[list[str], list[Lineage]]:
+def _read_stores(
+    stores: Sequence[Store], report_progress: ProgressCallback
+) -> tuple[list[str], list[Lineage]]:
     """Return the file names and the lineages of all stores together."""
     names: list[str] = []
     found: list[Backup] = []
@@ -143,8 +152,8 @@ def _read_stores(stores: Sequence[Store], say: Say) -> tuple[list[str], list[Lin
         names.extend(own)
         found.extend(read_catalog(store, own).backups)
 
-    in_any(stores, read, say)
-    return names[:], lineages_of(sorted(found, key=lambda one: number_of(one.folder)))
+    run_on_stores(stores, read, report_progress)
+    return names[:], group_lineages(sorted(found, key=lambda one: sequence_number(one.folder)))
 
 
 def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
@@ -154,25 +163,25 @@ def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
     return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
 
 
-def _gap(lineage: Lineage, backup: Backup, say: Say) -> list[int]:
+def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) -> list[int]:
     first, last = lineage.newest + 1, backup.oldest - 1
     if first > last:
         return []
-    say(f"gap: revisions {first} to {last} were compacted, and are in no backup yet")
+    report_progress(f"gap: revisions {first} to {last} were compacted, and are in no backup yet")
     return [first, last]
 
 
 async def _receive_from_any(
-    client: Client, view: ClusterView, snapshot: Path, say: Say
+    client: Client, view: ClusterView, snapshot: Path, report_progress: ProgressCallback
 ) -> tuple[Backup, Position]:
-    """Receive a snapshot from the best member whose hash another one confirms."""
+    """Receive a snapshot from the best member whose hash a second member confirms."""
     members = choose_members(view)
     for member in members[:-1]:
         try:
-            return await _receive_from(client, view, member, members, snapshot, say)
-        except OutvotedError as error:
-            say(str(error))
-    return await _receive_from(client, view, members[-1], members, snapshot, say)
+            return await _receive_from(client, view, member, members, snapshot, report_progress)
+        except HashMismatchError as error:
+            report_progress(str(error))
+    return await _receive_from(client, view, members[-1], members, snapshot, report_progress)
 
 
 async def _receive_from(
@@ -181,11 +190,11 @@ async def _receive_from(
     member: MemberView,
     members: Sequence[MemberView],
     snapshot: Path,
-    say: Say,
+    report_progress: ProgressCallback,
 ) -> tuple[Backup, Position]:
-    say(f"taking a backup from {member.label}{_role(view, member)}")
+    report_progress(f"taking a backup from {member.label}{_role(view, member)}")
     others = [one for one in members if one is not member and not one.is_learner]
-    async with client_of(client, member) as source:
+    async with member_client(client, member) as source:
         try:
             position = await read_position(source, serializable=not view.has_quorum)
         except NO_QUORUM:
@@ -193,39 +202,44 @@ async def _receive_from(
         implementation = await implementation_of(source)
         for _ in range(ATTEMPTS_MAX):
             await asyncio.to_thread(snapshot.unlink, missing_ok=True)
-            time_ms = await receive(source, snapshot)
+            time_ms = await receive_snapshot(source, snapshot)
             compacted, revision = revisions_of(snapshot)
-            # Both at once, before a compaction can come between.
-            told, *second = await asyncio.gather(
+            # Concurrently, so that no compaction comes between the two.
+            response, *second = await asyncio.gather(
                 member_hash(source, revision, compacted),
-                *(hash_of(client, one, revision, compacted) for one in others[:1]),
+                *(fetch_hash(client, member, revision, compacted) for member in others[:1]),
             )
-            verdict = await matches(told, snapshot, None, revision)
+            verdict = await matches_hash(response, snapshot, None, revision)
             if verdict is False:
-                raise OutvotedError(f"the snapshot of {member.label} does not have its own hash")
-            if verdict and told is not None:
+                raise HashMismatchError(
+                    f"the snapshot of {member.label} does not match that member's hash"
+                )
+            if verdict and response is not None:
                 break
-            say(f"the member compacted revision {revision} before the copy was compared")
-        else:
-            raise UnprovedError(
-                f"a compaction overtook the proof {ATTEMPTS_MAX} times, so nothing was stored. Let"
-                " the cluster keep its history for longer than a snapshot takes"
+            report_progress(
+                f"the member compacted revision {revision} before the copy was compared"
             )
-    witness = await _cross_check(client, member, others, second, told, snapshot)
+        else:
+            raise VerificationError(
+                f"a compaction overtook the verification {ATTEMPTS_MAX} times, so nothing was "
+                "stored. Set the compaction retention to more than a snapshot takes"
+            )
+    revisions = compacted, revision
+    witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
     if not witness and len(view.members) > 1:
-        say(f"no second member could confirm the hash of {member.label}")
-    voters = [f"{one.label}={url}" for one in view.voters for url in one.peer_urls]
+        report_progress(f"no second member could confirm the hash of {member.label}")
+    voters = [f"{member.label}={url}" for member in view.voters for url in member.peer_urls]
     backup = Backup(
         folder="",
         file="",
-        cluster_id=f"{told.header.cluster_id:x}",
+        cluster_id=f"{response.header.cluster_id:x}",
         member=member.label,
         revision=revision,
         compact_revision=compacted,
         time_ms=time_ms,
         size_bytes=0,
         sha256="",
-        hash_kv=told.hash,
+        hash_kv=response.hash,
         format=FORMAT,
         server_version=position.status.version,
         implementation=implementation,
@@ -242,28 +256,33 @@ async def _cross_check(
     member: MemberView,
     others: Sequence[MemberView],
     known: Sequence[HashKVResponse | None],
-    told: HashKVResponse,
+    response: HashKVResponse,
     snapshot: Path,
+    revisions: tuple[int, int],
 ) -> str:
     """Return a second member that has the snapshot's hash; empty if none can be compared.
 
-    `known` are the hashes of the first of `others`.
+    `known` has the hashes already fetched for the first of `others`. `revisions` are the snapshot's
+    compaction revision and latest revision.
 
     Raises:
-        OutvotedError: all that can be compared differ.
+        OutvotedError: all comparable members differ.
     """
-    (compacted, revision), differing = revisions_of(snapshot), []
+    (compacted, revision), differing = revisions, []
     for number, other in enumerate(others):
         is_known = number < len(known)
-        found = known[number] if is_known else await hash_of(client, other, revision, compacted)
-        if found and (found.hash, found.compact_revision) == (told.hash, told.compact_revision):
+        found = known[number] if is_known else await fetch_hash(client, other, revision, compacted)
+        if found and (found.hash, found.compact_revision) == (
+            response.hash,
+            response.compact_revision,
+        ):
             return other.label
-        verdict = await matches(found, snapshot, None, revision)
+        verdict = await matches_hash(found, snapshot, None, revision)
         if verdict:
             return other.label
         differing += [other.label] if verdict is False else []
     if differing:
-        raise OutvotedError(
+        raise HashMismatchError(
             f"{member.label} differs from {', '.join(differing)} at revision {revision}, so it is"
             " not backed up. Compare the members with `etcdctl endpoint hashkv --cluster`"
         )
@@ -280,9 +299,9 @@ def _role(view: ClusterView, member: MemberView) -> str:
     return ", a follower"
 
 
-async def receive(source: Client, path: Path) -> int:
-    """Write a member's snapshot into a file; when it began to come, in ms since 1970."""
-    begun_ms = 0
+async def receive_snapshot(source: Client, path: Path) -> int:
+    """Write a member's snapshot to a file; return the Unix time of its first chunk, in ms."""
+    started_ms = 0
     parts = source.maintenance.snapshot()
     with path.open("xb") as file:
         async with aclosing(parts):
@@ -290,42 +309,48 @@ async def receive(source: Client, path: Path) -> int:
                 try:
                     part = await asyncio.wait_for(anext(parts), SILENCE_S_MAX)
                 except StopAsyncIteration:
-                    return begun_ms
+                    return started_ms
                 except TimeoutError:
                     raise OperationError(
-                        f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was given up"
+                        f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was aborted"
                     ) from None
-                begun_ms = begun_ms or unix_ms()
+                started_ms = started_ms or unix_ms()
                 file.write(part.blob)
 
 
-async def prove_start(snapshot: Path, data_dir: Path) -> None:
-    """Start a member on what was restored from a snapshot, and compare the hashes of the two.
+async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> None:
+    """Start a member on a restored snapshot, and compare its hash with the snapshot's.
 
     Raises:
-        UnprovedError: it does not start, or they differ.
+        UnprovedError: it does not start, or the hashes differ.
     """
-    compacted, revision = revisions_of(snapshot)
-    told = await _hash_when_started(data_dir, revision)
+    compacted, revision = backup.compact_revision, backup.revision
+    restored_hash = await _start_and_hash(data_dir, revision)
+    # The snapshot is known to have `hash_kv`. Scan it again only if the two differ, as they do
+    # when the source member had compacted further than its snapshot.
+    if restored_hash == backup.hash_kv:
+        return
 
     def agrees() -> bool:
         with open_input(snapshot) as copy:
-            # With no key alive, the hash changes while the member finishes a compaction.
-            same = hash_at(copy, revision, compacted) == told
+            # With no live key, the hash changes while the member finishes a compaction.
+            same = hash_at(copy, revision, compacted) == restored_hash
             return same or (compacted > 0 and not has_keys(copy, revision))
 
     if not await asyncio.to_thread(agrees):
-        raise UnprovedError(f"a member on the restored copy has other keys at revision {revision}")
+        raise VerificationError(
+            f"a member on the restored copy has different keys at revision {revision}"
+        )
 
 
-async def _hash_when_started(data_dir: Path, revision: int) -> int:
-    """The member is a process of its own: it neither holds up a service nor leaves memory in it."""
+async def _start_and_hash(data_dir: Path, revision: int) -> int:
+    """Hash in a subprocess, which neither blocks the service nor leaves memory behind in it."""
     paths = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", "kvorum.embed.offline_member", str(revision)),
         cwd=data_dir,
         env={**os.environ, "PYTHONPATH": paths},
-        stdin=PIPE,  # it ends when this closes
+        stdin=PIPE,  # it exits when this is closed
         stdout=PIPE,
         stderr=STDOUT,
     )
@@ -340,30 +365,30 @@ async def _hash_when_started(data_dir: Path, revision: int) -> int:
         code = await process.wait()
     last = output.decode(errors="replace").strip().rpartition("\n")[2]
     if code != 0:
-        raise UnprovedError(f"no member starts on the restored copy (exit code {code}): {last}")
+        raise VerificationError(f"no member starts on the restored copy (exit code {code}): {last}")
     return int(last)
 
 
 def _pack(packer: Packer, snapshot: Path, packed: Path) -> None:
-    """Pack the snapshot, and replace it by what that unpacks to."""
+    """Pack the snapshot, then replace it with the unpacked result to verify the round trip."""
     expected = sha256_of(snapshot)
     with snapshot.open("rb") as source, packed.open("xb") as target:
         packer.pack(source, target)
     with packed.open("rb") as source, snapshot.open("wb") as target:
         packer.unpacker().unpack(packed.name, source, target)
     if sha256_of(snapshot) != expected:
-        raise UnprovedError("the packed backup does not unpack to the snapshot")
+        raise VerificationError("the packed backup does not unpack to the snapshot")
 
 
 def _store(
-    backup: Backup, packed: Path, stores: Sequence[Store], say: Say
+    backup: Backup, packed: Path, stores: Sequence[Store], report_progress: ProgressCallback
 ) -> tuple[Backup, set[Store]]:
     backup = replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
     manifest = packed.with_name(MANIFEST)
     manifest.write_bytes(backup.manifest())
 
     def put(store: Store) -> None:
-        put_proved(store, f"{backup.folder}/{backup.file}", packed)
-        put_proved(store, f"{backup.folder}/{MANIFEST}", manifest)
+        put_verified(store, f"{backup.folder}/{backup.file}", packed, backup.sha256)
+        put_verified(store, f"{backup.folder}/{MANIFEST}", manifest)
 
-    return backup, in_any(stores, put, say)
+    return backup, run_on_stores(stores, put, report_progress)

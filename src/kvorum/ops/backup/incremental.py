@@ -1,6 +1,7 @@
-"""Cuts captured revisions into segments, and keeps these on disk until a store has them.
+"""Incremental backups: batches captured revisions into segments and spools them on disk.
 
-The spool is bounded. When it is full the watch is not read, and the member keeps the history.
+A segment stays in the spool until a store has it. The spool is bounded: when it is full the watch
+is not read, and the member retains the history.
 """
 
 from __future__ import annotations
@@ -22,30 +23,30 @@ from kvorum.ops.backup.catalog import SHA_DIGITS, Segment
 from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.lease_ttls import LeaseTtls
 from kvorum.ops.backup.lineage import witness_of
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.proto.kv_pb2 import Event
 from kvorum.storage.buckets import encode_u64
 
 MEMORY_BYTES_MAX: Final = 32 << 20
-"""Of segments that wait to be packed."""
+"""The limit for segments that wait to be packed."""
 DISK_BYTES_MAX: Final = 1 << 30
 SEGMENTS_MAX: Final = 20_000
 LATE_MS: Final = 15_000
-"""A revision that may be older than this when it arrives has no usable time. Three polls."""
+"""A revision that may be older than this on arrival has no usable timestamp. Three polls."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
-    """How changes are cut into segments, and how often the stored chain is verified."""
+class IncrementalOptions:
+    """When a segment is closed, and how often the stored chain is verified."""
 
-    period_s: float
+    interval_s: float
     size_bytes_max: int
-    prove_s: float
+    verify_interval_s: float
 
 
 @dataclass(frozen=True, slots=True)
-class Spooled:
+class SpooledSegment:
     """A packed segment. It gets its name and predecessor when it joins a chain."""
 
     segment: Segment
@@ -55,7 +56,7 @@ class Spooled:
 
 
 @dataclass(slots=True)
-class _Unpacked:
+class _OpenSegment:
     first: int
     begin_ms: int
     last: int = 0
@@ -66,26 +67,31 @@ class _Unpacked:
 
 
 class Spool:
-    """Takes revisions in order, and has them as `segments` a period later.
+    """A queue that takes revisions in order and yields packed `segments` one interval later.
 
-    It is also where the tasks of one recording wait for each other: see `wait_for`.
+    It is also the condition variable of one recording's tasks: see `wait_for`.
     """
 
     def __init__(
-        self, folder: Path, packer: Packer, leases: LeaseTtls, pace: Pace, figures: Figures
+        self,
+        folder: Path,
+        packer: Packer,
+        leases: LeaseTtls,
+        incremental: IncrementalOptions,
+        metrics: ServiceMetrics,
     ) -> None:
         self._folder, self._packer, self._leases = folder, packer, leases
-        self._pace, self._figures = pace, figures
-        self.segments: deque[Spooled] = deque()
+        self._incremental, self._metrics = incremental, metrics
+        self.segments: deque[SpooledSegment] = deque()
         self.released = 0
         """The last revision that has left the spool."""
-        self._open: _Unpacked | None = None
-        self._closed: deque[_Unpacked] = deque()
+        self._open: _OpenSegment | None = None
+        self._closed: deque[_OpenSegment] = deque()
         self._memory_bytes = self._disk_bytes = self._newest_ms = 0
         self._changed = asyncio.Event()
 
     def notify(self) -> None:
-        """Make those who wait test their conditions again."""
+        """Wake all waiters so that they re-evaluate their conditions."""
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -102,11 +108,11 @@ class Spool:
         )
 
     def add(self, revision: int, events: Sequence[Event], since_ms: int) -> None:
-        """Append the events of a revision that was made after `since_ms`, as database rows."""
+        """Append, as backend rows, the events of a revision committed after `since_ms`."""
         now_ms = self._newest_ms = max(self._newest_ms, unix_ms())  # a clock may be set back
         is_late = now_ms - since_ms > LATE_MS
         begin_ms = since_ms if is_late else now_ms
-        unpacked = self._open = self._open or _Unpacked(revision, begin_ms)
+        unpacked = self._open = self._open or _OpenSegment(revision, begin_ms)
         if is_late:
             unpacked.content += encode(LATE_KIND, encode_u64(since_ms))
         if now_ms != unpacked.end_ms:
@@ -125,11 +131,11 @@ class Spool:
             unpacked.content += encode(KEY_KIND, row, stored)
             if not sub:
                 unpacked.witness_row = stored
-        if len(unpacked.content) >= self._pace.size_bytes_max:
+        if len(unpacked.content) >= self._incremental.size_bytes_max:
             self.close_segment()
 
     def close_segment(self) -> None:
-        """End the segment that is being filled."""
+        """Close the open segment."""
         if self._open is not None:
             self._closed.append(self._open)
             self._memory_bytes += len(self._open.content)
@@ -141,7 +147,9 @@ class Spool:
         backoff = Backoff()
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self.wait_for(lambda: self._closed), self._pace.period_s)
+                await asyncio.wait_for(
+                    self.wait_for(lambda: self._closed), self._incremental.interval_s
+                )
             if not self._closed:
                 self.close_segment()
                 continue
@@ -150,16 +158,16 @@ class Spool:
             try:
                 spooled = await asyncio.to_thread(self._pack, unpacked, content)
             except OSError as error:
-                self._figures.failed("spool", f"--work-dir: {error.strerror}; trying again")
+                self._metrics.failed("spool", f"--work-dir: {error.strerror}; retrying")
                 await backoff.wait()
                 continue
-            self._figures.succeeded("spool")
+            self._metrics.succeeded("spool")
             self._memory_bytes -= len(self._closed.popleft().content)
             self._disk_bytes += spooled.size_bytes
             self.segments.append(spooled)
             self.notify()
 
-    def _pack(self, unpacked: _Unpacked, content: bytes) -> Spooled:
+    def _pack(self, unpacked: _OpenSegment, content: bytes) -> SpooledSegment:
         packed, path = self._packer.pack_bytes(content), self._folder / f"{unpacked.first}.segment"
         path.write_bytes(packed)
         segment = Segment(
@@ -171,11 +179,11 @@ class Spool:
             sha256=sha256(packed).hexdigest()[:SHA_DIGITS],
             witness=witness_of(unpacked.witness_row, self._packer.suffix),
         )
-        return Spooled(segment, path, len(packed), len(content))
+        return SpooledSegment(segment, path, len(packed), len(content))
 
-    def after(self, revision: int) -> Spooled | None:
+    def after(self, revision: int) -> SpooledSegment | None:
         """Return the first segment that goes beyond a revision."""
-        return next((one for one in self.segments if one.segment.last > revision), None)
+        return next((segment for segment in self.segments if segment.segment.last > revision), None)
 
     def release(self, revision: int) -> None:
         """Remove the segments that end at or before a revision."""

@@ -1,4 +1,4 @@
-"""Fetches the TTL of each lease that a captured put names: a watch does not report leases."""
+"""Fetches the TTL of each lease attached to a captured put: a watch does not report leases."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from kvorum.client import Client
 from kvorum.datadir.incremental import GRANT_KIND, encode
 from kvorum.errors import WireError
 from kvorum.lease.lease import Lease
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.tasks import Backoff
 from kvorum.storage.buckets import lease_key
 
 CONCURRENT_MAX: Final = 64
 CACHED_MAX: Final = 200_000
-PATIENCE_S: Final = 5.0
-"""A segment waits so long for the next TTL. If the cluster is lost, its keys matter more."""
+TTL_TIMEOUT_S: Final = 5.0
+"""How long a segment waits for the next TTL. If the cluster is lost, its keys matter more."""
 
 
 class LeaseTtls:
-    """Asks for a TTL as soon as a lease is seen, because it may be revoked soon."""
+    """Fetches a TTL as soon as a lease is seen, because the lease may be revoked soon."""
 
-    def __init__(self, client: Client, figures: Figures) -> None:
-        self._client, self._figures = client, figures
+    def __init__(self, client: Client, metrics: ServiceMetrics) -> None:
+        self._client, self._metrics = client, metrics
         self._ttls: dict[int, int] = {}
         self._current: set[int] = set()
-        """Leases that were asked for since the last delete."""
+        """Leases requested since the last delete."""
         self._wanted: dict[int, None] = {}
         self._late: set[int] = set()
-        """Leases that a segment had to do without; a later one records them."""
+        """Leases that a segment was stored without; a later segment records them."""
         self._has_work = asyncio.Event()
         self._progress = asyncio.Event()
 
@@ -43,45 +43,45 @@ class LeaseTtls:
             self._has_work.set()
 
     def note_delete(self) -> None:
-        """A delete may be a revoke, after which the id can be granted again with another TTL."""
+        """Invalidate the cache: after a revoke, the ID can be granted again with another TTL."""
         self._current.clear()
 
     async def run(self) -> None:
         """Fetch until cancelled."""
-        backoff = Backoff(PATIENCE_S / 4)
+        backoff = Backoff(TTL_TIMEOUT_S / 4)
         while True:
             await self._has_work.wait()
             batch = list(islice(self._wanted, CONCURRENT_MAX))
             results = await asyncio.gather(*map(self._fetch, batch), return_exceptions=True)
             error = next((one for one in results if one is not None), None)
             if isinstance(error, WireError):
-                self._figures.failed("leases", f"no TTL of a lease: {error}; trying again")
+                self._metrics.failed("leases", f"cannot fetch a lease TTL: {error}; retrying")
                 await backoff.wait()
             elif error is not None:
                 raise error
             else:
-                self._figures.succeeded("leases")
+                self._metrics.succeeded("leases")
                 backoff.reset()
             if not self._wanted:
                 self._has_work.clear()
 
     async def _fetch(self, lease_id: int) -> None:
         granted_s = (await self._client.leases.time_to_live(lease_id)).grantedTTL
-        if granted_s > 0:  # else it is gone already
+        if granted_s > 0:  # otherwise it has already expired
             self._ttls[lease_id] = granted_s
         del self._wanted[lease_id]
         self._progress.set()
 
     async def records(self, lease_ids: Collection[int]) -> bytes:
-        """Return the records of the leases that a segment names."""
+        """Return the grant records of the leases that a segment refers to."""
         missing = list(lease_ids)
         with suppress(TimeoutError):
-            while missing := [one for one in missing if one in self._wanted]:
+            while missing := [lease_id for lease_id in missing if lease_id in self._wanted]:
                 self._progress.clear()
-                await asyncio.wait_for(self._progress.wait(), PATIENCE_S)
+                await asyncio.wait_for(self._progress.wait(), TTL_TIMEOUT_S)
         named = self._late.union(lease_ids)
-        self._late = {one for one in named if one in self._wanted}
-        known = [Lease(one, self._ttls[one]) for one in named if one in self._ttls]
+        self._late = {member for member in named if member in self._wanted}
+        known = [Lease(member, self._ttls[member]) for member in named if member in self._ttls]
         if len(self._ttls) > CACHED_MAX:
             self._ttls = dict(islice(self._ttls.items(), len(self._ttls) - CACHED_MAX // 2, None))
         if len(self._current) > CACHED_MAX // 4:

@@ -1,7 +1,7 @@
-"""Lineages: the backups of one history of one cluster.
+"""Lineages: the backups of one history of one cluster, like a PostgreSQL timeline.
 
-A revision number means something only within a lineage. A full backup joins one if the joint can be
-verified: the cluster id is the same, neither the revision, the Raft offset (`position`) nor the
+A revision number is meaningful only within a lineage. A full backup joins one if continuity can be
+verified: the cluster ID is the same, none of the revision, the Raft offset (`position`) and the
 compaction revision went back, no witness differs, and at least one is still there. Witnesses are
 checksums of a snapshot's newest rows, which a restore undoes, and of its oldest live rows, which
 tend to survive compactions. If segments go beyond the last snapshot, the witness of their last
@@ -26,7 +26,7 @@ from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile
 
 WITNESSES_MAX: Final = 32
-"""Of each kind."""
+"""The limit for each of the two kinds of witness."""
 
 Span = tuple[int, int]
 """First and last revision."""
@@ -34,7 +34,7 @@ Span = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Lineage:
-    """One or more backups, oldest first."""
+    """The backups of one history, oldest first; never empty."""
 
     backups: Sequence[Backup]
 
@@ -48,24 +48,24 @@ class Lineage:
 
     @property
     def newest(self) -> int:
-        """The last revision that can be restored."""
-        return max(one.newest for one in self.backups)
+        """The latest restorable revision."""
+        return max(backup.newest for backup in self.backups)
 
     @property
     def newest_ms(self) -> int:
-        return max(one.newest_ms for one in self.backups)
+        return max(backup.newest_ms for backup in self.backups)
 
     @property
     def newest_known(self) -> int:
-        """The last revision that a file has, whether it can be restored or not."""
-        stranded = (segment.last for one in self.backups for segment in one.stranded)
+        """The latest revision in any file, restorable or not."""
+        stranded = (segment.last for backup in self.backups for segment in backup.stranded)
         return max(self.newest, *stranded, 0)
 
     @property
     def ranges(self) -> list[Span]:
         """The revisions that can be restored."""
         merged: list[Span] = []
-        for first, last in sorted((one.oldest, one.newest) for one in self.backups):
+        for first, last in sorted((backup.oldest, backup.newest) for backup in self.backups):
             if merged and first <= merged[-1][1] + 1:
                 merged[-1] = (merged[-1][0], max(last, merged[-1][1]))
             else:
@@ -81,13 +81,13 @@ class Lineage:
         return [(first, last) for first, last in between if first <= last]
 
 
-def lineages_of(backups: Iterable[Backup]) -> list[Lineage]:
+def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
     """Group backups, given oldest first. The lineage that was recorded last comes last."""
     grouped: dict[str, list[Backup]] = {}
     for backup in backups:
         grouped[backup.lineage] = [*grouped.pop(backup.lineage, ()), backup]
     lineages = [Lineage(found) for found in grouped.values()]
-    # A single backup that could not verify its joint must not hide the service that goes on.
+    # A single backup that could not verify continuity must not hide a service's ongoing lineage.
     for lineage in lineages[:-1]:
         last = lineages[-1]
         is_ahead = lineage.newest > last.newest and lineage.newest_ms > last.newest_ms
@@ -97,7 +97,7 @@ def lineages_of(backups: Iterable[Backup]) -> list[Lineage]:
     return lineages
 
 
-def spans_text(spans: Iterable[Span]) -> str:
+def format_ranges(spans: Iterable[Span]) -> str:
     return ", ".join(f"{first}-{last}" if first < last else str(first) for first, last in spans)
 
 
@@ -117,20 +117,20 @@ def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
 
 
 def witness_of(stored: bytes, file: str) -> int:
-    """Return a short checksum of a row. That of an encrypted file must not reveal the value."""
+    """Return a short checksum of a row. For an encrypted file it must not reveal the value."""
     return zlib.crc32(without_value(stored) if file.endswith(ENCRYPTED) else stored) & 0xFFFF
 
 
 def divergence(
     lineage: Lineage, position: Position, new: Backup, snapshot: DatabaseFile, is_watched: bool
 ) -> str:
-    """Say why a new full backup does not continue a lineage; empty if it does.
+    """Return why a new full backup does not continue a lineage; empty if it does.
 
-    `is_watched`: a watch has seen every revision since, so no witness has to survive.
+    With `is_watched`, a watch has seen every revision since, so no witness has to survive.
     """
     last = lineage.last
     if last.format < FORMAT:
-        return "its backups have format 1, which records too little to verify the joint"
+        return "its backups have format 1, which records too little to verify continuity"
     if reason := position.divergence(last.cluster_id, lineage.newest_known, last.raft_offset):
         return reason
     if new.compact_revision < last.compact_revision:
@@ -143,11 +143,11 @@ def divergence(
             return f"revision {main_of(row)} is not the one that was backed up"
         is_confirmed |= found == expected
     segments = (one for backup in lineage.backups for one in (*backup.segments, *backup.stranded))
-    tail = max(segments, key=lambda one: one.last, default=None)
+    tail = max(segments, key=lambda segment: segment.last, default=None)
     if tail is not None and tail.last > last.revision and not is_watched:
         row = row_key(tail.last)
         stored = snapshot.get(KEY.name, row) or snapshot.get(KEY.name, row + TOMBSTONE_MARK)
         is_confirmed = stored is not None and witness_of(stored, tail.name) == tail.witness
         if not is_confirmed and (stored is not None or tail.last > new.compact_revision):
             return f"revision {tail.last} is not the one that was backed up"
-    return "" if is_confirmed else "the keys that could verify the joint were all compacted away"
+    return "" if is_confirmed else "the keys that could verify continuity have all been compacted"

@@ -1,8 +1,8 @@
-"""A store's lock: one service at a time uses it, and only the holder applies retention.
+"""The store lock: only one service uses a store, and only the holder applies retention.
 
-In a folder this is a file lock, which ends with the process. Elsewhere it is an object that its
-owner writes anew every `BEAT_S`; who finds one watches whether it changes. So no clocks are
-compared, and what a killed service left is taken over after `DEAD_S`.
+For a directory it is a file lock, released when the process exits. For a remote store it is an
+object that the holder rewrites every `HEARTBEAT_S`; a contender watches whether it changes. No
+clocks are compared, and the lock of a killed service is taken over after `EXPIRY_S`.
 """
 
 from __future__ import annotations
@@ -16,41 +16,41 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.errors import StoreError, failures_told
+from kvorum.ops.backup.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.sftp import SftpStore
-from kvorum.ops.backup.store import FolderStore, RemoteStore, Store
-from kvorum.ops.backup.threads import apart
-from kvorum.ops.errors import RefusedError, Say
+from kvorum.ops.backup.store import DirectoryStore, RemoteStore, Store
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.errors import ProgressCallback, RefusedError
 from kvorum.storage.dirlock import FileLock
 
 NAME: Final = "owner"
 LOCK: Final = ".lock"
-BEAT_S: Final = 5.0
-DEAD_S: Final = 20.0
-"""An owner who has not written for so long is gone."""
+HEARTBEAT_S: Final = 5.0
+EXPIRY_S: Final = 20.0
+"""A holder that has not written for this long is considered dead."""
 OWNER_BYTES_MAX: Final = 1024
 LOCK_WAIT_S: Final = 2.0
-"""For the lock of a folder, which `--once` holds while it applies retention."""
+"""How long to wait for a directory's lock, which `--once` holds while it applies retention."""
 
 
-class Claim:
-    """The lock of one store, as one process sees it."""
+class StoreLock:
+    """One process's handle on the lock of one store."""
 
-    def __init__(self, store: Store, workplace: Path, say: Say) -> None:
-        self.store, self._say = store, say
+    def __init__(self, store: Store, work_dir: Path, report_progress: ProgressCallback) -> None:
+        self.store, self._report_progress = store, report_progress
         self.is_held = False
-        self.interval_s = 1.0 if isinstance(store, FolderStore) else BEAT_S
-        """How often `renew` is to be called."""
+        self.interval_s = 1.0 if isinstance(store, DirectoryStore) else HEARTBEAT_S
+        """How often `renew` must be called."""
         self._me = f"{socket.gethostname()} {secrets.token_hex(8)}"
-        self._file = workplace / f"{NAME}-{secrets.token_hex(4)}"
+        self._file = work_dir / f"{NAME}-{secrets.token_hex(4)}"
         self._beats = 0
         self._lock: FileLock | None = None
 
     async def renew(self) -> None:
-        """Become the owner, or stay it.
+        """Acquire or renew the lock.
 
         Raises:
-            RefusedError: another process is.
+            RefusedError: another process holds it.
             StoreError
         """
         try:
@@ -61,16 +61,16 @@ class Claim:
         self.is_held = True
 
     async def _renew(self) -> None:
-        if isinstance(self.store, FolderStore):
-            await apart(self._lock_folder, self.store)
+        if isinstance(self.store, DirectoryStore):
+            await to_daemon_thread(self._lock_folder, self.store)
         elif self._beats:
             await self._check()
-            await apart(self._write)
+            await to_daemon_thread(self._write)
         else:
             await self._take_over()
 
-    def _lock_folder(self, store: FolderStore) -> None:
-        with failures_told(store.url):
+    def _lock_folder(self, store: DirectoryStore) -> None:
+        with translate_store_errors(store.url):
             store.check_present()
             if self._lock is not None and not self._lock.has_name():  # another disk was mounted
                 self._unlock()
@@ -85,16 +85,18 @@ class Claim:
             lock.release()
 
     async def _take_over(self) -> None:
-        before = await apart(self._read)
+        before = await to_daemon_thread(self._read)
         if before and not before.startswith(self._me):
-            self._say(f"looking for {DEAD_S:g} s whether another service uses {self.store.url}")
-            give_up_s = monotonic_s() + DEAD_S
-            while monotonic_s() < give_up_s and (found := await apart(self._read)):
-                if found != before:
+            self._report_progress(
+                f"checking for {EXPIRY_S:g} s whether another service uses {self.store.url}"
+            )
+            deadline_s = monotonic_s() + EXPIRY_S
+            while monotonic_s() < deadline_s and (holder := await to_daemon_thread(self._read)):
+                if holder != before:
                     raise self._refusal(before)
-                await asyncio.sleep(BEAT_S / 5)
-        await apart(self._write)
-        await asyncio.sleep(BEAT_S / 5)  # of two who began together, the later writer stays
+                await asyncio.sleep(HEARTBEAT_S / 5)
+        await to_daemon_thread(self._write)
+        await asyncio.sleep(HEARTBEAT_S / 5)  # if two start together, the later writer wins
         await self._check()
 
     async def release(self) -> None:
@@ -104,12 +106,12 @@ class Claim:
         elif self._beats:
             with suppress(StoreError, RefusedError):
                 await self._check()
-                await apart(self.store.remove, NAME)
+                await to_daemon_thread(self.store.remove, NAME)
 
     async def _check(self) -> None:
-        found = await apart(self._read)
-        if found and not found.startswith(self._me):
-            raise self._refusal(found)
+        holder = await to_daemon_thread(self._read)
+        if holder and not holder.startswith(self._me):
+            raise self._refusal(holder)
 
     def _refusal(self, other: str) -> RefusedError:
         return RefusedError(
@@ -120,7 +122,7 @@ class Claim:
     def _read(self) -> str:
         assert isinstance(self.store, RemoteStore | SftpStore)
         try:
-            return self.store.beginning(NAME, OWNER_BYTES_MAX).decode(errors="replace")
+            return self.store.read_head(NAME, OWNER_BYTES_MAX).decode(errors="replace")
         except StoreError as error:
             if isinstance(error.__cause__, FileNotFoundError):
                 return ""

@@ -1,4 +1,4 @@
-"""What the backup service reports of itself: its status page, /metrics and its log."""
+"""The backup service's state, as shown on its status page, in /metrics and in its log."""
 
 from __future__ import annotations
 
@@ -6,24 +6,37 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.ops.errors import Say
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.legacy import with_legacy_fields
 
 _TEXTS: Final = {
-    "covered_revision": "Newest revision of the cluster that can be restored.",
-    "seconds_behind": "Age of the newest state of the cluster that is known to be stored whole.",
-    "full_revision": "Revision of the newest full backup.",
-    "full_time_seconds": "When the newest full backup was taken, since 1970.",
-    "full_due_time_seconds": "When the next full backup is or was due, since 1970.",
-    "full_size_bytes": "Size of the newest full backup in the store.",
+    "covered_revision": "Latest revision of the cluster that can be restored.",
+    "lag_seconds": "Age of the latest cluster state that is known to be completely stored.",
+    "full_revision": "Revision of the latest full backup.",
+    "full_time_seconds": "Unix time of the latest full backup.",
+    "full_due_time_seconds": "Unix time at which the next full backup is or was due.",
+    "full_size_bytes": "Stored size of the latest full backup.",
     "full_backups_total": "Full backups taken.",
-    "pieces_total": "Incremental segments stored.",
-    "pieces_size_bytes_total": "Bytes of the stored segments.",
-    "proved_revision": "Revision up to which the stored backup had the hash of a member.",
-    "failures_total": "Attempts that failed.",
-    "gaps_total": "Times that the chain of revisions broke, and a new full backup was needed.",
-    "stores_differ": "1 while a store lacks what the other one has.",
+    "segments_total": "Incremental segments stored.",
+    "segments_size_bytes_total": "Bytes of the stored segments.",
+    "verified_revision": "Revision up to which the stored backup matched a member's hash.",
+    "failures_total": "Failed attempts.",
+    "gaps_total": "Breaks in the incremental chain that required a new full backup.",
+    "stores_differ": "1 while the primary and secondary stores are out of sync.",
     "healthy": "1 while a store can restore a recent revision of the cluster.",
 }
+
+
+_LEGACY_NAMES: Final = {
+    "lag_seconds": "seconds_behind",
+    "segments_total": "pieces_total",
+    "segments_size_bytes_total": "pieces_size_bytes_total",
+    "verified_revision": "proved_revision",
+}
+"""The names of release 0.1.0, which are still exported."""
+_TEXTS.update(
+    {old: f"Deprecated alias of kvorum_backup_{new}." for new, old in _LEGACY_NAMES.items()}
+)
 
 
 def _silence(_: str) -> None:
@@ -31,21 +44,21 @@ def _silence(_: str) -> None:
 
 
 @dataclass(slots=True)
-class Figures:
-    """Figures of one run of the service."""
+class ServiceMetrics:
+    """The metrics and the pending errors of one run of the service."""
 
     healthy_s_max: float
-    """Behind by more, the service is not healthy."""
-    log: Say = _silence
+    """The largest lag at which the service is still healthy."""
+    log: ProgressCallback = _silence
     covered_revision: int = 0
     full_revision: int = 0
     full_time_seconds: float = 0.0
     full_due_time_seconds: float = 0.0
     full_size_bytes: int = 0
     full_backups_total: int = 0
-    pieces_total: int = 0
-    pieces_size_bytes_total: int = 0
-    proved_revision: int = 0
+    segments_total: int = 0
+    segments_size_bytes_total: int = 0
+    verified_revision: int = 0
     failures_total: int = 0
     gaps_total: int = 0
     stores_differ: int = 0
@@ -54,14 +67,14 @@ class Figures:
     is_restorable: bool = False
     """A store has an intact chain, and the capture continues it."""
     complete_s: float = field(default_factory=monotonic_s)
-    """Every write that was acknowledged before this time is stored."""
+    """Every write acknowledged before this time is stored."""
     store_seen_s: float = field(default_factory=monotonic_s)
-    """When a store last showed the chain, or took a part of it."""
+    """When a store last listed the chain or accepted a segment."""
     errors: dict[str, str] = field(default_factory=dict)
-    """The failure of each activity that has not succeeded since, the newest last."""
+    """The last error of each activity that has not succeeded since, most recent last."""
     _logged: str = ""
 
-    def say(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Log a line, unless it repeats the previous one."""
         if text != self._logged:
             self._logged = text
@@ -70,7 +83,7 @@ class Figures:
     def failed(self, activity: str, text: str) -> None:
         self.failures_total += 1
         if self.errors.pop(activity, None) != text:
-            self.say(text)
+            self.report_progress(text)
         self.errors[activity] = text
 
     def succeeded(self, activity: str) -> None:
@@ -78,10 +91,11 @@ class Figures:
 
     @property
     def last_error(self) -> str:
-        return next(reversed([*self.errors.values()]), "")  # a copy: the page has its own thread
+        # Copied, because the status page reads it from another thread
+        return next(reversed([*self.errors.values()]), "")
 
     @property
-    def seconds_behind(self) -> float:
+    def lag_seconds(self) -> float:
         return round(monotonic_s() - self.complete_s, 3)
 
     @property
@@ -90,17 +104,34 @@ class Figures:
         return self.is_restorable and age_s <= self.healthy_s_max
 
     def document(self) -> dict[str, Any]:
-        """All of them, for programs."""
-        return {
-            name: getattr(self, name) for name in (*_TEXTS, "next_full", "lineage", "last_error")
+        """Return the status page's JSON form."""
+        document = {
+            "covered_revision": self.covered_revision,
+            "lag_seconds": self.lag_seconds,
+            "full_revision": self.full_revision,
+            "full_time_seconds": self.full_time_seconds,
+            "full_due_time_seconds": self.full_due_time_seconds,
+            "full_size_bytes": self.full_size_bytes,
+            "full_backups_total": self.full_backups_total,
+            "segments_total": self.segments_total,
+            "segments_size_bytes_total": self.segments_size_bytes_total,
+            "verified_revision": self.verified_revision,
+            "failures_total": self.failures_total,
+            "gaps_total": self.gaps_total,
+            "stores_differ": self.stores_differ,
+            "healthy": self.healthy,
+            "next_full": self.next_full,
+            "lineage": self.lineage,
+            "last_error": self.last_error,
         }
+        return with_legacy_fields(document, **_LEGACY_NAMES)
 
-    def metrics(self) -> str:
-        """In the text format of Prometheus."""
-        lines = []
+    def to_prometheus(self) -> str:
+        """Return the metrics in the Prometheus text format."""
+        lines, values = [], self.document()
         for name, text in _TEXTS.items():
             full = f"kvorum_backup_{name}"
             kind = "counter" if name.endswith("_total") else "gauge"
-            value = float(getattr(self, name))
+            value = float(values[name])
             lines += [f"# HELP {full} {text}", f"# TYPE {full} {kind}", f"{full} {value:.17g}"]
         return "\n".join(lines) + "\n"

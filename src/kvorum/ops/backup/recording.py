@@ -1,7 +1,7 @@
-"""One unbroken recording of a cluster: a capture, and the full backups whose chains it feeds.
+"""One unbroken recording: a change capture, and the backup chains that it feeds.
 
-The watch is open before a full backup begins, and the spool keeps what comes meanwhile. So each
-chain starts at its own snapshot, and the previous chain goes on until it reaches that.
+The watch is opened before a full backup begins, and the spool keeps what arrives meanwhile. Each
+chain therefore starts at its own snapshot, and the previous chain continues up to that revision.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from kvorum.errors import KvorumError
 from kvorum.ops.backup.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.chain import Chain
 from kvorum.ops.backup.codec import Packer
-from kvorum.ops.backup.full import Taken
-from kvorum.ops.backup.incremental import Pace, Spool
+from kvorum.ops.backup.full import StoredBackup
+from kvorum.ops.backup.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.lease_ttls import LeaseTtls
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.tasks import Backoff, first_of
+from kvorum.ops.backup.tasks import Backoff, race
 
 OPEN_S_MAX: Final = 10.0
-"""A full backup waits so long for the watch. Without a quorum it is taken all the same."""
+"""How long a full backup waits for the watch. Without quorum it is taken anyway."""
 CHANGES_BYTES_MAX: Final = 1 << 30
-"""With more in its chain a restore would take long, so a new full backup is due."""
+"""A larger chain would make a restore slow, so it triggers a new full backup."""
 AUDIT_S: Final = 10.0
-"""How often the newest chain is looked up in the stores."""
+"""How often the latest chain is checked against the stores' listings."""
 POLL_S: Final = 0.05
 
 
@@ -40,8 +40,8 @@ class Recording:
     """Stores every revision until the capture breaks.
 
     Attributes:
-        chains: the newest last.
-        broken: why the capture has ended; None while it runs.
+        chains: the active chains, the latest last.
+        broken: the error that ended the capture; None while it runs.
     """
 
     def __init__(
@@ -49,17 +49,17 @@ class Recording:
         client: Client,
         stores: Sequence[Store],
         packer: Packer,
-        pace: Pace,
-        workplace: Path,
-        figures: Figures,
+        incremental: IncrementalOptions,
+        work_dir: Path,
+        metrics: ServiceMetrics,
     ) -> None:
         self._client, self._stores, self._packer = client, stores, packer
-        self._pace, self._figures = pace, figures
-        self._check_s = min(AUDIT_S, max(pace.prove_s, pace.period_s))
-        self._folder = Path(mkdtemp(dir=workplace))
-        self._leases = LeaseTtls(client, figures)
-        self._spool = Spool(self._folder, packer, self._leases, pace, figures)
-        self._capture = Capture(client, self._spool, pace.period_s, figures)
+        self._incremental, self._metrics = incremental, metrics
+        self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
+        self._folder = Path(mkdtemp(dir=work_dir))
+        self._leases = LeaseTtls(client, metrics)
+        self._spool = Spool(self._folder, packer, self._leases, incremental, metrics)
+        self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
         self._pinned: int | None = None
@@ -68,20 +68,18 @@ class Recording:
         self._is_stopped = False
 
     async def run(self) -> None:
-        """Work until cancelled. A broken capture does not end it: what was read is still stored."""
+        """Run until cancelled. If the capture breaks, what was captured is still stored."""
         try:
             work = self._leases.run(), self._spool.run(), self._run_upload()
-            await first_of(
-                self._run_capture(), *work, self._run_audits(), self._run_verifications()
-            )
+            await race(self._run_capture(), *work, self._run_audits(), self._run_verifications())
         finally:
             shutil.rmtree(self._folder, ignore_errors=True)
 
-    # For the service.
+    # Called by the service.
 
     @property
     def wants_full(self) -> bool:
-        """Whether a full backup is needed before the schedule asks for one."""
+        """Whether a full backup is needed ahead of the schedule."""
         if not self.chains:
             return True
         return self.chains[-1].is_damaged or self.chains[-1].unpacked_bytes > CHANGES_BYTES_MAX
@@ -89,7 +87,7 @@ class Recording:
     @property
     def lineage(self) -> str:
         """The lineage that the watch has continued without a break; empty if there is none."""
-        confirmed = [one for one in self.chains if one.is_confirmed and self.broken is None]
+        confirmed = [chain for chain in self.chains if chain.is_confirmed and self.broken is None]
         return confirmed[-1].backup.lineage if confirmed else ""
 
     async def wait_open(self) -> None:
@@ -99,22 +97,22 @@ class Recording:
 
     @contextmanager
     def pinned(self) -> Iterator[None]:
-        """Keep what is captured from now on, for a full backup that `attach` gets in the block."""
+        """Retain new segments for a full backup that is passed to `attach` inside the block."""
         self._pinned = self._capture.revision
         try:
             yield
         finally:
             self._pinned = None
 
-    def attach(self, taken: Taken) -> None:
-        """Continue a new full backup from now on."""
-        chain = Chain(taken.backup, self._stores, taken.stores, self._figures.say)
+    def attach(self, taken: StoredBackup) -> None:
+        """Start a chain on a new full backup."""
+        chain = Chain(taken.backup, self._stores, taken.stores, self._metrics.report_progress)
         if self.chains:
             self.chains[-1].until = taken.backup.revision
         else:
-            self._figures.complete_s, self._figures.covered_revision = taken.position.asked_s, 0
+            self._metrics.complete_s, self._metrics.covered_revision = taken.position.requested_s, 0
         self.chains.append(chain)
-        self._figures.proved_revision, self._figures.store_seen_s = chain.proved, monotonic_s()
+        self._metrics.verified_revision, self._metrics.store_seen_s = chain.verified, monotonic_s()
         self._capture.poll_soon()
         self._report()
 
@@ -124,8 +122,8 @@ class Recording:
         capture.poll_soon()
         await self._spool.wait_for(lambda: self._is_polled_since(asked_s) or self.broken)
         if self.broken is None and capture.position is not None:
-            wanted = capture.position.revision
-            while capture.revision < wanted and self.broken is None:  # noqa: ASYNC110
+            target = capture.position.revision
+            while capture.revision < target and self.broken is None:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_S)  # a notification for each revision would cost more
 
     async def flush(self) -> None:
@@ -134,25 +132,25 @@ class Recording:
         await self._spool.wait_for(lambda: self._is_stopped)
         self._spool.close_segment()
         await self._spool.wait_for(
-            lambda: all(self._is_finished(one) for one in self.chains if one.is_confirmed)
+            lambda: all(self._is_finished(chain) for chain in self.chains if chain.is_confirmed)
         )
 
     async def audit(self) -> None:
-        """Give the newest chain up if no store has all of it. Raises StoreError."""
+        """Drop the latest chain if no store has all of it. Raises StoreError."""
         if self.chains and not await (chain := self.chains[-1]).audit():
             self._drop(chain, f"no store has all of {chain.backup.folder} any more")
-        self._figures.store_seen_s = monotonic_s()
+        self._metrics.store_seen_s = monotonic_s()
 
     # Capturing and storing.
 
     async def _run_capture(self) -> None:
         try:
-            await first_of(self._capture.run(), self._stopping.wait())
+            await race(self._capture.run(), self._stopping.wait())
         except BrokenChainError as error:
             self._break(error)
         self._is_stopped = True
         self._spool.notify()
-        await asyncio.Future()  # the others go on
+        await asyncio.Future()  # keep the other tasks running
 
     def _break(self, error: BrokenChainError) -> None:
         self.broken = self.broken or error
@@ -161,41 +159,43 @@ class Recording:
 
     def _is_polled_since(self, moment_s: float) -> bool:
         position = self._capture.position
-        return position is not None and position.asked_s >= moment_s
+        return position is not None and position.requested_s >= moment_s
 
     def _is_finished(self, chain: Chain) -> bool:
         return chain.reached >= min(chain.until or self._capture.revision, self._capture.revision)
 
     def _confirm(self, chain: Chain) -> None:
-        """Let a chain have segments once the capture is known to continue its snapshot."""
+        """Allow segments on a chain once the capture is known to continue its snapshot."""
         capture, backup = self._capture, chain.backup
         if self.broken or not capture.first or not self._is_polled_since(chain.taken_s):
             return
         assert capture.position is not None
-        if why := capture.position.divergence(
+        if reason := capture.position.divergence(
             backup.cluster_id, backup.revision, backup.raft_offset
         ):
-            self._break(DivergedError(why))
+            self._break(DivergedError(reason))
         elif max(self._spool.released, capture.first - 1) > backup.revision:
             self._break(BrokenChainError(f"revision {backup.revision + 1} was not captured"))
         else:
             chain.is_confirmed = True
 
     def _next(self) -> Chain | None:
-        """Bring the bookkeeping up to date, and return a chain for which a segment waits."""
+        """Update the bookkeeping, and return a chain that has a segment to upload."""
         for chain in self.chains:
             if not chain.is_confirmed:
                 self._confirm(chain)
-        self.chains = [one for one in self.chains if one.until is None or one.reached < one.until]
-        needed = [one.reached for one in self.chains]
+        self.chains = [
+            chain for chain in self.chains if chain.until is None or chain.reached < chain.until
+        ]
+        needed = [chain.reached for chain in self.chains]
         needed += [] if self._pinned is None else [self._pinned]
         self._spool.release(min(needed, default=self._capture.revision))
         self._report()
-        waiting = (one for one in self.chains if self._spool.after(one.reached))
+        waiting = (chain for chain in self.chains if self._spool.after(chain.reached))
         return next((one for one in waiting if one.is_confirmed), None)
 
     async def _run_upload(self) -> None:
-        backoff, figures = Backoff(), self._figures
+        backoff, metrics = Backoff(), self._metrics
         while True:
             await self._spool.wait_for(self._next)
             chain = self._next()
@@ -205,31 +205,33 @@ class Recording:
             try:
                 await chain.append(spooled, self._packer)
             except (KvorumError, OSError) as error:
-                figures.failed("segment", f"{error}; trying again")
+                metrics.failed("segment", f"{error}; retrying")
                 await backoff.wait()
                 continue
             backoff.reset()
-            figures.succeeded("segment")
-            figures.store_seen_s = monotonic_s()
-            figures.pieces_total += 1
-            figures.pieces_size_bytes_total += spooled.size_bytes
+            metrics.succeeded("segment")
+            metrics.store_seen_s = monotonic_s()
+            metrics.segments_total += 1
+            metrics.segments_size_bytes_total += spooled.size_bytes
             self._spool.notify()
 
     def _report(self) -> None:
         """Publish what can be restored now."""
-        figures, polls = self._figures, self._capture.polls
-        intact = [one for one in self.chains if one.complete]
-        figures.is_restorable = bool(intact) and self.broken is None
-        figures.stores_differ |= any(len(one.complete) < len(self._stores) for one in self.chains)
+        metrics, polls = self._metrics, self._capture.polls
+        intact = [chain for chain in self.chains if chain.complete]
+        metrics.is_restorable = bool(intact) and self.broken is None
+        metrics.stores_differ |= any(
+            len(chain.complete) < len(self._stores) for chain in self.chains
+        )
         if intact:
-            figures.covered_revision = max(
-                figures.covered_revision, *(one.reached for one in intact)
+            metrics.covered_revision = max(
+                metrics.covered_revision, *(chain.reached for chain in intact)
             )
-            confirmed = max((one.reached for one in intact if one.is_confirmed), default=0)
+            confirmed = max((chain.reached for chain in intact if chain.is_confirmed), default=0)
             while polls and polls[0][1] <= confirmed:
-                figures.complete_s = max(figures.complete_s, polls.popleft()[0])
+                metrics.complete_s = max(metrics.complete_s, polls.popleft()[0])
 
-    # Checking the stores.
+    # Verifying the stores.
 
     async def _run_audits(self) -> None:
         while True:
@@ -240,9 +242,12 @@ class Recording:
         verified_s, connections = monotonic_s(), 1
         while True:
             await asyncio.sleep(self._check_s)
-            # After a reconnect, a hash proves the joint.
+            # After a reconnect, a hash verifies continuity.
             opened = self._capture.connections
-            is_due = opened > connections or monotonic_s() - verified_s >= self._pace.prove_s
+            is_due = (
+                opened > connections
+                or monotonic_s() - verified_s >= self._incremental.verify_interval_s
+            )
             chain = self.chains[-1] if is_due and self.chains else None
             if chain and chain.is_confirmed and await self._checked("check", self._verify(chain)):
                 verified_s, connections = monotonic_s(), max(opened, 1)
@@ -251,31 +256,31 @@ class Recording:
         try:
             await check
         except (KvorumError, OSError) as error:
-            self._figures.failed(activity, f"the stored backup was not verified: {error}")
+            self._metrics.failed(activity, f"the stored backup was not verified: {error}")
             return False
-        self._figures.succeeded(activity)
+        self._metrics.succeeded(activity)
         self._spool.notify()
         return True
 
     async def _verify(self, chain: Chain) -> None:
         if await chain.verify(self._client, self._packer.unpacker(), self._folder):
-            self._figures.proved_revision = max(self._figures.proved_revision, chain.proved)
+            self._metrics.verified_revision = max(self._metrics.verified_revision, chain.verified)
             if chain.is_damaged and not chain.complete:
-                self._drop(chain, f"{chain.backup.folder} is damaged")
+                self._drop(chain, f"{chain.backup.folder} is corrupt")
             return
         # Hashes of another history would say nothing about these segments.
         await self.catch_up()
         if self.broken is None:
             await chain.refute(self._folder)
-            text = f"the segments after revision {chain.proved} do not have the members' hash"
+            text = f"the segments after revision {chain.verified} do not match the members' hash"
             self._drop(chain, text)
             self._break(BrokenChainError(text))
 
     def _drop(self, chain: Chain, reason: str) -> None:
         if chain in self.chains:
-            self._figures.failed("full", f"{reason}; a new full backup is needed")
+            self._metrics.failed("full", f"{reason}; a new full backup is needed")
             if chain.until is None:
-                self.chains, self._figures.covered_revision = [], 0
+                self.chains, self._metrics.covered_revision = [], 0
             else:
                 self.chains.remove(chain)
             self._report()

@@ -1,4 +1,4 @@
-"""Backup stores that fsspec reaches: S3, Google Cloud Storage, Azure and others."""
+"""Object stores through fsspec: S3, Google Cloud Storage, Azure and others."""
 
 from __future__ import annotations
 
@@ -10,13 +10,19 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.errors import PART, StoreError, failures_told, install_hint, part_of
+from kvorum.ops.backup.errors import (
+    PART,
+    StoreError,
+    install_hint,
+    temp_name,
+    translate_store_errors,
+)
 
 S3: Final = ("s3", "s3a")
 GCS: Final = ("gs", "gcs")
 AZURE: Final = ("az", "abfs", "abfss")
 OBJECT_STORES: Final = frozenset({*S3, *GCS, *AZURE, "adl", "memory"})
-"""Protocols whose objects appear in one step."""
+"""Protocols whose objects appear atomically."""
 _EXTRAS: Final = {"backup-s3": S3, "backup-gcs": GCS, "backup-azure": AZURE}
 
 S3_CONNECT_TIMEOUT_S: Final = 10.0
@@ -29,7 +35,7 @@ S3_PARTS_IN_FLIGHT: Final = 4
 S3_PARTS_MAX: Final = 10_000
 """S3's limit for one upload."""
 S3FS_ATTEMPTS: Final = 2
-"""s3fs retries a response that breaks off, which botocore cannot. Their attempts multiply."""
+"""s3fs retries a truncated response, which botocore cannot. Their attempts multiply."""
 
 
 def library_options(url: str) -> dict[str, Any]:
@@ -74,12 +80,12 @@ def _s3_http_session() -> type:
 
 
 class RemoteStore:
-    """See `Store`. Credentials and endpoints come from the environment.
+    """A `Store` on an fsspec file system. Credentials and endpoints come from the environment.
 
     Raises:
-        ConfigError: the protocol is unknown, or its package is missing; or the library rejects
-            its settings, and the store must not be down.
-        StoreError: the library fails to start, and the store must not be down.
+        ConfigError: the protocol is unknown, or its package is missing; or the library rejects its
+            settings and `may_be_down` is false.
+        StoreError: the library fails to start and `may_be_down` is false.
     """
 
     def __init__(self, url: str, *, may_be_down: bool = False) -> None:
@@ -94,12 +100,13 @@ class RemoteStore:
             raise ConfigError(f"{url}: {install_hint(extra)} ({error})") from None
         except ValueError as error:
             raise ConfigError(
-                f"{url}: {str(error).lower()}; a store is a folder, or s3://, gs://, az:// or sftp://"
+                f"{url}: {str(error).lower()}; a store is a directory, or s3://, gs://, az:// or "
+                "sftp://"
             ) from None
         self._library: Any = fsspec
         self._client: tuple[Any, str] | None = None
         if not may_be_down:
-            with failures_told(url):
+            with translate_store_errors(url):
                 try:
                     self._client = self._connect()
                 except ValueError as error:
@@ -127,7 +134,7 @@ class RemoteStore:
                 files.put_file(os.fspath(source), final)
             else:
                 files.makedirs(final.rpartition("/")[0], exist_ok=True)
-                part = part_of(final)
+                part = temp_name(final)
                 files.put_file(os.fspath(source), part)
                 files.mv(part, final)
 
@@ -135,10 +142,10 @@ class RemoteStore:
         with self._session() as (files, root):
             return cast(BinaryIO, files.open(f"{root}/{name}", "rb"))
 
-    def beginning(self, name: str, size_bytes: int) -> bytes:
-        """The first bytes of a file that may be replaced at any time: one request reads them."""
+    def read_head(self, name: str, size_bytes: int) -> bytes:
+        """Return a file's first bytes in one request, because it may be replaced at any time."""
         with self._session() as (files, root):
-            # By name: the places of these parameters differ between libraries.
+            # Keyword arguments: their positions differ between libraries.
             return cast(bytes, files.cat_file(f"{root}/{name}", start=0, end=size_bytes))
 
     def remove(self, name: str) -> None:
@@ -149,7 +156,7 @@ class RemoteStore:
     def _session(self) -> Iterator[tuple[Any, str]]:
         """Yield the file system and the store's path in it."""
         try:
-            with failures_told(self.url):
+            with translate_store_errors(self.url):
                 client = self._client = self._client or self._connect()
                 yield client
         except StoreError as error:

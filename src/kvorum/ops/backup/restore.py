@@ -1,11 +1,10 @@
-"""Point-in-time restore: a snapshot of a cluster at a revision or a time, from a backup store.
+"""Point-in-time restore: builds a snapshot at a revision or a time from a backup store.
 
-The result is exactly what was asked for, or an error that names the nearest points that exist.
+The result is exactly the requested point, or an error that names the nearest available ones.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,85 +14,90 @@ from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.incremental import LEASE_TTL_S, Continued, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.ops.backup.catalog import Backup, Catalog, Segment, iso, number_of
+from kvorum.ops.backup.catalog import Backup, Catalog, Segment, format_time, sequence_number
 from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.fetch import fetch_full, fetch_segments, revisions_of
-from kvorum.ops.backup.lineage import Lineage, lineages_of, spans_text
-from kvorum.ops.backup.store import Store
-from kvorum.ops.errors import OperationError, Say
+from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.store import Store, open_private
+from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.storage.snapshot_stream import SnapshotStream
 
-_MODE: Final = 0o600
 NAMED_MAX: Final = 5
-"""Other lineages in one error."""
+"""The most other lineages that one error lists."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Goal:
-    """What to restore. With no revision and no time: the newest state."""
+class RestoreTarget:
+    """The point to restore. With no revision and no time: the latest state."""
 
     revision: int | None = None
     time_ms: int | None = None
     backup: str = ""
     lineage: str = ""
-    """With neither name, it is the lineage that was recorded last."""
+    """If neither `backup` nor `lineage` is set, the lineage recorded last is used."""
 
 
-def choose_backups(catalog: Catalog, goal: Goal) -> list[Backup]:
-    """Return the backups that have the goal, best first.
+def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
+    """Return the backups that contain the target, best first.
 
     Raises:
-        ConfigError: none has it.
-        OperationError: the newest state was stored, and cannot be restored.
+        ConfigError: none contains it.
+        OperationError: the latest state was stored, but cannot be restored.
     """
-    lineages = lineages_of(catalog.backups)
-    lineage = _choose_lineage(catalog, lineages, goal)
-    if goal.revision is not None:
-        found = _having_revision(lineage, goal.revision)
-    elif goal.time_ms is not None:
+    lineages = group_lineages(catalog.backups)
+    lineage = _choose_lineage(catalog, lineages, target)
+    if target.revision is not None:
+        found = _covering_revision(lineage, target.revision)
+    elif target.time_ms is not None:
         # A cluster has one history at a time, so the time says which lineage is meant.
-        is_named = goal.backup or goal.lineage
+        is_named = target.backup or target.lineage
         same = [one for one in lineages if one.last.cluster_id == lineage.last.cluster_id]
-        covering = (_having_time(one, goal.time_ms) for one in reversed(same))
+        covering = (_covering_time(lineage, target.time_ms) for lineage in reversed(same))
         found = (
-            _having_time(lineage, goal.time_ms) if is_named else next(filter(None, covering), [])
+            _covering_time(lineage, target.time_ms)
+            if is_named
+            else next(filter(None, covering), [])
         )
     else:
-        _check_newest(catalog, lineage, goal)
-        found = _having_revision(lineage, lineage.newest)
+        _check_newest(catalog, lineage, target)
+        found = _covering_revision(lineage, lineage.newest)
     if not found:
-        raise ConfigError(_not_there(catalog, lineages, lineage, goal))
+        raise ConfigError(_describe_missing(catalog, lineages, lineage, target))
     return found
 
 
-def _choose_lineage(catalog: Catalog, lineages: Sequence[Lineage], goal: Goal) -> Lineage:
+def _choose_lineage(
+    catalog: Catalog, lineages: Sequence[Lineage], target: RestoreTarget
+) -> Lineage:
     for unusable in catalog.unusable:
-        if goal.backup == unusable.folder or not lineages:
+        if target.backup == unusable.folder or not lineages:
             raise OperationError(f"{unusable.folder} cannot be restored: {unusable.reason}")
     if not lineages:
-        raise ConfigError("there is no whole backup in the store")
-    if goal.backup:
-        lineages = [Lineage([one]) for one in catalog.backups if one.folder == goal.backup]
-    named = [one for one in lineages if goal.lineage in {"", one.id}]
+        raise ConfigError("no complete backup in the store")
+    if target.backup:
+        lineages = [
+            Lineage([backup]) for backup in catalog.backups if backup.folder == target.backup
+        ]
+    named = [lineage for lineage in lineages if target.lineage in {"", lineage.id}]
     if not named:
-        what = f"backup {goal.backup}" if goal.backup else f"lineage {goal.lineage}"
+        what = f"backup {target.backup}" if target.backup else f"lineage {target.lineage}"
         advice = "`kvorum backup --list --store=STORE` shows what it has"
         raise ConfigError(f"the store has no {what}; {advice}")
     return named[-1]
 
 
-def _having_revision(lineage: Lineage, revision: int) -> list[Backup]:
-    """The newest backup before it first: a later one has later users, roles and leases."""
-    having = [one for one in lineage.backups if one.oldest <= revision <= one.newest]
-    before = [one for one in reversed(having) if one.revision <= revision]
-    return before + [one for one in having if one.revision > revision]
+def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
+    """Prefer the latest backup before it: a later one has later users, roles and leases."""
+    having = [backup for backup in lineage.backups if backup.oldest <= revision <= backup.newest]
+    before = [backup for backup in reversed(having) if backup.revision <= revision]
+    return before + [backup for backup in having if backup.revision > revision]
 
 
-def _having_time(lineage: Lineage, time_ms: int) -> list[Backup]:
+def _covering_time(lineage: Lineage, time_ms: int) -> list[Backup]:
     backups = lineage.backups
-    # While a full backup is taken, the one before it sees the changes, and dates them.
-    found = [one for one in backups if one.time_ms <= time_ms <= one.newest_ms]
+    # While a full backup is taken, the previous chain records the changes and their times.
+    found = [backup for backup in backups if backup.time_ms <= time_ms <= backup.newest_ms]
     found.sort(key=lambda one: one.time_ms != time_ms)
     for backup in reversed(backups):  # or nothing changed between its end and a later backup
         later = (one for one in backups if one.time_ms >= time_ms > backup.newest_ms)
@@ -102,107 +106,134 @@ def _having_time(lineage: Lineage, time_ms: int) -> list[Backup]:
     return found
 
 
-def _check_newest(catalog: Catalog, lineage: Lineage, goal: Goal) -> None:
-    """Refuse to pass an older state off as the newest."""
-    instead = f"To restore up to there, give --to-revision={lineage.newest}"
+def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> None:
+    """Refuse to pass off an older state as the latest."""
+    instead = f"To restore up to there, pass --to-revision={lineage.newest}"
     if lineage.newest_known > lineage.newest:
         raise OperationError(
-            f"the newest state cannot be restored: there is a gap after revision {lineage.newest},"
-            f" and segments up to revision {lineage.newest_known} lie behind it. {instead}"
+            "the latest state cannot be restored: there is a gap after revision "
+            f"{lineage.newest}, followed by segments up to revision {lineage.newest_known}. "
+            f"{instead}"
         )
     newest_ms = lineage.newest_ms
-    for one in () if goal.backup or goal.lineage else catalog.unusable:
-        if number_of(one.folder) > number_of(lineage.last.folder) or one.newest_ms > newest_ms:
+    for one in () if target.backup or target.lineage else catalog.unusable:
+        if (
+            sequence_number(one.folder) > sequence_number(lineage.last.folder)
+            or one.newest_ms > newest_ms
+        ):
             raise OperationError(
-                f"the newest backup, {one.folder}, cannot be restored: {one.reason}. The others"
-                f" end at revision {lineage.newest} of {iso(newest_ms)}. {instead}"
+                f"the latest backup, {one.folder}, cannot be restored: {one.reason}. The others "
+                f"end at revision {lineage.newest} of {format_time(newest_ms)}. {instead}"
             )
 
 
-def _not_there(catalog: Catalog, lineages: Sequence[Lineage], lineage: Lineage, goal: Goal) -> str:
-    where = f"backup {goal.backup}" if goal.backup else f"lineage {lineage.id}"
-    if goal.revision is not None:
-        wanted, points = goal.revision, [end for span in lineage.ranges for end in span]
-        text = f"{where} does not have revision {wanted}, but {spans_text(lineage.ranges)}"
+def _describe_missing(
+    catalog: Catalog, lineages: Sequence[Lineage], lineage: Lineage, target: RestoreTarget
+) -> str:
+    where = f"backup {target.backup}" if target.backup else f"lineage {lineage.id}"
+    if target.revision is not None:
+        wanted, points = target.revision, [end for span in lineage.ranges for end in span]
+        text = f"{where} does not have revision {wanted}, only {format_ranges(lineage.ranges)}"
     else:
-        assert goal.time_ms is not None
-        wanted = goal.time_ms
-        points = [end for one in lineage.backups for end in (one.time_ms, one.newest_ms)]
-        text = f"{where} does not record the state at {iso(wanted)}"
+        assert target.time_ms is not None
+        wanted = target.time_ms
+        points = [end for backup in lineage.backups for end in (backup.time_ms, backup.newest_ms)]
+        text = f"{where} does not record the state at {format_time(wanted)}"
     nearest = sorted(one for one in points if one < wanted)[-1:]
     nearest += sorted(one for one in points if one > wanted)[:1]
     flags = [
-        f"--to-revision={one}" if goal.revision else f"--to-time={iso(one)}" for one in nearest
+        f"--to-revision={one}" if target.revision else f"--to-time={format_time(one)}"
+        for one in nearest
     ]
     lines = [f"{text}. Nearest: {' or '.join(flags)}"]
-    others = [one for one in lineages if goal.backup or one.id != lineage.id]
+    others = [one for one in lineages if target.backup or one.id != lineage.id]
     lines += [
-        f"--lineage={one.id} (cluster {one.last.cluster_id}) has revisions"
-        f" {spans_text(one.ranges)}, from {iso(one.backups[0].time_ms)} to"
-        f" {iso(one.newest_ms)}"
-        for one in others[-NAMED_MAX:]
+        f"--lineage={lineage.id} (cluster {lineage.last.cluster_id}) has revisions"
+        f" {format_ranges(lineage.ranges)}, from {format_time(lineage.backups[0].time_ms)} to"
+        f" {format_time(lineage.newest_ms)}"
+        for lineage in others[-NAMED_MAX:]
     ]
-    lines += [f"{one.folder} cannot be used: {one.reason}" for one in catalog.unusable[-NAMED_MAX:]]
+    lines += [
+        f"{entry.folder} cannot be used: {entry.reason}" for entry in catalog.unusable[-NAMED_MAX:]
+    ]
     return "\n".join(lines)
 
 
-def assemble(
-    store: Store, backups: Sequence[Backup], goal: Goal, unpacker: Unpacker, folder: Path, say: Say
+def build_snapshot(
+    store: Store,
+    backups: Sequence[Backup],
+    target: RestoreTarget,
+    unpacker: Unpacker,
+    folder: Path,
+    report_progress: ProgressCallback,
 ) -> tuple[Path, int, Backup]:
-    """Make a snapshot file of the goal in `folder`, from the first of `backups` that is intact.
+    """Build a snapshot file of the target in `folder`, from the first intact one of `backups`.
 
     Returns:
-        The file, its revision, and the backup that it is from.
+        The file, its revision, and the backup that it came from.
 
     Raises:
-        StoreError: the store does not give a file.
-        CorruptionError: a file is not what was stored.
-        ConfigError: it is encrypted for another key.
+        StoreError: a file cannot be read.
+        CorruptionError: a file's checksum or content is wrong.
+        ConfigError: the backup is encrypted to another key.
     """
     for backup in backups[:-1]:
         try:
-            return *_assemble(store, backup, goal, unpacker, folder, say), backup
+            return *_build_from(store, backup, target, unpacker, folder, report_progress), backup
         except (StoreError, CorruptionError) as error:
-            say(f"{error}\ntrying another backup that has the same state")
-    return *_assemble(store, backups[-1], goal, unpacker, folder, say), backups[-1]
+            report_progress(f"{error}\ntrying another backup that has the same state")
+    return *_build_from(store, backups[-1], target, unpacker, folder, report_progress), backups[-1]
 
 
-def _assemble(
-    store: Store, backup: Backup, goal: Goal, unpacker: Unpacker, folder: Path, say: Say
+def _build_from(
+    store: Store,
+    backup: Backup,
+    target: RestoreTarget,
+    unpacker: Unpacker,
+    folder: Path,
+    report_progress: ProgressCallback,
 ) -> tuple[Path, int]:
-    segments = [one for one in backup.segments if _is_needed(backup, one, goal)]
-    say(f"fetching {backup.folder} of {iso(backup.time_ms)}, and {len(segments)} segments")
+    segments = [segment for segment in backup.segments if _is_needed(backup, segment, target)]
+    report_progress(
+        f"fetching {backup.folder} of {format_time(backup.time_ms)}, and {len(segments)} segments"
+    )
     full, changes = folder / "full.db", folder / "changes"
     fetch_full(store, backup, unpacker, full)
-    fetch_segments(store, backup, segments, unpacker, changes, until=goal.revision)
-    revision = goal.revision or backup.newest
-    if goal.time_ms is not None:
-        revision = max(revision_at(changes, goal.time_ms), backup.revision)
-        known_ms = unobserved_since(changes, revision, goal.time_ms)
+    fetch_segments(store, backup, segments, unpacker, changes, until=target.revision)
+    revision = target.revision or backup.newest
+    if target.time_ms is not None:
+        revision = max(revision_at(changes, target.time_ms), backup.revision)
+        known_ms = unobserved_since(changes, revision, target.time_ms)
         if known_ms is not None:
             raise ConfigError(
-                f"the service was cut off from the cluster at {iso(goal.time_ms)}, so the times of"
-                f" the revisions after {revision} are unknown. Nearest: --to-revision={revision},"
-                f" the state at {iso(known_ms)}, or a later revision"
+                f"the service was disconnected from the cluster at {format_time(target.time_ms)}, "
+                "so the "
+                f"times of the revisions after {revision} are unknown. Nearest: "
+                f"--to-revision={revision}, the state at {format_time(known_ms)}, or a later "
+                "revision"
             )
     if revision == backup.revision:
         return full, revision
     if revision < backup.revision:
-        say(f"users, roles and alarms are those of the later revision {backup.revision}")
-    return cut(full, changes, revision, say), revision
+        report_progress(
+            f"users, roles and alarms are those of the later revision {backup.revision}"
+        )
+    return snapshot_at_revision(full, changes, revision, report_progress), revision
 
 
-def _is_needed(backup: Backup, segment: Segment, goal: Goal) -> bool:
-    if goal.revision is not None:
-        return max(segment.first, backup.revision + 1) <= goal.revision
-    return goal.time_ms is None or segment.begin_ms <= goal.time_ms
+def _is_needed(backup: Backup, segment: Segment, target: RestoreTarget) -> bool:
+    if target.revision is not None:
+        return max(segment.first, backup.revision + 1) <= target.revision
+    return target.time_ms is None or segment.begin_ms <= target.time_ms
 
 
-def cut(full: Path, changes: Path | None, revision: int, say: Say) -> Path:
-    """Replace `full` by a snapshot file at an earlier revision, or a later one in `changes`.
+def snapshot_at_revision(
+    full: Path, changes: Path | None, revision: int, report_progress: ProgressCallback
+) -> Path:
+    """Replace `full` with a snapshot file at an earlier revision, or a later one in `changes`.
 
     Raises:
-        ConfigError: the revision is not there.
+        ConfigError: the revision has been compacted.
     """
     snapshot = full.with_name("snapshot.db")
     snapshot.unlink(missing_ok=True)
@@ -212,16 +243,13 @@ def cut(full: Path, changes: Path | None, revision: int, say: Say) -> Path:
             raise ConfigError(f"revision {revision} was compacted; the oldest is {compacted}")
         continued = Continued(source, changes, revision)
         if unknown := continued.add_missing_leases():
-            say(f"{unknown} leases ended before their TTL was recorded; they get {LEASE_TTL_S} s")
-        with open(snapshot, "xb", opener=private) as file:
+            report_progress(
+                f"{unknown} leases expired before their TTL was recorded; they get {LEASE_TTL_S} s"
+            )
+        with open(snapshot, "xb", opener=open_private) as file:
             file.writelines(SnapshotStream(continued).pieces())
     if (reached := revisions_of(snapshot)[1]) != revision:
         advice = "choose another revision, or another backup with --backup"
         raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)
     full.unlink()
     return snapshot
-
-
-def private(path: str, flags: int) -> int:
-    """An `opener` for files with a cluster's data."""
-    return os.open(path, flags | os.O_CLOEXEC, _MODE)

@@ -1,4 +1,4 @@
-"""The backup service: scheduled full backups, every revision in between, and retention."""
+"""The continuous backup service: scheduled full backups, incremental segments and retention."""
 
 from __future__ import annotations
 
@@ -16,55 +16,55 @@ from kvorum.errors import KvorumError
 from kvorum.ops.backup.capture import DivergedError
 from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.full import Taken, take_backup
-from kvorum.ops.backup.incremental import Pace
-from kvorum.ops.backup.lock import Claim
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.full import StoredBackup, take_backup
+from kvorum.ops.backup.incremental import IncrementalOptions
+from kvorum.ops.backup.lock import StoreLock
+from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.recording import Recording
-from kvorum.ops.backup.retention import Retention, prune
+from kvorum.ops.backup.retention import Retention, apply_retention
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.sync_stores import level
-from kvorum.ops.backup.tasks import Backoff, first_of
-from kvorum.ops.backup.threads import apart
+from kvorum.ops.backup.sync_stores import sync_stores
+from kvorum.ops.backup.tasks import Backoff, race
+from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.rules.schedule import Schedule
 
 POLL_S: Final = 0.1
-COPY_S: Final = 15.0
-"""How often copying between the stores and retention are tried, while there is something to do."""
+SYNC_INTERVAL_S: Final = 15.0
+"""The retry interval of store synchronization and retention."""
 FINISH_S_MAX: Final = 10.0
-"""At the end, so long to capture the last revisions."""
+"""At shutdown, the timeout for capturing the last revisions."""
 END_S_MAX: Final = 15.0
-"""At the end, so long for each step that needs a store, which may hang."""
+"""At shutdown, the timeout for each step that needs a store, which may hang."""
 STEADY_S: Final = 60.0
-"""Full backups that the schedule did not ask for slow down to one in so many seconds."""
+"""Unscheduled full backups back off to one per this many seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
-    """What the service is to do."""
+class ServiceOptions:
+    """The service's schedule, incremental options and retention."""
 
     schedule: Schedule
-    pace: Pace
+    incremental: IncrementalOptions
     retention: Retention
 
 
 class Service:
-    """Runs until it is ended. Afterwards `figures.last_error` says what is not stored."""
+    """The backup service. After it stops, `metrics.last_error` says what was not stored."""
 
     def __init__(
         self,
         client: Client,
         stores: Sequence[Store],
         packer: Packer,
-        plan: Plan,
-        workplace: Path,
-        figures: Figures,
+        plan: ServiceOptions,
+        work_dir: Path,
+        metrics: ServiceMetrics,
     ) -> None:
         self._client, self._stores, self._packer = client, stores, packer
-        self._plan, self._workplace, self._figures = plan, workplace, figures
-        self._claims = [Claim(store, workplace, figures.say) for store in stores]
+        self._plan, self._work_dir, self._metrics = plan, work_dir, metrics
+        self._locks = [StoreLock(store, work_dir, metrics.report_progress) for store in stores]
         self._recording: Recording | None = None
-        self._newest: Taken | None = None
+        self._newest: StoredBackup | None = None
         self._divergence = ""
         """Why the next full backup starts a new lineage."""
         self._unscheduled = Backoff(STEADY_S)
@@ -73,70 +73,72 @@ class Service:
         self._damaged: set[str] = set()
 
     async def run(self, ending: asyncio.Event) -> None:
-        """Take backups until `ending` is set; then store what has changed, and return.
+        """Take backups until `ending` is set, then store the remaining changes and return.
 
         Raises:
-            RefusedError: another service uses a store.
+            RefusedError: another service holds a store's lock.
         """
         try:
-            await first_of(self._work(ending), self._look_after(), *map(self._hold, self._claims))
+            await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
         finally:
-            await self._in_time(_release_all(self._claims), "")
-        for claim in self._claims:  # a store that is still down fails the copy below
-            self._figures.succeeded(f"claim {claim.store.url}")
-        if self._figures.stores_differ and self._newest is not None:
-            await self._in_time(self._level(), "a store hangs, and lacks what the other has")
+            await self._with_timeout(_release_all(self._locks), "")
+        for lock in self._locks:  # a store that is still down fails the sync below
+            self._metrics.succeeded(f"claim {lock.store.url}")
+        if self._metrics.stores_differ and self._newest is not None:
+            await self._with_timeout(
+                self._sync_stores(), "a store is not responding and is out of sync"
+            )
 
-    async def _hold(self, claim: Claim) -> None:
-        """Own a store for as long as the service runs; it may be down now, or later."""
-        activity = f"claim {claim.store.url}"
+    async def _hold(self, lock: StoreLock) -> None:
+        """Hold a store's lock while the service runs; the store may be down at any time."""
+        activity = f"claim {lock.store.url}"
         while True:
             try:
-                await claim.renew()
+                await lock.renew()
             except StoreError as error:
-                self._figures.failed(activity, str(error))
+                self._metrics.failed(activity, str(error))
             else:
-                self._figures.succeeded(activity)
+                self._metrics.succeeded(activity)
                 self._has_store.set()
-            await asyncio.sleep(claim.interval_s)
+            await asyncio.sleep(lock.interval_s)
 
     # Recording.
 
     async def _work(self, ending: asyncio.Event) -> None:
-        self._figures.errors.setdefault("full", "no full backup was stored yet")
-        await first_of(self._has_store.wait(), ending.wait())
+        self._metrics.errors.setdefault("full", "no full backup was stored yet")
+        await race(self._has_store.wait(), ending.wait())
         while not ending.is_set():
             recording = self._recording = Recording(
                 self._client,
                 self._stores,
                 self._packer,
-                self._plan.pace,
-                self._workplace,
-                self._figures,
+                self._plan.incremental,
+                self._work_dir,
+                self._metrics,
             )
-            await first_of(recording.run(), self._record(recording, ending))
+            await race(recording.run(), self._record(recording, ending))
 
     async def _record(self, recording: Recording, ending: asyncio.Event) -> None:
-        """Feed a recording with full backups until it breaks, or the service ends."""
-        await first_of(self._take_all(recording), ending.wait())
+        """Supply a recording with full backups until it breaks, or the service stops."""
+        await race(self._take_all(recording), ending.wait())
         if recording.broken is None and recording.chains:
-            text = "the cluster did not answer, so its last changes may be missing"
-            await self._in_time(recording.catch_up(), text, FINISH_S_MAX)
+            text = "the cluster did not respond, so its last changes may be missing"
+            await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX)
         if recording.broken is not None:
-            self._figures.gaps_total += self._newest is not None
-            self._figures.failed("full", f"{recording.broken}; a new full backup is needed")
+            self._metrics.gaps_total += self._newest is not None
+            self._metrics.failed("full", f"{recording.broken}; a new full backup is needed")
             if isinstance(recording.broken, DivergedError):
                 self._divergence = str(recording.broken)
-            # What was read may exist nowhere else, so a store that is down is waited for.
-            await first_of(recording.flush(), ending.wait())
+            # The captured changes may exist nowhere else, so wait for a store that is down.
+            await race(recording.flush(), ending.wait())
         if ending.is_set():
-            text = "a store is down or hangs, and the last changes are not in it"
-            await self._in_time(self._finish(recording), text)
+            text = "a store is down or not responding, and lacks the last changes"
+            await self._with_timeout(self._finish(recording), text)
 
     async def _finish(self, recording: Recording) -> None:
         await recording.flush()
-        if self._figures.stores_differ:
-            await self._level()
+        if self._metrics.stores_differ:
+            await self._sync_stores()
         await recording.audit()
         for activity in (
             "watch",
@@ -144,7 +146,7 @@ class Service:
             "audit",
             "check",
         ):  # what they missed was stored after all
-            self._figures.succeeded(activity)
+            self._metrics.succeeded(activity)
 
     async def _take_all(self, recording: Recording) -> None:
         await recording.wait_open()
@@ -153,113 +155,117 @@ class Service:
             try:
                 await self._take(recording)
             except (KvorumError, OSError) as error:
-                self._figures.failed("full", f"no full backup: {error}; trying again")
+                self._metrics.failed("full", f"the full backup failed: {error}; retrying")
                 await backoff.wait()
             else:
                 backoff.reset()
                 await self._wait_until_due(recording)
 
     async def _take(self, recording: Recording) -> None:
-        figures = self._figures
+        metrics = self._metrics
         with recording.pinned():
             taken = await take_backup(
                 self._client,
                 self._stores,
                 self._packer,
-                self._workplace,
-                figures.say,
+                self._work_dir,
+                metrics.report_progress,
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
             )
             recording.attach(taken)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
-            figures.gaps_total += 1
+            metrics.gaps_total += 1
         backup, self._newest, self._divergence = taken.backup, taken, ""
         self._unpruned = set(self._stores)
         self._has_new_full.set()
-        figures.succeeded("full")
-        figures.full_backups_total += 1
-        figures.full_revision, figures.full_size_bytes = backup.revision, backup.size_bytes
-        figures.full_time_seconds, figures.lineage = backup.time_ms / 1000, backup.lineage
-        figures.say(f"stored {backup.folder}, revision {backup.revision}")
+        metrics.succeeded("full")
+        metrics.full_backups_total += 1
+        metrics.full_revision, metrics.full_size_bytes = backup.revision, backup.size_bytes
+        metrics.full_time_seconds, metrics.lineage = backup.time_ms / 1000, backup.lineage
+        metrics.report_progress(f"stored {backup.folder}, revision {backup.revision}")
 
     async def _wait_until_due(self, recording: Recording) -> None:
         """Return when a full backup is due: by the schedule, or because the chain needs one."""
-        begun_s, begun = monotonic_s(), _now()
-        due = self._plan.schedule.next(begun)
+        started_s, started = monotonic_s(), _now()
+        due = self._plan.schedule.next(started)
         while recording.broken is None and not recording.wants_full:
             now = _now()
-            if now < begun:  # the clock was set back
-                begun, due = now, self._plan.schedule.next(now)
-            self._figures.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
-            self._figures.full_due_time_seconds = due.timestamp()
+            if now < started:  # the clock was set back
+                started, due = now, self._plan.schedule.next(now)
+            self._metrics.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
+            self._metrics.full_due_time_seconds = due.timestamp()
             if now >= due:
                 return
             await asyncio.sleep(POLL_S)
-        self._figures.full_due_time_seconds = _now().timestamp()
-        if monotonic_s() - begun_s >= STEADY_S:
+        self._metrics.full_due_time_seconds = _now().timestamp()
+        if monotonic_s() - started_s >= STEADY_S:
             self._unscheduled.reset()
         await self._unscheduled.wait()
 
     # The stores.
 
-    async def _look_after(self) -> None:
-        """Keep the stores alike, and apply retention after each full backup. Never ends."""
-        self._figures.stores_differ = int(len(self._stores) > 1)
+    async def _maintain_stores(self) -> None:
+        """Keep the stores in sync, and apply retention after each full backup. Never returns."""
+        self._metrics.stores_differ = int(len(self._stores) > 1)
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_new_full.wait(), COPY_S)
+                await asyncio.wait_for(self._has_new_full.wait(), SYNC_INTERVAL_S)
             has_new_full = self._has_new_full.is_set()
             self._has_new_full.clear()
-            if self._figures.stores_differ or has_new_full:
-                await self._level()
-            for claim in self._claims:
-                if claim.is_held and claim.store in self._unpruned:
-                    await self._prune(claim.store)
+            if self._metrics.stores_differ or has_new_full:
+                await self._sync_stores()
+            for lock in self._locks:
+                if lock.is_held and lock.store in self._unpruned:
+                    await self._prune(lock.store)
 
-    async def _level(self) -> None:
-        if await self._tried("copy", apart(level, self._stores, self._workplace, self._damaged)):
+    async def _sync_stores(self) -> None:
+        if await self._attempt(
+            "copy", to_daemon_thread(sync_stores, self._stores, self._work_dir, self._damaged)
+        ):
             if self._recording is not None:
-                await self._tried("audit", self._recording.audit())
-            self._figures.stores_differ = 0
+                await self._attempt("audit", self._recording.audit())
+            self._metrics.stores_differ = 0
         else:
-            self._figures.stores_differ = 1
+            self._metrics.stores_differ = 1
 
     async def _prune(self, store: Store) -> None:
         assert self._newest is not None
         assert self._recording is not None
         newest = self._newest.backup
         in_use = {newest.folder, *(chain.backup.folder for chain in self._recording.chains)}
-        work = prune(self._client, store, self._plan.retention, newest, in_use, self._figures.say)
-        # The previous backup is still being written for a moment: it goes in the next round.
-        if await self._tried(f"retention {store.url}", work) and len(in_use) == 1:
+        work = apply_retention(
+            self._client, store, self._plan.retention, newest, in_use, self._metrics.report_progress
+        )
+        # The previous backup may still be receiving segments; the next round removes it.
+        if await self._attempt(f"retention {store.url}", work) and len(in_use) == 1:
             self._unpruned.discard(store)
 
-    async def _tried(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
+    async def _attempt(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
         try:
             await work
         except (KvorumError, OSError) as error:
-            self._figures.failed(activity, str(error))
+            self._metrics.failed(activity, str(error))
             return False
-        self._figures.succeeded(activity)
+        self._metrics.succeeded(activity)
         return True
 
-    async def _in_time(
+    async def _with_timeout(
         self, work: Coroutine[Any, Any, object], failure: str, seconds: float | None = None
     ) -> None:
-        """Do a last step, unless it takes too long."""
+        """Run a shutdown step with a timeout."""
         try:
             async with asyncio.timeout(seconds or END_S_MAX):
                 await work
         except TimeoutError:
             if failure:
-                self._figures.failed("end", failure)
+                self._metrics.failed("end", failure)
         except StoreError as error:
-            self._figures.failed("end", str(error))
+            self._metrics.failed("end", str(error))
 
 
-async def _release_all(claims: Sequence[Claim]) -> None:
-    await asyncio.gather(*(claim.release() for claim in claims))
+async def _release_all(locks: Sequence[StoreLock]) -> None:
+    await asyncio.gather(*(lock.release() for lock in locks))
 
 
 def _now() -> datetime:

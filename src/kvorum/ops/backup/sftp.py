@@ -1,4 +1,4 @@
-"""A folder on another machine, over SFTP: `ssh` connects, and paramiko speaks the protocol."""
+"""A backup store over SFTP: `ssh` provides the transport, and paramiko the protocol."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from kvorum.ops.backup.errors import (
     MANIFEST,
     PART,
     StoreError,
-    failures_told,
     install_hint,
-    part_of,
+    temp_name,
+    translate_store_errors,
 )
 from kvorum.ops.backup.ssh import SshChannel, ssh_command
 
 REQUEST_BYTES: Final = 32 * 1024
-"""What every server gives at once."""
+"""The request size that every server supports."""
 IDLE_CONNECTIONS_MAX: Final = 2
 # Source: the file PROTOCOL of OpenSSH.
 FSYNC: Final = b"fsync@openssh.com"
@@ -33,10 +33,10 @@ POSIX_RENAME: Final = b"posix-rename@openssh.com"
 
 
 class SftpStore:
-    """An existing folder on an SFTP server; see `Store`. It connects when it is used.
+    """A `Store` in an existing directory on an SFTP server. It connects on first use.
 
     Raises:
-        ConfigError: the URL is wrong, or paramiko or `ssh` is missing.
+        ConfigError: the URL is invalid, or paramiko or `ssh` is missing.
     """
 
     def __init__(self, url: str) -> None:
@@ -44,8 +44,8 @@ class SftpStore:
             parts = urlsplit(url)
             if parts.password is not None:
                 raise ConfigError(
-                    f"sftp://{parts.hostname}: a password in a URL can be seen by everybody;"
-                    " use a key"
+                    f"sftp://{parts.hostname}: a password in a URL is visible to other users; use "
+                    "a key"
                 )
             if not parts.hostname or not parts.path.strip("/"):
                 raise ValueError(url)
@@ -57,7 +57,7 @@ class SftpStore:
         except ImportError:
             raise ConfigError(f"{url}: {install_hint('backup-sftp')}") from None
         if not shutil.which("ssh"):
-            raise ConfigError(f"{url}: there is no program ssh; install OpenSSH's client")
+            raise ConfigError(f"{url}: ssh not found; install the OpenSSH client")
         self.url = url
         self._library: Any = paramiko
         self._root, self._server = unquote(parts.path).rstrip("/"), parts
@@ -71,11 +71,11 @@ class SftpStore:
                     found = self._list_folder(ftp, folder)
                 else:
                     entries = ftp.listdir_attr(self._root)
-                    found = [entry.filename for entry in entries if not _is_folder(entry)]
-                    for entry in filter(_is_folder, entries):
+                    found = [entry.filename for entry in entries if not _is_directory(entry)]
+                    for entry in filter(_is_directory, entries):
                         found += self._list_folder(ftp, entry.filename)
             except FileNotFoundError:
-                raise StoreError(f"the store {self.url}: there is no such folder") from None
+                raise StoreError(f"the store {self.url}: no such directory") from None
         return sorted(name for name in found if not name.endswith(PART))
 
     def _list_folder(self, ftp: Any, folder: str) -> list[str]:
@@ -89,7 +89,7 @@ class SftpStore:
 
     def put(self, name: str, source: Path) -> None:
         final = join(self._root, name)
-        part = part_of(final)
+        part = temp_name(final)
         with self._session() as ftp:
             if "/" in name:
                 with suppress(OSError):  # it exists, or the upload fails and says why
@@ -128,7 +128,7 @@ class SftpStore:
         except OSError as error:
             if error.errno is not None or POSIX_RENAME in ftp.extensions:
                 raise
-            # A server without this extension of OpenSSH replaces no file.
+            # Without this OpenSSH extension, a rename does not overwrite.
             with suppress(FileNotFoundError):
                 ftp.remove(final)
             ftp.rename(part, final)
@@ -137,10 +137,10 @@ class SftpStore:
         with ExitStack() as stack:
             ftp = stack.enter_context(self._session())
             file = stack.enter_context(ftp.open(join(self._root, name), "rb"))
-            return cast(BinaryIO, _Reading(file, stack.pop_all()))
+            return cast(BinaryIO, _RemoteFile(file, stack.pop_all()))
 
-    def beginning(self, name: str, size_bytes: int) -> bytes:
-        """The first bytes of a file."""
+    def read_head(self, name: str, size_bytes: int) -> bytes:
+        """Return a file's first bytes."""
         with self._session() as ftp, ftp.open(join(self._root, name), "rb") as file:
             return cast(bytes, file.read(size_bytes))
 
@@ -149,13 +149,13 @@ class SftpStore:
         with self._session() as ftp, suppress(FileNotFoundError):
             ftp.remove(path)
             if "/" in name:
-                with suppress(OSError):  # others are in it
+                with suppress(OSError):  # not empty
                     ftp.rmdir(path.rpartition("/")[0])
 
     @contextmanager
     def _session(self) -> Iterator[Any]:
-        """Lend a connection to one thread. One that broke is never used again."""
-        with failures_told(self.url):
+        """Lend a pooled connection to one thread. A broken one is never reused."""
+        with translate_store_errors(self.url):
             ftp = self._take_idle() or self._connect()
             is_reusable = False
             try:
@@ -193,8 +193,8 @@ def _close_all(connections: deque[Any]) -> None:
         connections.pop().get_channel().close()
 
 
-class _Reading:
-    """A file that is open on the server; it ends its session when it is closed."""
+class _RemoteFile:
+    """A remote file that returns its connection to the pool when closed."""
 
     def __init__(self, file: Any, session: ExitStack) -> None:
         self._file, self._session, self._offset = file, session, 0
@@ -203,7 +203,7 @@ class _Reading:
     def read(self, size_bytes: int = -1) -> bytes:
         left = self._size_bytes - self._offset
         end = self._offset + (left if size_bytes < 0 else min(size_bytes, left))
-        # All are asked for at once: else each would wait for the answer to the one before.
+        # Pipeline the requests, to avoid one round trip per chunk.
         wanted = [
             (begin, min(REQUEST_BYTES, end - begin))
             for begin in range(self._offset, end, REQUEST_BYTES)
@@ -215,12 +215,12 @@ class _Reading:
     def close(self) -> None:
         self._session.close()
 
-    def __enter__(self) -> _Reading:
+    def __enter__(self) -> _RemoteFile:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-def _is_folder(entry: Any) -> bool:
+def _is_directory(entry: Any) -> bool:
     return stat.S_ISDIR(entry.st_mode)

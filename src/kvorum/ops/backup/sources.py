@@ -1,4 +1,4 @@
-"""Which members a backup is read from, and the comparison of a copy with their hashes."""
+"""Selection of the member to back up, and comparison of a copy with the members' HashKV."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.incremental import Continued
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, client_of
+from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
 from kvorum.ops.errors import OperationError
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
 from kvorum.proto.versions import Version
@@ -20,35 +20,37 @@ HASH_KV_SINCE = Version(3, 3)
 """Without it a backup cannot be verified."""
 
 
-def names_as_corrupt(status: StatusResponse, member_id: int) -> bool:
-    """Whether a status lists a CORRUPT alarm for a member. Unlike Alarm, it needs no quorum."""
+def has_corrupt_alarm(status: StatusResponse, member_id: int) -> bool:
+    """Return whether a status lists a member's CORRUPT alarm. Unlike Alarm, it needs no quorum."""
     return any(f"memberID:{member_id} alarm:CORRUPT" in error for error in status.errors)
 
 
 def is_corrupt(view: ClusterView) -> bool:
-    """Whether CORRUPT is raised for any member."""
-    errors = (error for one in view.members if one.status for error in one.status.errors)
-    return any(one.alarm == CORRUPT for one in view.alarms) or "CORRUPT" in "".join(errors)
+    """Return whether any member has a CORRUPT alarm."""
+    errors = (error for member in view.members if member.status for error in member.status.errors)
+    return any(alarm.alarm == CORRUPT for alarm in view.alarms) or "CORRUPT" in "".join(errors)
 
 
 def choose_members(view: ClusterView) -> list[MemberView]:
-    """Return the members that may be a source, best first.
+    """Return the members that can serve as a source, best first.
 
-    The best is the most advanced follower that no alarm names. Without a quorum any member will
-    do: a backup is wanted then more than ever.
+    The best is the most advanced follower without an alarm. Without quorum any member will do: that
+    is when a backup matters most.
 
     Raises:
-        OperationError: there is none.
+        OperationError: no member qualifies.
     """
     view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save`")
-    statuses = [one.status for one in view.members if one.status is not None]
+    statuses = [member.status for member in view.members if member.status is not None]
     if not statuses:
-        raise OperationError("no member answers; check --endpoints")
-    corrupt = {one.memberID for one in view.alarms if one.alarm == CORRUPT}
-    corrupt |= {one.id for one in view.members for at in statuses if names_as_corrupt(at, one.id)}
-    alarmed = {one.memberID for one in view.alarms}
+        raise OperationError("no member is reachable; check --endpoints")
+    corrupt = {alarm.memberID for alarm in view.alarms if alarm.alarm == CORRUPT}
+    corrupt |= {
+        member.id for member in view.members for at in statuses if has_corrupt_alarm(at, member.id)
+    }
+    alarmed = {alarm.memberID for alarm in view.alarms}
 
-    def worth(member: MemberView) -> tuple[bool, bool, bool, int]:
+    def rank(member: MemberView) -> tuple[bool, bool, bool, int]:
         return (
             member in view.healthy,
             member.id not in alarmed,
@@ -56,54 +58,57 @@ def choose_members(view: ClusterView) -> list[MemberView]:
             member.applied_index,
         )
 
-    usable = [one for one in view.members if one.status is not None and one.id not in corrupt]
+    usable = [
+        member for member in view.members if member.status is not None and member.id not in corrupt
+    ]
     if not usable:
         raise OperationError(
-            "CORRUPT is raised for every member that answers, so nothing was backed up;"
-            " `etcdctl snapshot save` copies a member as it is"
+            "every reachable member has a CORRUPT alarm, so nothing was backed up; `etcdctl "
+            "snapshot save` copies a member as it is"
         )
-    return sorted(usable, key=worth, reverse=True)
+    return sorted(usable, key=rank, reverse=True)
 
 
 async def member_hash(member: Client, revision: int, compacted: int) -> HashKVResponse | None:
-    """Return a member's hash at a revision; None if that was compacted.
+    """Return a member's hash at a revision; None if that has been compacted.
 
-    `compacted` is the compaction revision of the copy that the hash is for. At the revision of a
-    compaction itself a member refuses to answer, or reports the hash from before it, of rows that
-    the copy lacks. But if nothing was written since, that is the present.
+    `compacted` is the compaction revision of the copy that the hash is for. At the compaction
+    revision itself a member rejects the request, or reports the hash from before the compaction,
+    which covers rows that the copy lacks. If nothing was written since, the current hash serves
+    instead.
     """
     with suppress(CompactedError):
-        told = await member.maintenance.hash_kv(revision=revision, timeout_s=None)
-        if told.compact_revision >= compacted:
-            return told
-    told = await member.maintenance.hash_kv(timeout_s=None)
-    return told if told.header.revision == revision else None
+        response = await member.maintenance.hash_kv(revision=revision, timeout_s=None)
+        if response.compact_revision >= compacted:
+            return response
+    response = await member.maintenance.hash_kv(timeout_s=None)
+    return response if response.header.revision == revision else None
 
 
-async def hash_of(
+async def fetch_hash(
     client: Client, member: MemberView, revision: int, compacted: int
 ) -> HashKVResponse | None:
-    """As `member_hash`, of a member that may lag; None also if it does not answer."""
-    async with client_of(client, member) as one:
-        with suppress(WireError):  # without a quorum it may have the revision all the same
+    """Return the hash of a member that may lag; None if it is unreachable or has compacted it."""
+    async with member_client(client, member) as one:
+        with suppress(WireError):  # without quorum it may still have the revision
             await one.kv.get(b"\0", count_only=True)
         with suppress(WireError):
             return await member_hash(one, revision, compacted)
     return None
 
 
-async def matches(
-    told: HashKVResponse | None, database: Path, changes: Path | None, revision: int
+async def matches_hash(
+    response: HashKVResponse | None, database: Path, changes: Path | None, revision: int
 ) -> bool | None:
-    """Whether a copy, continued by changes, has a member's hash. None: that cannot be told."""
-    if told is None:
+    """Return whether a snapshot plus `changes` has a member's hash; None if undecidable."""
+    if response is None:
         return None
 
     def compare() -> bool | None:
         with open_input(database) as base, Continued(base, changes, revision) as copy:
-            if hash_at(copy, revision, told.compact_revision) == told.hash:
+            if hash_at(copy, revision, response.compact_revision) == response.hash:
                 return True
-            # With no key alive, the hash is that of what a compaction has not removed yet.
-            return None if told.compact_revision > 0 and not has_keys(copy, revision) else False
+            # With no live key, the hash depends on what a compaction has not removed yet.
+            return None if response.compact_revision > 0 and not has_keys(copy, revision) else False
 
     return await asyncio.to_thread(compare)

@@ -1,6 +1,7 @@
 """The SFTP subsystem of a server, reached through OpenSSH's `ssh`.
 
-Only `ssh` knows all of ssh_config(5): includes, jump hosts, certificates, the agent, host keys.
+Only `ssh` implements all of ssh_config(5): includes, jump hosts, certificates, the agent, host
+keys.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from urllib.parse import SplitResult, unquote
 from kvorum.ops.backup.errors import StoreError
 
 TIMEOUT_S: Final = 30.0
-"""A server that is silent for so long is given up."""
+"""The read and write timeout."""
 GREETING_BYTES_MAX: Final = 4096
 ERROR_BYTES_MAX: Final = 1024
 _OPTIONS: Final = (
-    "BatchMode=yes",  # nobody is there to answer a prompt
+    "BatchMode=yes",  # never prompt
     "ConnectTimeout=30",
     "ServerAliveInterval=15",  # so that an idle connection notices a lost server
     # Settings meant for interactive logins would disturb a file transfer.
@@ -41,31 +42,31 @@ def ssh_command(server: SplitResult) -> list[str]:
     """Return the command that connects to the server of an sftp:// URL.
 
     Raises:
-        ValueError: the port is no number.
+        ValueError: the port is not a number.
     """
-    words = ["ssh", *(f"-o{option}" for option in _OPTIONS), *_home_options()]
+    args = ["ssh", *(f"-o{option}" for option in _OPTIONS), *_home_options()]
     if server.port is not None:
-        words += ["-p", str(server.port)]
+        args += ["-p", str(server.port)]
     if server.username:
-        words += ["-l", unquote(server.username)]
+        args += ["-l", unquote(server.username)]
     # `hostname` is in lower case, but ssh matches `Host` lines as they are written.
     address = server.netloc.rpartition("@")[2].lstrip("[")
-    return [*words, "-s", "--", address[: len(server.hostname or "")], "sftp"]
+    return [*args, "-s", "--", address[: len(server.hostname or "")], "sftp"]
 
 
 def _home_options() -> list[str]:
     """Point ssh at `$HOME/.ssh`: by itself it looks only in the home of the passwd entry."""
-    folder = Path(os.path.expanduser("~/.ssh"))
+    ssh_dir = Path(os.path.expanduser("~/.ssh"))
     with suppress(KeyError):
-        if folder.parent == Path(pwd.getpwuid(os.getuid()).pw_dir):
+        if ssh_dir.parent == Path(pwd.getpwuid(os.getuid()).pw_dir):
             return []
     # As a global file, so that a UserKnownHostsFile of the configuration still counts.
-    words = [f'-oGlobalKnownHostsFile=/etc/ssh/ssh_known_hosts "{folder}/known_hosts"']
+    args = [f'-oGlobalKnownHostsFile=/etc/ssh/ssh_known_hosts "{ssh_dir}/known_hosts"']
     files = {"config": "-F", "id_rsa": "-i", "id_ecdsa": "-i", "id_ed25519": "-i"}
     for name, option in files.items():
-        if os.path.isfile(folder / name):
-            words += [option, str(folder / name)]
-    return words
+        if os.path.isfile(ssh_dir / name):
+            args += [option, str(ssh_dir / name)]
+    return args
 
 
 class SshChannel:
@@ -84,7 +85,7 @@ class SshChannel:
         self._socket.settimeout(TIMEOUT_S)
         with theirs:
             try:
-                # A session of its own: Ctrl-C must not end it before the last upload.
+                # A new session: Ctrl-C must not kill it before the last upload.
                 self._process = subprocess.Popen(
                     command,
                     stdin=theirs.fileno(),
@@ -153,8 +154,8 @@ class SshChannel:
             text = " ".join(self._stderr.read().decode(errors="replace").split())
             if "Host key verification failed" in text:
                 return (
-                    "the key of this server is not known, or has changed; connect once with"
-                    " `sftp` and compare it"
+                    "the server's host key is unknown or has changed; connect once with `sftp` "
+                    "and verify it"
                 )
             if text:
                 return "".join(filter(str.isprintable, text))

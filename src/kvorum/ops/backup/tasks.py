@@ -1,4 +1,4 @@
-"""Small tools for the tasks of the backup service."""
+"""Asyncio helpers of the backup service: exponential backoff, and a race of coroutines."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RETRY_S_MAX: Final = 15.0
 
 
 class Backoff:
-    """Pauses between attempts, which double up to `delay_s_max`."""
+    """Exponential backoff: the delay doubles up to `delay_s_max`."""
 
     def __init__(self, delay_s_max: float = RETRY_S_MAX) -> None:
         self._delay_s_max = delay_s_max
@@ -27,8 +27,8 @@ class Backoff:
         self._delay_s = min(2 * self._delay_s, self._delay_s_max)
 
 
-async def first_of(*work: Coroutine[Any, Any, T]) -> T:
-    """Return or raise what the first to end does; the others are cancelled and awaited."""
+async def race(*work: Coroutine[Any, Any, T]) -> T:
+    """Return or raise the outcome of the first coroutine to finish; cancel and await the rest."""
     tasks = [asyncio.create_task(one) for one in work]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -1,4 +1,4 @@
-"""Work with a store, on a thread that nobody waits for at the end: a store may hang."""
+"""Blocking store I/O on daemon threads."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-async def apart(work: Callable[..., T], *arguments: object) -> T:
-    """As `asyncio.to_thread`, but the program can end while the thread still runs."""
+async def to_daemon_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Run a blocking call in a daemon thread, so that a hung store cannot block process exit."""
     loop = asyncio.get_running_loop()
     result = loop.create_future()
 
     def run() -> None:
         try:
-            found, error = work(*arguments), None
-        except Exception as raised:  # who waits gets it
-            found, error = None, raised
-        with suppress(RuntimeError):  # the program is ending
-            loop.call_soon_threadsafe(tell, found, error)
+            value, error = work(*arguments), None
+        except Exception as raised:  # re-raised in the awaiting task
+            value, error = None, raised
+        with suppress(RuntimeError):  # the event loop is closed
+            loop.call_soon_threadsafe(on_done, value, error)
 
-    def tell(found: T | None, error: Exception | None) -> None:
+    def on_done(value: T | None, error: Exception | None) -> None:
         if result.done():
-            return  # who waited was cancelled
+            return  # the awaiting task was cancelled
         if error is None:
-            result.set_result(found)
+            result.set_result(value)
         else:
             result.set_exception(error)
 
     Thread(target=run, daemon=True).start()
-    found: T = await result
-    return found
+    value: T = await result
+    return value

@@ -1,4 +1,4 @@
-"""`kvorum backup --verify`: reads every file of a store, and finds what can be restored."""
+"""`kvorum backup --verify`: reads every file of a store to determine what can be restored."""
 
 from __future__ import annotations
 
@@ -11,22 +11,24 @@ from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.fetch import download, fetch_full, fetch_segments
 from kvorum.ops.backup.store import Store
-from kvorum.ops.errors import Say
+from kvorum.ops.errors import ProgressCallback
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
-    """A store after all its files were read."""
+class VerificationResult:
+    """The result of verifying a store."""
 
     catalog: Catalog
-    """Without what is damaged."""
+    """The intact backups and segments."""
     damage: list[str]
-    """What is wrong with segments. Full backups that are damaged are in `catalog.unusable`."""
+    """Errors in segments. Corrupt full backups are in `catalog.unusable`."""
     not_decrypted: list[str]
-    """Backups of which only the checksums were checked."""
+    """Encrypted backups of which only the checksums were verified."""
 
 
-def verify_store(store: Store, unpacker: Unpacker, folder: Path, say: Say) -> Verified:
+def verify_store(
+    store: Store, unpacker: Unpacker, folder: Path, report_progress: ProgressCallback
+) -> VerificationResult:
     """Check each file's checksum and, unless it is encrypted and there is no key, its content.
 
     Raises:
@@ -36,19 +38,19 @@ def verify_store(store: Store, unpacker: Unpacker, folder: Path, say: Say) -> Ve
     listed = read_catalog(store)
     backups, unusable, damage = [], list(listed.unusable), list[str]()
     for backup in listed.backups:
-        say(f"verifying {backup.folder} and {len(backup.segments)} segments")
+        report_progress(f"verifying {backup.folder} and {len(backup.segments)} segments")
         try:
             backups.append(_verify(store, backup, unpacker, folder / "file", damage))
         except (StoreError, CorruptionError) as error:
             unusable.append(Unusable(backup.folder, str(error), backup.newest_ms))
-    not_decrypted = [one.folder for one in backups if not unpacker.can_try(one.file)]
-    return Verified(Catalog(backups, unusable), damage, not_decrypted)
+    not_decrypted = [backup.folder for backup in backups if not unpacker.can_try(backup.file)]
+    return VerificationResult(Catalog(backups, unusable), damage, not_decrypted)
 
 
 def _verify(
     store: Store, backup: Backup, unpacker: Unpacker, path: Path, damage: list[str]
 ) -> Backup:
-    """Return the backup up to its first damaged segment."""
+    """Return the backup up to its first corrupt segment."""
     unpacks = unpacker.can_try(backup.file)
     if unpacks:
         fetch_full(store, backup, unpacker, path)

@@ -1,7 +1,7 @@
-"""A folder for what a backup needs for a while: the member's data, not encrypted.
+"""The temporary work directory of a backup or restore, which holds unencrypted cluster data.
 
-Each run has one of its own, with a lock that ends with the process. So the next run can remove what
-a killed one left.
+Each run has its own, with a file lock that is released when the process exits. The next run can
+therefore remove what a killed one left behind.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ PREFIX: Final = "kvorum-backup-"
 _LOCK: Final = "lock"
 
 
-class Workplace:
-    """A new folder below `parent`; a context manager, which removes it.
+class WorkDir:
+    """A context manager that creates a directory under `parent` and removes it on exit.
 
     Raises:
-        ConfigError: it cannot be made.
+        ConfigError: it cannot be created.
     """
 
     def __init__(self, parent: Path | None = None) -> None:
         parent = parent or Path(tempfile.gettempdir())
         try:
-            _clear(parent)
+            _remove_stale(parent)
             self.folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
             self._lock = FileLock(self.folder / _LOCK, wait_s=0)
         except OSError as error:
@@ -42,12 +42,12 @@ class Workplace:
         self._lock.release()
 
 
-def _clear(parent: Path) -> None:
-    """Remove the folders of runs that were killed."""
+def _remove_stale(parent: Path) -> None:
+    """Remove the directories of killed runs."""
     for lock in parent.glob(f"{PREFIX}*/{_LOCK}"):
         try:
             held = FileLock(lock, wait_s=0, create=False)
         except (ConfigError, OSError):
-            continue  # it runs, or it is somebody else's
+            continue  # in use, or owned by another user
         shutil.rmtree(lock.parent, ignore_errors=True)
         held.release()

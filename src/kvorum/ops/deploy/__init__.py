@@ -1,1 +1,1 @@
-"""Files that run, back up and watch a cluster. `kvorum deploy` prints them."""
+"""Generators of systemd units, Kubernetes manifests, alerts and a dashboard: `kvorum deploy`."""

@@ -1,6 +1,8 @@
-"""Alert rules for Prometheus: what an operator of etcd wants to be woken by, and what helps then.
+"""Prometheus alerting rules, each with a remediation.
 
-Source: docs/monitoring.md; the metrics are those of stock etcd 3.5, but for `kvorum_…`.
+The metrics are those of stock etcd 3.5, except for `kvorum_…`. Alert names are public interface.
+
+Source: docs/monitoring.md.
 """
 
 from __future__ import annotations
@@ -12,20 +14,20 @@ from kvorum.ops.deploy.pods import as_yaml
 
 CRITICAL, WARNING = "critical", "warning"
 CLUSTER = "cluster, job"
-"""Labels that members of one cluster share."""
+"""The labels that the members of one cluster share."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Alert:
-    """One rule. `JOB` in its expression stands for the selector of the members."""
+    """One alerting rule. `JOB` in its expression is replaced with the members' label selector."""
 
     name: str
     expr: str
     wait: str
-    """For so long it must be true."""
+    """The rule's `for` duration."""
     severity: str
     summary: str
-    cure: str
+    remediation: str
 
 
 ETCD = (
@@ -34,8 +36,8 @@ ETCD = (
         expr="up{JOB} == 0",
         wait="5m",
         severity=WARNING,
-        summary="The etcd member {{ $labels.instance }} does not answer.",
-        cure="Start it again. If its disk is lost: `kvorum member replace --help`.",
+        summary="etcd member {{ $labels.instance }} is down.",
+        remediation="Restart it. If its disk is lost: `kvorum member replace --help`.",
     ),
     Alert(
         name="EtcdMajorityAtRisk",
@@ -46,16 +48,16 @@ ETCD = (
         ),
         wait="3m",
         severity=CRITICAL,
-        summary="Only {{ $value }} members of {{ $labels.job }} answer. With one less, it stops.",
-        cure="Bring the others back: `kvorum doctor` tells what is wrong with them.",
+        summary="Only {{ $value }} members of {{ $labels.job }} are up: quorum is lost or at risk.",
+        remediation="Restore the other members; `kvorum doctor` shows what is wrong with them.",
     ),
     Alert(
         name="EtcdNoLeader",
         expr="etcd_server_has_leader{JOB} == 0",
         wait="1m",
         severity=CRITICAL,
-        summary="The etcd member {{ $labels.instance }} knows no leader, and takes no writes.",
-        cure="A majority of the members must run and reach each other: `kvorum doctor`.",
+        summary="etcd member {{ $labels.instance }} has no leader and cannot accept writes.",
+        remediation="A quorum of the members must be up and connected: `kvorum doctor`.",
     ),
     Alert(
         name="EtcdLeaderChangesOften",
@@ -64,24 +66,26 @@ ETCD = (
         ),
         wait="5m",
         severity=WARNING,
-        summary="{{ $labels.job }} changed its leader {{ $value | humanize }} times in 15 minutes.",
-        cure="Look for slow disks, a slow network or members without processor time.",
+        summary="{{ $labels.job }} had {{ $value | humanize }} leader changes in 15 minutes.",
+        remediation="Check for slow disks, network latency and CPU starvation.",
     ),
     Alert(
         name="EtcdProposalsFail",
         expr=f"sum by ({CLUSTER}) (increase(etcd_server_proposals_failed_total{{JOB}}[15m])) > 5",
         wait="5m",
         severity=WARNING,
-        summary="{{ $value | humanize }} writes to {{ $labels.job }} have failed in 15 minutes.",
-        cure="The members lose their leader, or are overloaded: `kvorum doctor`.",
+        summary="{{ $labels.job }} had {{ $value | humanize }} failed proposals in 15 minutes.",
+        remediation="The members are losing their leader, or are overloaded: `kvorum doctor`.",
     ),
     Alert(
         name="EtcdHeartbeatsLate",
         expr="increase(etcd_server_heartbeat_send_failures_total{JOB}[15m]) > 10",
         wait="5m",
         severity=WARNING,
-        summary="The leader {{ $labels.instance }} is too busy to send its heartbeats in time.",
-        cure="Give it a faster disk or more processor time; `kvorum keys top` shows what fills it.",
+        summary="The leader {{ $labels.instance }} is sending heartbeats late.",
+        remediation=(
+            "Give it a faster disk or more CPU; `kvorum keys top` shows the largest prefixes."
+        ),
     ),
     Alert(
         name="EtcdLogDiskSlow",
@@ -91,8 +95,8 @@ ETCD = (
         ),
         wait="10m",
         severity=WARNING,
-        summary="The log of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to flush.",
-        cure="Every write waits for it. Give etcd a disk of its own, an SSD.",
+        summary="WAL fsync p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}.",
+        remediation="Every write waits for the fsync. Use a dedicated SSD.",
     ),
     Alert(
         name="EtcdDatabaseDiskSlow",
@@ -102,8 +106,8 @@ ETCD = (
         ),
         wait="10m",
         severity=WARNING,
-        summary="{{ $labels.instance }} takes {{ $value | humanizeDuration }} for a commit.",
-        cure="Give etcd a disk of its own, an SSD; defragment it: `kvorum defrag`.",
+        summary="Backend commit p99 on {{ $labels.instance }} is {{ $value | humanizeDuration }}.",
+        remediation="Use a dedicated SSD, and defragment the database: `kvorum defrag`.",
     ),
     Alert(
         name="EtcdMembersFarApart",
@@ -114,10 +118,10 @@ ETCD = (
         wait="10m",
         severity=WARNING,
         summary=(
-            "A message from {{ $labels.instance }} to the member {{ $labels.To }} and back takes"
-            " {{ $value | humanizeDuration }}."
+            "Peer round-trip time p99 from {{ $labels.instance }} to member {{ $labels.To }} is "
+            "{{ $value | humanizeDuration }}."
         ),
-        cure="Look at the network between them. --heartbeat-interval must be above this time.",
+        remediation="Check the network between them. --heartbeat-interval must exceed this time.",
     ),
     Alert(
         name="EtcdDatabaseNearlyFull",
@@ -128,10 +132,13 @@ ETCD = (
         wait="10m",
         severity=CRITICAL,
         summary=(
-            "The database of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its"
-            " quota. At 100% the cluster takes no writes."
+            "The database of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of "
+            "its quota. At 100% the cluster rejects writes (NOSPACE)."
         ),
-        cure="`kvorum defrag --cluster` frees what it can; `kvorum keys top` shows what is there.",
+        remediation=(
+            "`kvorum defrag --cluster` reclaims space; `kvorum keys top` shows the largest "
+            "prefixes."
+        ),
     ),
     Alert(
         name="EtcdDatabaseFullSoon",
@@ -141,8 +148,10 @@ ETCD = (
         ),
         wait="1h",
         severity=WARNING,
-        summary="If it grows on like this, {{ $labels.instance }} is full within a day.",
-        cure="`kvorum keys top` shows what grows. Compact the history, or raise the quota.",
+        summary=(
+            "At its current growth rate, {{ $labels.instance }} reaches its quota within a day."
+        ),
+        remediation="`kvorum keys top` shows what grows. Compact the history, or raise the quota.",
     ),
     Alert(
         name="EtcdDatabaseMostlyFree",
@@ -152,47 +161,59 @@ ETCD = (
         ),
         wait="1h",
         severity=WARNING,
-        summary="{{ $labels.instance }} fills {{ $value | humanizePercentage }} of its database.",
-        cure="`kvorum defrag --cluster` gives the rest back to the disk.",
+        summary=(
+            "Only {{ $value | humanizePercentage }} of the database of {{ $labels.instance }} is "
+            "in use."
+        ),
+        remediation="`kvorum defrag --cluster` returns the fragmented space to the file system.",
     ),
     Alert(
         name="EtcdFilesRunOut",
         expr="process_open_fds{JOB} / process_max_fds{JOB} > 0.8",
         wait="10m",
         severity=WARNING,
-        summary="{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open files.",
-        cure="Raise the limit (LimitNOFILE), or find the clients that keep connections open.",
+        summary=(
+            "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
+        ),
+        remediation=(
+            "Raise the limit (LimitNOFILE), or find the clients that keep connections open."
+        ),
     ),
 )
-"""True of any etcd, Kvorum's and stock's."""
+"""Rules for both Kvorum and stock etcd members."""
 
 KVORUM = (
     Alert(
         name="KvorumCertificateEnds",
-        expr="kvorum_certificate_valid_until_seconds{JOB} - time() < 14 * 86400",
+        expr="kvorum_certificate_expiration_timestamp_seconds{JOB} - time() < 14 * 86400",
         wait="1h",
         severity=WARNING,
-        summary="A certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}.",
-        cure="`kvorum pki renew` renews it; the member takes the new file without a restart.",
+        summary=(
+            "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+        ),
+        remediation="Renew it with `kvorum pki renew`; the member reloads it without a restart.",
     ),
     Alert(
         name="KvorumRefusesLargeReads",
-        expr="increase(kvorum_long_reads_refused_total{JOB}[15m]) > 0",
+        expr="increase(kvorum_long_reads_rejected_total{JOB}[15m]) > 0",
         wait="5m",
         severity=WARNING,
-        summary="{{ $labels.instance }} has refused large reads: others left no room for them.",
-        cure="Find the client that reads so much, and have it read in pages (limit).",
+        summary=(
+            "{{ $labels.instance }} rejected large reads because its read buffer limit was reached."
+        ),
+        remediation="Find the client that reads large ranges, and have it paginate (limit).",
     ),
 )
-"""Only members of Kvorum have these metrics."""
+"""Rules on metrics that only Kvorum members export."""
 
 _BACKUP_SEEN = "max_over_time(kvorum_backup_healthy[7d])"
 
 BACKUP = (
     Alert(
         name="KvorumBackupDown",
-        # The metrics of a dead service are absent, not 0. Its target is known by the job's name or
-        # by what it served before; the last line is for a target that discovery has dropped.
+        # The metrics of a dead service are absent, not 0. Its target is recognized by the job name
+        # or by its earlier metrics; the last line covers a target that service discovery has
+        # dropped.
         expr=(
             'up{job=~".*kvorum-backup.*"} == 0'
             f" or (up == 0 and on (job, instance) {_BACKUP_SEEN})"
@@ -201,7 +222,7 @@ BACKUP = (
         wait="5m",
         severity=CRITICAL,
         summary="The backup service {{ $labels.instance }} is down.",
-        cure="Start it again; `journalctl --unit=kvorum-backup` shows why it exited.",
+        remediation="Restart it; `journalctl --unit=kvorum-backup` shows why it exited.",
     ),
     Alert(
         name="KvorumFullBackupOverdue",
@@ -209,7 +230,7 @@ BACKUP = (
         wait="5m",
         severity=CRITICAL,
         summary="A full backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} late.",
-        cure="Its log and its status page show why full backups fail.",
+        remediation="Its log and its status page show why full backups fail.",
     ),
     Alert(
         name="KvorumBackupGap",
@@ -220,37 +241,39 @@ BACKUP = (
         ),
         wait="1m",
         severity=WARNING,
-        summary="The backups of {{ $labels.instance }} lack revisions, which cannot be restored.",
-        cure="`kvorum backup --list --store=STORE` shows the gap. Compact less of the history.",
+        summary=(
+            "The backups of {{ $labels.instance }} have a gap: some revisions cannot be restored."
+        ),
+        remediation=(
+            "`kvorum backup --list --store=STORE` shows the gap. Raise the compaction retention."
+        ),
     ),
     Alert(
         name="KvorumBackupLate",
         expr="kvorum_backup_healthy == 0",
         wait="5m",
         severity=CRITICAL,
-        summary="The backup service {{ $labels.instance }} does not store what changes.",
-        cure="Its log and its status page tell why.",
+        summary="The incremental backups of {{ $labels.instance }} are lagging or failing.",
+        remediation="Its log and its status page show why.",
     ),
     Alert(
         name="KvorumBackupStoresDiffer",
         expr="kvorum_backup_stores_differ == 1",
         wait="1h",
         severity=WARNING,
-        summary="One of the two stores of {{ $labels.instance }} lacks what the other one has.",
-        cure="The service fills it as soon as it can be reached and has room.",
+        summary=(
+            "The primary and secondary backup stores of {{ $labels.instance }} are out of sync."
+        ),
+        remediation="The service syncs them once both are reachable and have free space.",
     ),
 )
-"""Of the status page of `kvorum backup`."""
+"""Rules on the metrics of the `kvorum backup` service."""
 
 GROUPS = {"etcd": ETCD, "kvorum": KVORUM, "kvorum-backup": BACKUP}
 
 
 def alerts_text(job: str) -> str:
-    """A file of rules.
-
-    Args:
-        job: a regular expression for the jobs that scrape members.
-    """
+    """Return the rules file; `job` is a regular expression for the jobs that scrape members."""
     selector = f"job=~{_quoted(job)}"
     return as_yaml(
         {
@@ -264,17 +287,17 @@ def alerts_text(job: str) -> str:
 def _rules(alerts: Sequence[Alert], selector: str) -> list[dict[str, object]]:
     return [
         {
-            "alert": one.name,
-            "expr": one.expr.replace("JOB", selector),
-            "for": one.wait,
-            "labels": {"severity": one.severity},
-            "annotations": {"summary": one.summary, "description": one.cure},
+            "alert": alert.name,
+            "expr": alert.expr.replace("JOB", selector),
+            "for": alert.wait,
+            "labels": {"severity": alert.severity},
+            "annotations": {"summary": alert.summary, "description": alert.remediation},
         }
-        for one in alerts
+        for alert in alerts
     ]
 
 
 def _quoted(text: str) -> str:
-    """Text in the query language of Prometheus."""
+    """Return a PromQL string literal."""
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
     return f'"{escaped}"'

@@ -1,8 +1,8 @@
-"""How an image with Kvorum in it is built and named.
+"""The Containerfile and the image name of Kvorum.
 
-kubeadm writes the etcd Pod anew at each `init`, `join` and `upgrade`, with the image
-`REPOSITORY/etcd:TAG` and with the flags of the etcd version that it reads from the tag. So the
-image has such a name, and emulates that version without a flag.
+kubeadm rewrites the etcd Pod on each `init`, `join` and `upgrade`, with the image
+`REPOSITORY/etcd:TAG` and the flags of the etcd version in the tag. The image therefore has such a
+name, and emulates that version without a flag.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import re
 from kvorum.proto.versions import SERVER_VERSIONS, Version
 
 REPOSITORY = "localhost/kvorum"
-"""No registry is asked for it, so nobody else can publish an image of this name."""
+"""Never pulled from a registry, so nobody else can publish an image of this name."""
 
 _KUBEADM_IMAGE = re.compile(r".+/etcd:v?(\d{1,9})\.(\d{1,9})\.(\d{1,9})(-[\w.-]+)?(@.+)?")
 
@@ -26,23 +26,23 @@ RUN apt-get update \\
 
 
 def image_name(version: Version) -> str:
-    """The image that emulates a minor version. As in stock's tags, the suffix counts its builds."""
+    """Return the image that emulates a version. As in stock etcd's tags, `-0` is the build."""
     return f"{REPOSITORY}/etcd:{SERVER_VERSIONS.get(version.short, version)}-0"
 
 
 def version_of_image(image: str) -> Version | None:
-    """The etcd version that kubeadm reads from an image; None: kubeadm cannot name this image."""
+    """Return the etcd version that kubeadm reads from an image name; None if it cannot use it."""
     match = _KUBEADM_IMAGE.fullmatch(image)
     return Version(*map(int, match.group(1, 2, 3))) if match else None
 
 
 def containerfile_text(base: str, extras: str, version: Version) -> str:
-    """A Containerfile, for Podman, Buildah and Docker.
+    """Return a Containerfile for Podman, Buildah and Docker.
 
     Args:
-        base: an image with Python 3.11 or newer.
-        extras: extras of the package, separated by commas.
-        version: of etcd, which the image emulates.
+        base: a base image with Python 3.11 or newer.
+        extras: comma-separated package extras.
+        version: the etcd version that the image emulates.
     """
     ssh = _INSTALL_SSH if "backup-sftp" in extras else ""
     return f"""\
@@ -58,7 +58,7 @@ FROM {base}
 ENV PATH=/opt/kvorum/bin:$PATH
 # The version in the tag. The flag --emulated-version overrides it.
 ENV ETCD_EMULATED_VERSION={version.short}
-# It runs as root, like etcd's own image: so it can read the keys and the data of kubeadm.
+# It runs as root, like etcd's own image, so that it can read kubeadm's keys and data.
 VOLUME /var/lib/etcd
 EXPOSE 2379 2380
 CMD ["etcd", "--data-dir=/var/lib/etcd"]

@@ -1,6 +1,6 @@
-"""A dashboard for Grafana: one cluster at a glance, and then each part of its members.
+"""A Grafana dashboard: a cluster overview, then one row per subsystem.
 
-Source: the JSON model of dashboards in Grafana's documentation.
+Source: the dashboard JSON model in Grafana's documentation.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _MEMBER = "{{instance}}"
 
 @dataclass(frozen=True)
 class Panel:
-    """One picture. `JOB` in a query stands for the selector of the chosen cluster."""
+    """One panel. `JOB` in a query is replaced with the selected cluster's label selector."""
 
     title: str
     queries: tuple[tuple[str, str], ...]
-    """Each with what its lines are called."""
+    """Each PromQL query with its legend."""
     unit: str = "short"
     text: str = ""
-    """What it tells, for who points at it."""
+    """The description, shown as a tooltip."""
     kind: str = "timeseries"
     width: int = 8
 
@@ -38,8 +38,8 @@ def _stat(title: str, query: str, unit: str = "short", text: str = "") -> Panel:
     return Panel(title, ((query, ""),), unit, text, kind="stat", width=4)
 
 
-def _slowest(metric: str, by: str = "instance") -> str:
-    """The time that 99 of 100 stay below."""
+def _p99(metric: str, by: str = "instance") -> str:
+    """Return the query for a histogram's p99."""
     return f"histogram_quantile(0.99, sum by ({by}, le) (rate({metric}_bucket{{JOB}}{_RATE})))"
 
 
@@ -53,24 +53,24 @@ def _by_member(metric: str) -> tuple[str, str]:
 
 ETCD = {
     "Cluster": (
-        _stat("Members that answer", "sum(up{JOB})"),
+        _stat("Members up", "sum(up{JOB})"),
         _stat("Members with a leader", "sum(etcd_server_has_leader{JOB})"),
         _stat(
-            "Leader changes in a day",
+            "Leader changes (24 h)",
             "max(increase(etcd_server_leader_changes_seen_total{JOB}[1d]))",
         ),
         _stat("Keys", "max(etcd_debugging_mvcc_keys_total{JOB})"),
         _stat(
-            "Of the quota in use",
+            "Quota usage",
             "max(etcd_mvcc_db_total_size_in_bytes{JOB} / etcd_server_quota_backend_bytes{JOB})",
             "percentunit",
-            "At 100% the cluster takes no writes.",
+            "At 100% the cluster rejects writes (NOSPACE).",
         ),
-        _stat("Watches", "sum(etcd_debugging_mvcc_watcher_total{JOB})"),
+        _stat("Watchers", "sum(etcd_debugging_mvcc_watcher_total{JOB})"),
     ),
     "Requests": (
         Panel(
-            "Calls by method",
+            "gRPC requests by method",
             (
                 (
                     f"sum by (grpc_method) (rate(grpc_server_started_total{{JOB}}{_RATE}))",
@@ -80,7 +80,7 @@ ETCD = {
             "reqps",
         ),
         Panel(
-            "Calls that failed",
+            "gRPC errors",
             (
                 (
                     "sum by (grpc_method, grpc_code)"
@@ -91,7 +91,7 @@ ETCD = {
             "reqps",
         ),
         Panel(
-            "Changes and reads of keys",
+            "Key-value operations",
             _rates(
                 ("etcd_mvcc_put_total", "put"),
                 ("etcd_mvcc_delete_total", "delete"),
@@ -99,37 +99,37 @@ ETCD = {
                 ("etcd_mvcc_txn_total", "transaction"),
             ),
             "ops",
-            "Each member counts what it applies, so a change counts once for each of them.",
+            "Each member counts what it applies, so a write counts once per member.",
         ),
         Panel(
-            "Traffic with clients",
+            "Client traffic",
             _rates(
                 ("etcd_network_client_grpc_received_bytes_total", "received"),
                 ("etcd_network_client_grpc_sent_bytes_total", "sent"),
             ),
             "Bps",
         ),
-        Panel("Watches", (_by_member("etcd_debugging_mvcc_watcher_total"),)),
+        Panel("Watchers", (_by_member("etcd_debugging_mvcc_watcher_total"),)),
         Panel(
-            "Watches that are behind",
+            "Slow watchers",
             (_by_member("etcd_debugging_mvcc_slow_watcher_total"),),
-            text="Their clients read more slowly than events come.",
+            text="Watchers whose clients read more slowly than events arrive.",
         ),
     ),
-    "Consensus": (
-        Panel("Who leads", (_by_member("etcd_server_is_leader"),)),
+    "Raft": (
+        Panel("Current leader", (_by_member("etcd_server_is_leader"),)),
         Panel(
-            "Writes that wait or failed",
+            "Pending and failed proposals",
             (
-                ("sum(etcd_server_proposals_pending{JOB})", "wait"),
+                ("sum(etcd_server_proposals_pending{JOB})", "pending"),
                 (
                     f"sum(rate(etcd_server_proposals_failed_total{{JOB}}{_RATE}))",
-                    "failed in a second",
+                    "failed/s",
                 ),
             ),
         ),
         Panel(
-            "Entries to be applied",
+            "Apply lag (committed minus applied)",
             (
                 (
                     "etcd_server_proposals_committed_total{JOB}"
@@ -140,73 +140,74 @@ ETCD = {
             text="A member that lags for long is overloaded.",
         ),
         Panel(
-            "Round trip between members, slowest of 100",
+            "Peer round-trip time p99",
             (
                 (
-                    _slowest("etcd_network_peer_round_trip_time_seconds", "instance, To"),
+                    _p99("etcd_network_peer_round_trip_time_seconds", "instance, To"),
                     "{{instance}} to {{To}}",
                 ),
             ),
             "s",
         ),
         Panel(
-            "Heartbeats that were late",
+            "Late heartbeats",
             ((f"rate(etcd_server_heartbeat_send_failures_total{{JOB}}{_RATE})", _MEMBER),),
         ),
         Panel(
-            "Slow requests",
+            "Slow applies",
             ((f"rate(etcd_server_slow_apply_total{{JOB}}{_RATE})", _MEMBER),),
             "reqps",
         ),
     ),
     "Disk": (
         Panel(
-            "Flush of the log, slowest of 100",
-            ((_slowest("etcd_disk_wal_fsync_duration_seconds"), _MEMBER),),
+            "WAL fsync p99",
+            ((_p99("etcd_disk_wal_fsync_duration_seconds"), _MEMBER),),
             "s",
-            "Every write waits for it. Above 10 ms, the disk is too slow for etcd.",
+            "Every write waits for the fsync. Above 10 ms, the disk is too slow for etcd.",
         ),
         Panel(
-            "Commit of the database, slowest of 100",
-            ((_slowest("etcd_disk_backend_commit_duration_seconds"), _MEMBER),),
+            "Backend commit p99",
+            ((_p99("etcd_disk_backend_commit_duration_seconds"), _MEMBER),),
             "s",
         ),
         Panel(
-            "Size of the database",
+            "Database size",
             (
                 ("etcd_mvcc_db_total_size_in_bytes{JOB}", "{{instance}}: file"),
                 ("etcd_mvcc_db_total_size_in_use_in_bytes{JOB}", "{{instance}}: in use"),
                 ("max(etcd_server_quota_backend_bytes{JOB})", "quota"),
             ),
             "bytes",
-            "`kvorum defrag` gives the difference of file and use back to the disk.",
+            "`kvorum defrag` reclaims the difference between the file size and the size in use.",
         ),
     ),
     "Process": (
         Panel(
-            "Processor",
+            "CPU",
             ((f"rate(process_cpu_seconds_total{{JOB}}{_RATE})", _MEMBER),),
             "percentunit",
         ),
         Panel("Memory", (_by_member("process_resident_memory_bytes"),), "bytes"),
-        Panel("Open files", (_by_member("process_open_fds"),)),
+        Panel("Open file descriptors", (_by_member("process_open_fds"),)),
     ),
 }
-"""Heading → panels, for any etcd."""
+"""The panels of each row, for both Kvorum and stock etcd."""
 
 KVORUM = {
     "Kvorum": (
-        Panel("Large reads that wait", (_by_member("kvorum_long_reads_pending"),)),
+        Panel("Pending large reads", (_by_member("kvorum_long_reads_pending"),)),
         Panel(
-            "Answers of large reads in memory",
-            (_by_member("kvorum_long_reads_held_bytes"),),
+            "Buffered large-read responses",
+            (_by_member("kvorum_long_reads_buffered_bytes"),),
             "bytes",
         ),
         Panel(
-            "Time until a certificate ends",
+            "Time to certificate expiry",
             (
                 (
-                    "min by (instance) (kvorum_certificate_valid_until_seconds{JOB}) - time()",
+                    "min by (instance) (kvorum_certificate_expiration_timestamp_seconds{JOB}) - "
+                    "time()",
                     _MEMBER,
                 ),
             ),
@@ -214,31 +215,26 @@ KVORUM = {
         ),
     ),
 }
-"""Only members of Kvorum have these."""
+"""Panels on metrics that only Kvorum members export."""
 
 BACKUP = {
     "Backup": (
-        Panel("Behind the cluster", (("kvorum_backup_seconds_behind", _MEMBER),), "s"),
+        Panel("Backup lag", (("kvorum_backup_lag_seconds", _MEMBER),), "s"),
         Panel(
-            "Size of the newest full backup", (("kvorum_backup_full_size_bytes", _MEMBER),), "bytes"
+            "Size of the latest full backup", (("kvorum_backup_full_size_bytes", _MEMBER),), "bytes"
         ),
         Panel(
-            "Age of the newest full backup",
+            "Age of the latest full backup",
             (("time() - kvorum_backup_full_time_seconds", _MEMBER),),
             "s",
         ),
     ),
 }
-"""Of the status page of `kvorum backup`."""
+"""Panels on the metrics of the `kvorum backup` service."""
 
 
 def dashboard_text(title: str, job: str) -> str:
-    """A dashboard to import.
-
-    Args:
-        title: its name.
-        job: a regular expression for the jobs that scrape members; Grafana offers them.
-    """
+    """Return the dashboard's JSON; `job` is a regular expression for the members' scrape jobs."""
     matching = json.dumps(job, ensure_ascii=False)
     document = {
         "title": title,
@@ -261,25 +257,25 @@ def dashboard_text(title: str, job: str) -> str:
                 },
             ]
         },
-        "panels": list(_laid_out(ETCD | KVORUM | BACKUP)),
+        "panels": list(_layout(ETCD | KVORUM | BACKUP)),
     }
     return json.dumps(document, indent=1, ensure_ascii=False) + "\n"
 
 
-def _laid_out(sections: dict[str, tuple[Panel, ...]]) -> Iterator[Json]:
-    """The panels with their places: as many beside each other as there is room for."""
+def _layout(sections: dict[str, tuple[Panel, ...]]) -> Iterator[Json]:
+    """Yield the rows and panels with their grid positions, filled left to right."""
     y = number = 0
     for heading, panels in sections.items():
         number += 1
-        place = {"x": 0, "y": y, "w": COLUMNS, "h": 1}
-        yield {"id": number, "type": "row", "title": heading, "gridPos": place, "panels": []}
+        position = {"x": 0, "y": y, "w": COLUMNS, "h": 1}
+        yield {"id": number, "type": "row", "title": heading, "gridPos": position, "panels": []}
         x, y = 0, y + 1
         for panel in panels:
             if x + panel.width > COLUMNS:
                 x, y = 0, y + HEIGHT
             number += 1
-            place = {"x": x, "y": y, "w": panel.width, "h": HEIGHT}
-            yield {"id": number, "gridPos": place, **_panel(panel)}
+            position = {"x": x, "y": y, "w": panel.width, "h": HEIGHT}
+            yield {"id": number, "gridPos": position, **_panel(panel)}
             x += panel.width
         y += HEIGHT
 

@@ -1,4 +1,4 @@
-"""How `kvorum backup` and `kvorum defrag` are run: by systemd or by Kubernetes."""
+"""systemd units and Kubernetes CronJobs for `kvorum backup` and `kvorum defrag`."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ BACKUP, DEFRAG = "kvorum-backup", "kvorum-defrag"
 """Names of the units and of the CronJobs."""
 STATUS_URL = "http://127.0.0.1:2390"
 KEEP_REVISIONS = 100_000
-"""History that the nightly defragmentation leaves. It may be all that ever compacts."""
+"""The history that the nightly defragmentation keeps. It may be the only compaction."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Access:
-    """How a program reaches the members. With http:// it needs no certificates."""
+    """A job's endpoints and TLS files. With http:// it needs no certificates."""
 
     endpoints: str
-    """Separated by commas."""
+    """Comma-separated."""
     cacert: str
     cert: str
     key: str
 
     def files(self) -> dict[str, str]:
-        """The flag of each file, and the file."""
+        """Return the TLS files by flag name."""
         if all(one.startswith("http://") for one in self.endpoints.split(",")):
             return {}
         return {"cacert": self.cacert, "cert": self.cert, "key": self.key}
@@ -37,17 +37,17 @@ class Access:
 
 @dataclass(frozen=True, kw_only=True)
 class Job:
-    """A command of `kvorum` that is run again and again, or all the time."""
+    """A `kvorum` command that runs on a schedule or continuously."""
 
     access: Access
     extra_flags: tuple[str, ...]
-    """As the command takes them."""
+    """Passed to the command unchanged."""
     program: str = "kvorum"
     image: str = ""
     user: str = ""
 
     def backup_service(self, store: str, schedule: str, keep: int) -> str:
-        """Everything that changes is stored all the time."""
+        """Return the unit of the continuous backup service."""
         words = [
             *self._words("backup"),
             f"--store={store}",
@@ -67,7 +67,7 @@ class Job:
         return service("Backup of the etcd cluster", words, options, user=self.user)
 
     def backup_cron_job(self, store: str, schedule: str, keep: int) -> str:
-        """One full backup at a time."""
+        """Return a CronJob that takes one full backup per run."""
         words = [
             *self._words("backup"),
             "--once",
@@ -78,17 +78,20 @@ class Job:
         return self._cron_job(BACKUP, schedule, words)
 
     def defrag_service(self, rule: str) -> str:
-        """What the timer of the same name starts."""
+        """Return the unit that the timer of the same name starts."""
         words = self._defrag_words(rule, f"--keep-revisions={KEEP_REVISIONS}")
         name = "Defragmentation of the etcd cluster"
         return service(name, words, ["Type=oneshot"], user=self.user, installed=False)
 
     def defrag_cron_job(self, rule: str, schedule: str) -> str:
-        # The API server compacts by itself.
+        # The API server does its own compaction.
         return self._cron_job(DEFRAG, schedule, self._defrag_words(rule, "--compaction=false"))
 
     def _defrag_words(self, rule: str, history_flag: str) -> list[str]:
-        """By default `kvorum defrag` discards the history that backups and rollbacks read."""
+        """Return the command line.
+
+        `history_flag` preserves the history that backups and rollbacks read.
+        """
         own = ["--cluster", history_flag, f"--defrag-rule={rule}"]
         return [*self._words("defrag"), *own, *self.extra_flags]
 

@@ -1,4 +1,4 @@
-"""How a member is started: as a command line, a systemd unit or a static Pod of Kubernetes."""
+"""The start configuration of a member: a command line, a systemd unit or a static Pod."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from kvorum.ops.deploy.systemd import BIN, USER, service
 
 CLIENT_PORT = 2379
 HEALTH_PORT = 2381
-"""Where the kubelet asks a static Pod, without a certificate."""
+"""The plain-HTTP port for the kubelet's probes."""
 FORMS = ("command", "systemd", "pod")
 CLIENT_URLS = "kubeadm.kubernetes.io/etcd.advertise-client-urls"
 """The annotation by which kubeadm finds the members."""
@@ -37,12 +37,12 @@ SHARED_FLAGS = (
     "max-txn-ops",
     "quota-backend-bytes",
 )
-"""Flags that all members of a cluster should have alike."""
+"""Flags that should be equal on all members of a cluster."""
 
 
 @dataclass(frozen=True)
-class Start:
-    """A member that has no data yet, and its cluster."""
+class MemberSpec:
+    """The configuration of a member that has no data yet."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -51,31 +51,31 @@ class Start:
     initial_cluster_state: str = "existing"
     data_dir: str = "/var/lib/etcd"
     extra_flags: tuple[str, ...] = ()
-    """As `etcd` takes them."""
+    """Passed to `etcd` unchanged."""
     bin: str = BIN
-    """Folder of the program that a unit runs."""
+    """The directory of the executable that a unit runs."""
     user: str = USER
-    """Who runs a unit; empty: root."""
+    """The user that runs a unit; empty for root."""
     image: str = ""
-    """Of a Pod."""
+    """The Pod's image."""
     is_36: bool = False
-    """Whether the image knows what came with etcd 3.6: feature gates, all checks of `/readyz`."""
+    """Whether the image supports etcd 3.6's feature gates and all `/readyz` checks."""
 
     def lacks_certificates(self, form: str) -> bool:
-        """Whether it is to speak TLS, and nobody has said with which certificates."""
+        """Return whether the member has https URLs but no certificate flags."""
         return (
-            form != "pod"  # has those of kubeadm
+            form != "pod"  # a Pod uses kubeadm's
             and self._has_tls()
             and not any("cert" in flag or "auto-tls" in flag for flag in self.extra_flags)
         )
 
     def text(self, form: str) -> str:
-        """In one of `FORMS`."""
+        """Render the configuration in one of `FORMS`."""
         texts = {"command": self._command, "systemd": self._unit, "pod": self._pod}
         return texts[form]()
 
-    def words(self) -> list[str]:
-        """`etcd` and its flags."""
+    def args(self) -> list[str]:
+        """Return the `etcd` command line."""
         peers, clients = ",".join(self.peer_urls), ",".join(self.client_urls)
         listen_peers, listen_clients = map(_listen_urls, (self.peer_urls, self.client_urls))
         return [
@@ -92,13 +92,13 @@ class Start:
         ]
 
     def _folders(self) -> list[str]:
-        """Where the member writes: its data directory, then its --wal-dir, if that is elsewhere."""
+        """Return the data directory, and the WAL directory if that is outside it."""
         wal_dir = flags_of(self.extra_flags).get("wal-dir")
         is_inside = not wal_dir or PurePosixPath(wal_dir).is_relative_to(self.data_dir)
         return [self.data_dir] if is_inside else [self.data_dir, str(wal_dir)]
 
     def _command(self) -> str:
-        return " \\\n  ".join(map(shlex.quote, self.words())) + "\n"
+        return " \\\n  ".join(map(shlex.quote, self.args())) + "\n"
 
     def _unit(self) -> str:
         options = [
@@ -108,7 +108,7 @@ class Start:
             "LimitNOFILE=65536",
             "TimeoutStartSec=infinity",
         ]
-        program, *flags = self.words()
+        program, *flags = self.args()
         words = [f"{self.bin}/{program}", *flags]
         return service(
             f"etcd member {self.name}",
@@ -124,15 +124,15 @@ class Start:
         paths = list(map(HostPath, ("etcd-data", "etcd-wal"), self._folders()))
         if self._has_tls():
             paths.append(HostPath("etcd-certs", KUBEADM_PKI))
-        paths = host_paths(self.pod_words(), paths)
+        paths = host_paths(self.pod_args(), paths)
         container: Document = {
             "name": "etcd",
             "image": self.image,
             "imagePullPolicy": "IfNotPresent",
-            "command": container_command(self.pod_words()),
+            "command": container_command(self.pod_args()),
             **_probes(is_36=self.is_36),
             "resources": {"requests": {"cpu": "100m", "memory": "100Mi"}},
-            "volumeMounts": [one.mount() for one in paths],
+            "volumeMounts": [path.mount() for path in paths],
         }
         metadata = {
             "name": "etcd",
@@ -145,12 +145,12 @@ class Start:
             "hostNetwork": True,
             "priorityClassName": "system-node-critical",
             "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}},
-            "volumes": [one.volume() for one in paths],
+            "volumes": [path.volume() for path in paths],
         }
         return as_yaml({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
-    def pod_words(self) -> list[str]:
-        """As kubeadm has them; what the operator has said goes before."""
+    def pod_args(self) -> list[str]:
+        """Return the command line with kubeadm's flags added; `extra_flags` take precedence."""
         more = [f"--listen-metrics-urls=http://127.0.0.1:{HEALTH_PORT}"]
         if self.is_36:
             more += ["--feature-gates=InitialCorruptCheck=true"]
@@ -158,7 +158,7 @@ class Start:
         if self._has_tls():
             more += tls_flags(KUBEADM_PKI, server="server", peer="peer")
         given = {word.partition("=")[0] for word in self.extra_flags}
-        words = [_with_localhost(word) for word in self.words()]
+        words = [_with_localhost(word) for word in self.args()]
         return words + [one for one in more if one.partition("=")[0] not in given]
 
     def _has_tls(self) -> bool:
@@ -171,12 +171,12 @@ def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
     return {
         name: first[name]
         for name in SHARED_FLAGS
-        if name in first and all(one.get(name) == first[name] for one in others)
+        if name in first and all(member.get(name) == first[name] for member in others)
     }
 
 
 def tls_flags(folder: str, *, server: str, peer: str) -> list[str]:
-    """Flags of a member that lets in only who has a certificate of the CA in `folder`."""
+    """Return the flags for mTLS with the CA and certificates in `folder`."""
     return [
         "--client-cert-auth=true",
         f"--trusted-ca-file={folder}/ca.crt",
@@ -190,9 +190,9 @@ def tls_flags(folder: str, *, server: str, peer: str) -> list[str]:
 
 
 def _probes(*, is_36: bool) -> Document:
-    """As kubeadm has them: a member that is full or has no leader is not restarted.
+    """Return kubeadm's probes: a member with NOSPACE or without a leader is not restarted.
 
-    But the start is over when it answers. A learner is not ready until it has caught up, and would
+    The startup probe only checks liveness. A learner is not ready until it has caught up, and would
     be killed meanwhile.
     """
     old = "/health?exclude=NOSPACE&serializable=true"
@@ -214,7 +214,7 @@ def _probe(path: str, *, period_s: int, failures: int) -> Document:
 
 
 def _with_localhost(word: str) -> str:
-    """Have a member listen for clients of its own machine too: CronJobs, `kubectl exec`."""
+    """Add the loopback address to --listen-client-urls, for CronJobs and `kubectl exec`."""
     flag, _, urls = word.partition("=")
     here = f"{urls.partition(':')[0]}://127.0.0.1:{CLIENT_PORT}"
     is_other = flag == "--listen-client-urls" and "0.0.0.0" not in urls and here not in urls
@@ -222,7 +222,7 @@ def _with_localhost(word: str) -> str:
 
 
 def _listen_urls(urls: Iterable[str]) -> str:
-    """Where to listen, to be reached at these URLs: members listen on addresses, not on names."""
+    """Return the listen URLs for advertised URLs: members bind IP addresses, not host names."""
     found = []
     for url in urls:
         parts = urlsplit(url)
@@ -234,8 +234,8 @@ def _listen_urls(urls: Iterable[str]) -> str:
     return ",".join(found)
 
 
-def client_url_beside(peer_url: str) -> str:
-    """Where a member serves clients, if nothing else is said: same host, port 2379."""
+def default_client_url(peer_url: str) -> str:
+    """Return the default client URL for a peer URL: the same host, port 2379."""
     parts = urlsplit(peer_url)
     host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
     return f"{parts.scheme}://{host}:{CLIENT_PORT}"

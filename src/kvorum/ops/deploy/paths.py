@@ -1,6 +1,6 @@
-"""The files and directories that the flags of a command line name.
+"""The files and directories that command-line flags refer to.
 
-A container must mount them, and a unit's sandbox must let them through.
+A container must mount them, and a systemd unit's sandbox must allow access to them.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-STORE_FLAGS = ("store", "second-store")
+STORE_FLAGS = ("store", "secondary-store", "second-store")  # the last is an alias
 _DIRECTORY_FLAGS = ("data-dir", "wal-dir", "work-dir", *STORE_FLAGS)
 _FILE_FLAGS = ("cacert", "cert", "key")
-"""Besides those that end in `-file`."""
+"""In addition to the flags that end in `-file`."""
 _LOG_STREAMS = ("default", "stderr", "stdout", "systemd/journal", "/dev/stderr", "/dev/stdout")
 
 
@@ -26,7 +26,7 @@ class FlagPath:
     is_file: bool = False
 
     def is_below(self, *directories: str) -> bool:
-        """Whether it is one of the directories, or inside one."""
+        """Return whether the path is one of the directories, or inside one."""
         return any(PurePosixPath(self.path).is_relative_to(parent) for parent in directories)
 
 
@@ -54,7 +54,7 @@ def flag_paths(words: Sequence[str]) -> list[FlagPath]:
 
 
 def has_remote_store(words: Sequence[str]) -> bool:
-    """Whether a store of `kvorum backup` is reached over the network."""
+    """Return whether `kvorum backup` is given a store that it reaches over the network."""
     values = _flag_values(words)
     return any(_is_remote(values.get(flag, "")) for flag in STORE_FLAGS)
 
@@ -64,7 +64,7 @@ def _is_remote(store: str) -> bool:
 
 
 def _flag_values(words: Sequence[str]) -> dict[str, str]:
-    """Read `--flag=value` and `--flag value`; the last one counts."""
+    """Parse `--flag=value` and `--flag value`; the last occurrence wins."""
     values = {}
     for word, following in zip(words, [*words[1:], ""], strict=True):
         if word.startswith("-"):

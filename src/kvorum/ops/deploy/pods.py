@@ -1,4 +1,4 @@
-"""Parts of Kubernetes' documents: folders of the machine in a Pod, and CronJobs."""
+"""Building blocks of Kubernetes manifests: YAML output, hostPath volumes and CronJobs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
 NAMESPACE = "kube-system"
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 JOB_DEADLINE_S = 3 * 3600
-"""No job starts while the one before runs, so one that hangs must be ended."""
+"""No job starts while the previous one runs, so a hung one must be terminated."""
 SCRATCH = "/tmp"
 
 _NO_STRING_IN_GO = re.compile(
@@ -25,7 +25,7 @@ Document = dict[str, object]
 
 
 def as_yaml(document: Document) -> str:
-    """A document as `kubectl apply` and the kubelet read it."""
+    """Return YAML that `kubectl apply` and the kubelet parse as intended."""
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
     class Dumper(yaml.SafeDumper):
@@ -39,12 +39,12 @@ def as_yaml(document: Document) -> str:
 
 @dataclass(frozen=True)
 class HostPath:
-    """A folder or a file of the machine that a container has too, at the same place."""
+    """A hostPath volume, mounted at the same path in the container."""
 
     name: str
     path: str
     is_file: bool = False
-    """A file can only be read; a folder is made if there is none."""
+    """A file is mounted read-only; a directory is created if it is missing."""
 
     def mount(self) -> Document:
         read_only: Document = {"readOnly": True} if self.is_file else {}
@@ -73,11 +73,11 @@ def container_command(words: Sequence[str]) -> list[str]:
 
 @dataclass(frozen=True, kw_only=True)
 class CronJob:
-    """A program that Kubernetes runs by a schedule, beside the member of a control plane's node."""
+    """A CronJob that runs on a control plane node, next to its member."""
 
     name: str
     schedule: str
-    """In Kubernetes' dialect of cron, in the time zone of the controller manager: mostly UTC."""
+    """In Kubernetes' cron dialect and the controller manager's time zone, usually UTC."""
     image: str
     words: Sequence[str]
 

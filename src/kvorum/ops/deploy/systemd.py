@@ -1,4 +1,4 @@
-"""Units of systemd.
+"""systemd service and timer units.
 
 Source: systemd.exec(5), systemd.service(5), systemd.timer(5).
 """
@@ -13,11 +13,11 @@ from kvorum.errors import ConfigError
 from kvorum.ops.deploy.paths import FlagPath, flag_paths
 
 BIN = "/opt/kvorum/bin"
-"""Where the page about it has the programs installed."""
+"""The directory that the manual installs the executables into."""
 USER = "etcd"
-"""Who runs them."""
+"""The default user of the units."""
 STATE_ROOT = "/var/lib/"
-"""Below it, systemd makes the folder of a service and gives it to the service's user."""
+"""Under it, systemd creates a service's StateDirectory and chowns it to the service's user."""
 _READ_ONLY = ("/usr", "/boot", "/efi", "/etc")
 """Under ProtectSystem=full."""
 _PRIVATE = ("/tmp", "/var/tmp")
@@ -56,23 +56,23 @@ def service(
     installed: bool = True,
     owns_directories: bool = True,
 ) -> str:
-    """A service that runs `words`, in a sandbox that fits the paths in them.
+    """Return a service unit that runs `words`, sandboxed to fit the paths in them.
 
     Args:
-        description: what `systemctl status` shows.
-        words: the program and its arguments.
-        options: lines of the section Service that are its own.
-        user: who runs it; empty: root.
-        installed: whether it starts with the machine; else something else starts it.
-        owns_directories: whether systemd creates its directories below /var/lib, for `user`.
+        description: the text that `systemctl status` shows.
+        words: the command line.
+        options: further lines of the [Service] section.
+        user: the user to run as; empty for root.
+        installed: whether it starts at boot, rather than from a timer.
+        owns_directories: whether systemd creates its directories under /var/lib, for `user`.
 
     Raises:
-        ConfigError: a unit cannot express one of the texts.
+        ConfigError: a value cannot be expressed in a unit file.
     """
     lines = [*options, *_path_settings(words, owns_directories), f"ExecStart={command_line(words)}"]
     if user:
         if not _USER_NAME.fullmatch(user):
-            raise ConfigError(f"{user!r} is no user name")
+            raise ConfigError(f"{user!r} is not a valid user name")
         lines += [f"User={user}", "CapabilityBoundingSet="]
     own = "\n".join(lines)
     text = f"""\
@@ -88,7 +88,7 @@ After=network-online.target
 
 
 def timer(description: str, on_calendar: str) -> str:
-    """What starts the service of the same name."""
+    """Return a timer unit for the service of the same name."""
     return f"""\
 [Unit]
 Description={_one_line(description)}
@@ -103,7 +103,7 @@ WantedBy=timers.target
 
 
 def command_line(words: Sequence[str]) -> str:
-    """Words as systemd splits them, one on a line."""
+    """Quote a command line for ExecStart, one argument per line."""
     program, *arguments = words
     return " \\\n    ".join([_quoted_path(program), *map(_quoted_argument, arguments)])
 
@@ -146,7 +146,7 @@ def _quoted(word: str) -> str:
 
 
 def _one_line(text: str) -> str:
-    """Escape the value of a setting that knows no quotes."""
+    """Escape the value of a setting that does not support quoting."""
     if not text.isprintable() or text.rstrip().endswith("\\"):
         raise ConfigError(f"a systemd unit cannot hold {text!r}: it would not stay on one line")
     return text.replace("%", "%%")

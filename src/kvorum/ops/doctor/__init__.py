@@ -1,4 +1,5 @@
-"""Finds out what is wrong with a cluster, and says what helps.
+"""`kvorum doctor`: health checks of a cluster or a data directory, with remediations.
 
-`evidence` asks the members, `checks` judges what they said, `bundle` packs it for a bug report.
+`evidence` queries the members, `checks` turns the responses into `findings`, and `bundle` packs
+both for a bug report. `directory` checks a stopped member.
 """

@@ -1,4 +1,4 @@
-"""A file for a bug report: what the members told, without any key or value."""
+"""The support bundle: findings, member status and metrics, without keys or values."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import io
 import json
 import tarfile
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -14,41 +13,42 @@ from google.protobuf.json_format import MessageToDict
 
 from kvorum import __version__
 from kvorum.durable import replace_file
-from kvorum.ops.doctor.checks import HOT_KEYS, Finding
 from kvorum.ops.doctor.evidence import Evidence
+from kvorum.ops.doctor.findings import Check, Finding
 
 MODE = 0o600
-"""It names machines."""
+"""Private, because the bundle contains host names."""
 
 _README = f"""\
-Made by `kvorum doctor --bundle=FILE`, version {__version__}.
+Created by `kvorum doctor --bundle=FILE`, version {__version__}.
 
-report.json             what was found, and what helps
-cluster.json            the members with their URLs, hashes and times
-members/ID/status.json  what a member answers to `etcdctl endpoint status`
+report.json             findings and remediations
+cluster.json            the members with their URLs, hashes and latencies
+members/ID/status.json  the member's response to `etcdctl endpoint status`
 members/ID/metrics.txt  its metrics
 
 A report on a data directory has the first file only.
-There is no key, no value, no user and no password in it.
+The bundle contains no keys, values, user names or passwords.
 """
 
 
 def write_bundle(path: Path, evidence: Evidence | None, findings: Sequence[Finding]) -> None:
-    """Write the file whole, or not at all.
+    """Write the bundle atomically.
 
     Raises:
         OSError
     """
-    told = [asdict(one) for one in findings if one.subject != HOT_KEYS]
-    files = {"README.txt": _README, "report.json": _json({"findings": told})}
+    # Only the findings on hot keys contain key names.
+    report = [finding.to_json() for finding in findings if finding.check is not Check.HOT_KEYS]
+    files = {"README.txt": _README, "report.json": _json({"findings": report})}
     if evidence is not None:
         files["cluster.json"] = _json(_cluster(evidence))
-        for one in evidence.view.members:
-            if one.status is not None:
-                files[f"members/{one.id:x}/status.json"] = _json(MessageToDict(one.status))
-            plain = evidence.plain.get(one.id)
-            if plain is not None and plain.metrics:
-                files[f"members/{one.id:x}/metrics.txt"] = plain.metrics
+        for member in evidence.view.members:
+            if member.status is not None:
+                files[f"members/{member.id:x}/status.json"] = _json(MessageToDict(member.status))
+            probe = evidence.probes.get(member.id)
+            if probe is not None and probe.metrics:
+                files[f"members/{member.id:x}/metrics.txt"] = probe.metrics
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, text in files.items():
@@ -68,16 +68,16 @@ def _cluster(evidence: Evidence) -> dict[str, Any]:
         "read_s": evidence.read_s,
         "members": [
             {
-                "id": f"{one.id:x}",
-                "name": one.name,
-                "peer_urls": one.peer_urls,
-                "client_urls": one.client_urls,
-                "is_learner": one.is_learner,
-                "error": one.error,
-                "ping_s": evidence.ping_s.get(one.id),
-                "hash": evidence.hashes.by_member.get(one.id),
+                "id": f"{member.id:x}",
+                "name": member.name,
+                "peer_urls": member.peer_urls,
+                "client_urls": member.client_urls,
+                "is_learner": member.is_learner,
+                "error": member.error,
+                "ping_s": evidence.ping_s.get(member.id),
+                "hash": evidence.hashes.by_member.get(member.id),
             }
-            for one in view.members
+            for member in view.members
         ],
     }
 

@@ -1,13 +1,11 @@
-"""What is wrong with a cluster, by what its members said; and what helps. Nothing is asked here."""
+"""The checks of `kvorum doctor`: pure functions from collected evidence to findings."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
-from enum import StrEnum
 
 from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
@@ -15,120 +13,104 @@ from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
-from kvorum.ops.doctor.http_probes import Plain, days_until, quantile_s
+from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
+from kvorum.ops.doctor.http_probes import HttpProbe, days_until, quantile_s
 from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 
+OK, NOTE, WARNING, PROBLEM = Severity
+
 PING_S_MAX = 0.05
-"""Heartbeats are sent every 0.1 s, and an election begins after 1 s."""
+"""Half the default heartbeat interval of 0.1 s; the default election timeout is 1 s."""
 FSYNC_S_MAX = 0.016
 COMMIT_S_MAX = 0.032
-"""99 of 100 should be below. Source: etcd's FAQ asks for 10 and 25 ms; these are the next bounds
-of its histograms."""
+"""Limits for p99. Source: etcd's FAQ recommends 10 and 25 ms; these are the next bucket bounds."""
 CLOCK_S_MAX = 2.0
-"""A header has whole seconds. Source: members warn of more than 1 s."""
-DAYS_WARNED = 30
-DAYS_URGENT = 7
-FREE_PART_MANY = 0.5
-FREE_BYTES_MANY = 100 * 1024 * 1024
+"""The Date header has a resolution of one second. Source: members warn above 1 s of drift."""
+EXPIRY_WARNING_DAYS = 30
+EXPIRY_PROBLEM_DAYS = 7
+FRAGMENTATION_RATIO_MAX = 0.5
+FRAGMENTATION_BYTES_MAX = 100 * 1024 * 1024
 UNTIL_FULL = "kvorum_db_hours_until_full"
-"""A member of Kvorum tells this itself: what compactions free is no growth there."""
-UPTIME_S_TELLING = 600.0
-"""A member that has run for less says little about how fast it fills."""
-ELECTIONS_MANY = 3
-"""In an hour."""
+"""A Kvorum member's own forecast, which accounts for the space that compaction frees."""
+FORECAST_UPTIME_S_MIN = 600.0
+"""A shorter uptime is too little to estimate growth from."""
+LEADER_CHANGES_PER_HOUR_MAX = 3
 HOUR_S = 3600.0
 HOT_PER_S = 50
-"""A key with so many requests in a second is hot."""
+"""Requests per second at which a key counts as hot."""
 HOT_SHOWN_MAX = 3
-HOT_KEYS = "hot keys"
-"""The one subject whose findings name keys."""
 
 
-class Weight(StrEnum):
-    """How bad a finding is."""
-
-    WELL = "well"
-    NOTE = "note"
-    WARNING = "warning"
-    PROBLEM = "problem"
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """One thing that was looked at."""
-
-    weight: Weight
-    subject: str
-    text: str
-    cure: str = ""
-
-
-Findings = Iterator[Finding]
-
-
-def judge(evidence: Evidence) -> list[Finding]:
-    """Everything that can be said, the worst first."""
-    return worst_first(one for check in CHECKS for one in check(evidence))
-
-
-def worst_first(found: Iterable[Finding]) -> list[Finding]:
-    return sorted(found, key=lambda one: -list(Weight).index(one.weight))
+def run_checks(evidence: Evidence) -> list[Finding]:
+    """Return the findings of all checks, the most severe first."""
+    return worst_first(finding for check in CHECKS for finding in check(evidence))
 
 
 def _endpoints(evidence: Evidence) -> Findings:
-    cure = (
+    fix = (
         "Pass the endpoints of one cluster only. If they should be one cluster, stop its clients, "
         "keep one of the clusters, and add the other machines to it with empty data directories."
     )
-    for sentence in evidence.view.foreign_endpoints:
-        yield Finding(Weight.PROBLEM, "endpoints", sentence, cure)
+    for text in evidence.view.foreign_endpoints:
+        yield Finding(PROBLEM, Check.ENDPOINTS, CLUSTER, "different clusters", text, fix)
+    if not evidence.view.foreign_endpoints:
+        text = "all reachable endpoints belong to one cluster"
+        yield Finding(OK, Check.ENDPOINTS, CLUSTER, f"cluster ID {evidence.view.id:x}", text)
 
 
 def _members(evidence: Evidence) -> Findings:
+    for member in evidence.view.members:
+        label = member.label
+        if member.status is None and member.name:
+            text = f"{label} is unreachable: {member.error}"
+            fix = f"Start it. If its disk is lost: `{replace_command(member)}`."
+            yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
+        elif member.status is None:
+            text = f"{label} was added and never started ({', '.join(member.peer_urls)})"
+            fix = (
+                "Start it with --initial-cluster-state=existing, or remove it: "
+                f"`{remove_command(member)}`."
+            )
+            yield Finding(PROBLEM, Check.MEMBER, label, "unstarted", text, fix)
+        elif member.is_learner:
+            text = f"{label} is a learner and does not vote"
+            fix = f"When it has caught up: `etcdctl member promote {member.id:x}`."
+            yield Finding(NOTE, Check.MEMBER, label, "learner", text, fix)
+        else:
+            yield Finding(OK, Check.MEMBER, label, "reachable", f"{label} is reachable")
+
+
+def _quorum(evidence: Evidence) -> Findings:
     view = evidence.view
-    for one in view.members:
-        if one.status is None and one.name:
-            yield Finding(
-                Weight.PROBLEM,
-                "members",
-                f"{one.label} does not answer: {one.error}",
-                f"Start it. If its disk is lost: `{replace_command(one)}`.",
-            )
-        elif one.status is None:
-            yield Finding(
-                Weight.PROBLEM,
-                "members",
-                f"{one.label} was added and never started ({', '.join(one.peer_urls)})",
-                "Start it with --initial-cluster-state=existing, or take it back: "
-                f"`{remove_command(one)}`.",
-            )
-        elif one.is_learner:
-            yield Finding(
-                Weight.NOTE,
-                "members",
-                f"{one.label} is a learner and does not vote",
-                f"When it has caught up: `etcdctl member promote {one.id:x}`.",
-            )
-    count = len(view.voters)
-    text = f"{len(view.healthy)} of {count} voting members are well, {view.quorum} must be"
+    count, healthy = len(view.voters), len(view.healthy)
+    value = f"{healthy}/{count} healthy, {view.quorum} needed"
+    text = f"{healthy} of {count} voting members are healthy; quorum is {view.quorum}"
     if not view.has_quorum:
-        cure = "Start the members that are gone. If their disks are lost: `kvorum recover-quorum`."
-        yield Finding(Weight.PROBLEM, "quorum", text, cure)
-    elif count > 1 and len(view.healthy) == view.quorum:
-        weight = Weight.WARNING if count > view.quorum else Weight.NOTE
-        yield Finding(weight, "quorum", f"{text}: no other may fail", "Repair or add a member.")
+        fix = "Start the unreachable members. If their disks are lost: `kvorum recover-quorum`."
+        yield Finding(PROBLEM, Check.QUORUM, CLUSTER, value, text, fix)
+    elif count > 1 and healthy == view.quorum:
+        severity = WARNING if count > view.quorum else NOTE
+        text += ", so one more failure loses it"
+        yield Finding(severity, Check.QUORUM, CLUSTER, value, text, "Repair or add a member.")
     else:
-        yield Finding(Weight.WELL, "quorum", text)
+        yield Finding(OK, Check.QUORUM, CLUSTER, value, text)
     if count > 1 and count % 2 == 0:
-        yield Finding(
-            Weight.NOTE,
-            "quorum",
-            f"{count} voting members survive no more failures than {count - 1}",
-            "Have an odd number of them.",
-        )
+        text = f"{count} voting members tolerate no more failures than {count - 1}"
+        fix = "Run an odd number of voting members."
+        yield Finding(NOTE, Check.CLUSTER_SIZE, CLUSTER, f"{count} voting members", text, fix)
+
+
+def _leader(evidence: Evidence) -> Findings:
+    view = evidence.view
+    if view.leader_id:
+        label = _label(view, view.leader_id)
+        yield Finding(OK, Check.LEADER, CLUSTER, label, f"the leader is {label}")
+    else:
+        fix = "Make sure that a quorum of the members runs and can reach each other's peer URLs."
+        yield Finding(PROBLEM, Check.LEADER, CLUSTER, "none", "there is no leader", fix)
 
 
 def _alarms(evidence: Evidence) -> Findings:
@@ -137,328 +119,326 @@ def _alarms(evidence: Evidence) -> Findings:
 
 def alarm_findings(view: ClusterView) -> Findings:
     for alarm in view.alarms:
-        member = view.member(alarm.memberID)
-        label = member.label if member else f"{alarm.memberID:x}"
+        member, label = view.member(alarm.memberID), _label(view, alarm.memberID)
         if alarm.alarm == NOSPACE:
-            yield Finding(
-                Weight.PROBLEM,
-                "alarms",
-                f"NOSPACE: the database of {label} was full, and the cluster refuses writes",
+            text = f"NOSPACE: {label} exceeded its backend quota, and the cluster rejects writes"
+            fix = (
                 "Delete keys that are not needed (`kvorum keys top`), then "
-                "`kvorum defrag --cluster --auto-disalarm`.",
+                "`kvorum defrag --cluster --auto-disalarm`."
             )
+            yield Finding(PROBLEM, Check.ALARMS, label, "NOSPACE", text, fix)
         elif alarm.alarm == CORRUPT:
             replace = replace_command(member) if member else "kvorum member replace --help"
-            yield Finding(
-                Weight.PROBLEM,
-                "alarms",
-                f"CORRUPT: the data of {label} is not that of the others",
-                f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`.",
-            )
+            text = f"CORRUPT: the data of {label} differs from that of the other members"
+            fix = f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`."
+            yield Finding(PROBLEM, Check.ALARMS, label, "CORRUPT", text, fix)
     if not view.alarms:
-        yield Finding(Weight.WELL, "alarms", "none")
+        yield Finding(OK, Check.ALARMS, CLUSTER, "none", "none")
 
 
 def _corruption(evidence: Evidence) -> Findings:
     hashes = evidence.hashes
     if hashes.problem:
-        yield Finding(Weight.NOTE, "data", f"not compared between members: {hashes.problem}")
+        text = f"not compared between members: {hashes.problem}"
+        yield Finding(NOTE, Check.HASH, CLUSTER, "not checked", text)
         return
     counts = Counter(hashes.by_member.values())
     if len(counts) <= 1:
-        yield Finding(
-            Weight.WELL, "data", f"equal on {len(hashes.by_member)} members ({hashes.method})"
-        )
+        text = f"equal on {len(hashes.by_member)} members ({hashes.method})"
+        yield Finding(OK, Check.HASH, CLUSTER, text, text)
         return
     (common, count), *_ = counts.most_common()
     if count <= len(hashes.by_member) // 2:
-        yield Finding(
-            Weight.PROBLEM,
-            "data",
-            "the members have different data, and no majority has the same",
-            "Stop writing, take a backup of each member, and compare them.",
-        )
+        text = "the members' data differs, and no majority agrees"
+        fix = "Stop writing, take a snapshot of each member, and compare them."
+        yield Finding(PROBLEM, Check.HASH, CLUSTER, "mismatch", text, fix)
         return
     for member_id, value in hashes.by_member.items():
         member = evidence.view.member(member_id)
         if value != common and member is not None:
-            yield Finding(
-                Weight.PROBLEM,
-                "data",
-                f"{member.label} has other data than the majority",
-                "Ask again in some minutes, for a compaction may be under way. If it stays so: "
-                f"stop it, then `{replace_command(member)}`.",
+            text = f"the data of {member.label} differs from the majority's"
+            fix = (
+                "A compaction may be in progress, so check again in a few minutes. If the "
+                f"mismatch persists: stop it, then `{replace_command(member)}`."
             )
+            yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
 
 
 def _versions(evidence: Evidence) -> Findings:
-    known = {
-        one.label: _numbers(one.status.version)
-        for one, _ in _answering(evidence)
-        if one.status is not None
+    versions = {
+        member.label: _numbers(member.status.version)
+        for member, _ in _reachable(evidence)
+        if member.status is not None
     }
-    minors = sorted({numbers[:2] for numbers in known.values()})
+    minors = sorted({numbers[:2] for numbers in versions.values()})
     if not minors:
         return
-    told = ", ".join(f"{label} {'.'.join(map(str, n))}" for label, n in known.items())
+    value = ", ".join(map(_dotted, sorted(set(versions.values()))))
+    listed = ", ".join(f"{label} {_dotted(numbers)}" for label, numbers in versions.items())
     if len(minors) == 1:
-        yield Finding(Weight.WELL, "versions", told)
+        yield Finding(OK, Check.VERSION, CLUSTER, value, listed)
     elif minors[-1][1] - minors[0][1] == 1:
-        cure = "Upgrade the others too: no other upgrade or downgrade can begin before."
-        yield Finding(Weight.WARNING, "versions", f"an upgrade is not finished: {told}", cure)
+        text = f"an upgrade is not finished: {listed}"
+        fix = "Upgrade the remaining members before starting another upgrade or downgrade."
+        yield Finding(WARNING, Check.VERSION, CLUSTER, value, text, fix)
     else:
-        cure = "Bring them to neighbouring versions: others were never tried together."
-        yield Finding(Weight.PROBLEM, "versions", f"too far from each other: {told}", cure)
-    for one, plain in _answering(evidence):
-        if plain is not None and "kvorum_" not in plain.metrics and plain.metrics:
-            yield from _known_defects(one.label, known[one.label])
+        text = f"the members are more than one minor version apart: {listed}"
+        fix = "Bring them within one minor version: a larger skew is untested."
+        yield Finding(PROBLEM, Check.VERSION, CLUSTER, value, text, fix)
+    for member, probe in _reachable(evidence):
+        if probe is not None and "kvorum_" not in probe.metrics and probe.metrics:
+            yield from _known_bugs(member.label, versions[member.label])
 
 
-def _known_defects(label: str, version: tuple[int, ...]) -> Findings:
-    """Stock's own. Source: etcd's changelogs 3.4.22, 3.5.3 and 3.5.6."""
+def _known_bugs(label: str, version: tuple[int, ...]) -> Findings:
+    """Report data-loss bugs of stock etcd. Source: etcd's changelogs 3.4.22, 3.5.3 and 3.5.6."""
     if (3, 5, 0) <= version < (3, 5, 3):
         text = f"{label}: etcd before 3.5.3 can lose data when it is killed under load"
     elif (3, 5, 3) <= version < (3, 5, 6) or (3, 4, 0) <= version < (3, 4, 22):
-        text = f"{label}: its data can be damaged if it is killed during a defragmentation"
+        text = f"{label}: its data can be corrupted if it is killed during a defragmentation"
     else:
         return
-    newer = "3.5" if version[1] == 5 else "3.4"
-    yield Finding(Weight.WARNING, "versions", text, f"Upgrade it to the newest {newer}.")
+    fix = f"Upgrade it to the latest {_dotted(version[:2])} release."
+    yield Finding(WARNING, Check.KNOWN_BUGS, label, f"etcd {_dotted(version)}", text, fix)
 
 
 def _upgrade(evidence: Evidence) -> Findings:
-    for one, plain in _answering(evidence):
-        status = one.status
+    for member, probe in _reachable(evidence):
+        status = member.status
         assert status is not None
         if status.downgradeInfo.enabled:
-            target = status.downgradeInfo.targetVersion
-            yield Finding(
-                Weight.WARNING,
-                "upgrade",
-                f"a downgrade to {target} is under way: no upgrade can begin",
-                "Finish it, or `etcdctl downgrade cancel`.",
-            )
+            value = f"downgrade to {status.downgradeInfo.targetVersion}"
+            text = f"a {value} is in progress: no upgrade can begin"
+            fix = "Finish it, or `etcdctl downgrade cancel`."
+            yield Finding(WARNING, Check.UPGRADE, CLUSTER, value, text, fix)
             return
-        cluster = _numbers(plain.cluster_version) if plain is not None else ()
-        if cluster and cluster[:2] < _numbers(status.version)[:2]:
-            yield Finding(
-                Weight.NOTE,
-                "upgrade",
-                f"the cluster still works as {plain.cluster_version if plain else ''}, "
-                f"and {one.label} is of {status.version}",
-                "That changes by itself when all members are of the new version.",
-            )
+        cluster = probe.cluster_version if probe is not None else ""
+        if _numbers(cluster) and _numbers(cluster)[:2] < _numbers(status.version)[:2]:
+            text = f"the cluster version is still {cluster}; {member.label} runs {status.version}"
+            fix = "The cluster version rises automatically once all members are upgraded."
+            yield Finding(NOTE, Check.UPGRADE, CLUSTER, f"cluster version {cluster}", text, fix)
             return
-    if not any(one.status for one in evidence.view.members):
+    if not any(member.status for member in evidence.view.members):
         return
-    wanted = next_version(evidence.view)
-    lines = {member_id: plain.command_line for member_id, plain in evidence.plain.items()}
-    for found in check_upgrade(evidence.view, wanted, lines):
-        if found.blocks and found.where:  # what is of the whole cluster is told above
-            text = f"before one to {wanted.short}: {found.where}: {found.problem}"
-            yield Finding(Weight.NOTE, "upgrade", text, f"{found.cure}.")
+    target = next_version(evidence.view)
+    lines = {member_id: probe.command_line for member_id, probe in evidence.probes.items()}
+    for result in check_upgrade(evidence.view, target, lines):
+        if result.blocks and result.member:  # other checks report cluster-wide blockers
+            text = f"before an upgrade to {target.short}: {result.member}: {result.problem}"
+            value = f"not ready for {target.short}"
+            yield Finding(NOTE, Check.UPGRADE, result.member, value, text, f"{result.remediation}.")
 
 
 def _space(evidence: Evidence) -> Findings:
-    for one, plain in _answering(evidence):
-        assert one.status is not None
-        sizes = _sizes(one.status, plain)
-        text = f"{one.label}: {format_size(sizes.size)}, {sizes.usage:.0%} of its quota"
+    for member, probe in _reachable(evidence):
+        assert member.status is not None
+        label, sizes = member.label, _sizes(member.status, probe)
+        value = f"{sizes.usage:.0%} ({format_size(sizes.size)})"
+        text = f"{label}: {format_size(sizes.size)}, {sizes.usage:.0%} of its quota"
         if sizes.usage >= USAGE_WARNED:
-            cure = (
-                "`kvorum defrag --cluster` frees what is compacted; `kvorum keys top` shows what "
-                "fills it; --quota-backend-bytes can be raised."
+            fix = (
+                "`kvorum defrag --cluster` reclaims compacted space; `kvorum keys top` shows the "
+                "largest prefixes; or raise --quota-backend-bytes."
             )
-            yield Finding(Weight.WARNING, "space", text, cure)
+            yield Finding(WARNING, Check.QUOTA, label, value, text, fix)
         else:
-            yield Finding(Weight.WELL, "space", text)
+            yield Finding(OK, Check.QUOTA, label, value, text)
         free = sizes.size - sizes.in_use
-        if free > FREE_BYTES_MANY and free > FREE_PART_MANY * sizes.size:
-            text = f"{one.label}: {format_size(free)} of the file are not in use"
-            yield Finding(Weight.NOTE, "space", text, "`kvorum defrag --cluster` frees them.")
-        if plain is not None:
-            yield from _growth(one, sizes, plain)
+        value = f"{format_size(free)} reclaimable"
+        text = f"{label}: {format_size(free)} of the database file is not in use"
+        if free > FRAGMENTATION_BYTES_MAX and free > FRAGMENTATION_RATIO_MAX * sizes.size:
+            fix = "`kvorum defrag --cluster` reclaims it."
+            yield Finding(NOTE, Check.FRAGMENTATION, label, value, text, fix)
+        elif sizes.in_use:  # not reported before 3.4
+            yield Finding(OK, Check.FRAGMENTATION, label, value, text)
+        if probe is not None:
+            yield from _growth(label, sizes, probe)
 
 
-def _growth(one: MemberView, sizes: Sizes, plain: Plain) -> Findings:
-    """When the database is full at the earliest: compactions only put that off."""
-    hours = hours_until_full(sizes, plain, unix_ms() / 1000)
+def _growth(label: str, sizes: Sizes, probe: HttpProbe) -> Findings:
+    """Report the earliest time at which the quota is reached; compaction can only delay it."""
+    hours = hours_until_full(sizes, probe, unix_ms() / 1000)
     if hours is None or hours > 100 * 365 * 24:
         return
-    text = f"{one.label}: full in {hours:.0f} hours at the earliest, as it was written to so far"
-    compacted = plain.values.get("etcd_debugging_mvcc_db_compaction_keys_total", 0)
-    if hours < HOURS_WARNED and not compacted:
-        cure = (
+    text = f"{label}: at the current write rate, the quota lasts at least {hours:.0f} hours"
+    is_compacted = probe.values.get("etcd_debugging_mvcc_db_compaction_keys_total", 0)
+    fix = ""
+    if hours < HOURS_WARNED and not is_compacted:
+        fix = (
             "Nothing compacts old revisions: start the members with --auto-compaction-retention=1h."
         )
-        yield Finding(Weight.WARNING, "space", text, cure)
-    elif hours < HOURS_WARNED and UNTIL_FULL in plain.values:
-        cure = "`kvorum keys top` shows what fills it; --quota-backend-bytes can be raised."
-        yield Finding(Weight.WARNING, "space", text, cure)
-    else:
-        yield Finding(Weight.WELL, "space", text)
+    elif hours < HOURS_WARNED and UNTIL_FULL in probe.values:
+        fix = "`kvorum keys top` shows the largest prefixes; or raise --quota-backend-bytes."
+    yield Finding(WARNING if fix else OK, Check.GROWTH, label, f">= {hours:.0f} h", text, fix)
 
 
-def hours_until_full(sizes: Sizes, plain: Plain, now_s: float) -> float | None:
-    """As a member of Kvorum tells it; of others, by the bytes that were put since their start.
+def hours_until_full(sizes: Sizes, probe: HttpProbe, now_s: float) -> float | None:
+    """Return the hours until the quota is reached, or None if that cannot be estimated.
 
-    None: that cannot be told.
+    A Kvorum member reports it. For stock etcd it is extrapolated from the bytes put since start.
     """
-    if UNTIL_FULL in plain.values:
-        return plain.values[UNTIL_FULL]
-    started_s = plain.values.get("process_start_time_seconds")
-    put_bytes = next(
-        (
-            plain.values[name]
-            for name in (
-                "etcd_mvcc_total_put_size_in_bytes",
-                "etcd_debugging_mvcc_total_put_size_in_bytes",
-            )
-            if name in plain.values
-        ),
-        0.0,
+    values = probe.values
+    if UNTIL_FULL in values:
+        return values[UNTIL_FULL]
+    started_s = values.get("process_start_time_seconds")
+    put_bytes = values.get(
+        "etcd_mvcc_total_put_size_in_bytes",
+        values.get("etcd_debugging_mvcc_total_put_size_in_bytes", 0.0),
     )
-    if started_s is None or not put_bytes or now_s - started_s < UPTIME_S_TELLING:
+    if started_s is None or not put_bytes or now_s - started_s < FORECAST_UPTIME_S_MIN:
         return None
     return max(0.0, sizes.quota - sizes.in_use) / (put_bytes / (now_s - started_s)) / HOUR_S
 
 
 def _disks(evidence: Evidence) -> Findings:
-    for one, plain in _answering(evidence):
-        if plain is None or plain.problem:
-            reason = plain.problem if plain else "no answer"
-            yield Finding(
-                Weight.NOTE,
-                "disk",
-                f"{one.label} does not tell its metrics: {reason}",
-                "Without them disk, growth and clock of a member cannot be judged.",
+    for member, probe in _reachable(evidence):
+        label = member.label
+        if probe is None or probe.problem:
+            text = (
+                f"cannot read the metrics of {label}: {probe.problem if probe else 'no response'}"
             )
+            fix = "Disk latency, growth and clock skew are checked only if /metrics is reachable."
+            yield Finding(NOTE, Check.METRICS, label, "unavailable", text, fix)
             continue
-        for name, what, limit_s in (
-            ("etcd_disk_wal_fsync_duration_seconds", "flushing the log", FSYNC_S_MAX),
-            ("etcd_disk_backend_commit_duration_seconds", "committing the database", COMMIT_S_MAX),
+        for check, metric, limit_s in (
+            (Check.WAL_FSYNC, "etcd_disk_wal_fsync_duration_seconds", FSYNC_S_MAX),
+            (Check.BACKEND_COMMIT, "etcd_disk_backend_commit_duration_seconds", COMMIT_S_MAX),
         ):
-            slow_s = quantile_s(plain.values, name, 0.99)
-            if slow_s is None:
+            p99_s = quantile_s(probe.values, metric, 0.99)
+            if p99_s is None:
                 continue
-            text = f"{one.label}: {what} takes up to {slow_s * 1000:.0f} ms in 99 of 100 times"
-            if slow_s > limit_s:
-                cure = "Give etcd a faster disk of its own; see who else writes to this one."
-                yield Finding(Weight.WARNING, "disk", text, cure)
+            value = f"<= {p99_s * 1000:.0f} ms"
+            text = f"{label}: {check.title} {value} (limit {limit_s * 1000:.0f} ms)"
+            if p99_s > limit_s:
+                fix = "Use a faster, dedicated disk; check for other writers on this one."
+                yield Finding(WARNING, check, label, value, text, fix)
             else:
-                yield Finding(Weight.WELL, "disk", text)
+                yield Finding(OK, check, label, value, text)
 
 
 def _network(evidence: Evidence) -> Findings:
     for member_id, ping_s in evidence.ping_s.items():
-        member = evidence.view.member(member_id)
-        label = member.label if member else f"{member_id:x}"
-        text = f"{label} answers in {ping_s * 1000:.1f} ms"
+        label, value = _label(evidence.view, member_id), f"{ping_s * 1000:.1f} ms"
+        text = f"{label} responds in {value}"
         if ping_s > PING_S_MAX:
-            cure = "Look at its load and at the network between here and there."
-            yield Finding(Weight.WARNING, "network", text, cure)
+            fix = "Check the member's load, and the network between it and this machine."
+            yield Finding(WARNING, Check.ROUND_TRIP, label, value, text, fix)
         else:
-            yield Finding(Weight.WELL, "network", text)
+            yield Finding(OK, Check.ROUND_TRIP, label, value, text)
     if evidence.read_s is not None:
-        text = f"a read that a majority confirms takes {evidence.read_s * 1000:.1f} ms"
-        yield Finding(Weight.WELL, "network", text)
-    for one, plain in _answering(evidence):
-        values = plain.values if plain is not None else {}
-        changes = values.get("etcd_server_leader_changes_seen_total", 0)
-        hours = max(1.0, (unix_ms() / 1000 - values.get("process_start_time_seconds", 0)) / HOUR_S)
-        if changes / hours > ELECTIONS_MANY:
-            yield Finding(
-                Weight.WARNING,
-                "network",
-                f"{one.label} has seen {changes:.0f} elections in {hours:.0f} hours",
-                "Leaders lose their place when disks, processors or the network are too slow.",
-            )
+        value = f"{evidence.read_s * 1000:.1f} ms"
+        text = f"a linearizable read takes {value}"
+        yield Finding(OK, Check.LINEARIZABLE_READ, CLUSTER, value, text)
+
+
+def _leader_changes(evidence: Evidence) -> Findings:
+    for member, probe in _reachable(evidence):
+        values = probe.values if probe is not None else {}
+        changes = values.get("etcd_server_leader_changes_seen_total")
+        if changes is None:
+            continue
+        now_s = unix_ms() / 1000
+        hours = max(1.0, (now_s - values.get("process_start_time_seconds", 0)) / HOUR_S)
+        value = f"{changes:.0f} in {hours:.0f} h"
+        text = f"leader changes seen by {member.label}: {value}"
+        if changes / hours > LEADER_CHANGES_PER_HOUR_MAX:
+            fix = "Check for slow disks, CPU starvation and network latency."
+            yield Finding(WARNING, Check.LEADER_CHANGES, member.label, value, text, fix)
+        else:
+            yield Finding(OK, Check.LEADER_CHANGES, member.label, value, text)
 
 
 def _hot_keys(evidence: Evidence) -> Findings:
     busiest, seconds = evidence.busiest, evidence.busy_s
     if isinstance(busiest, str):
-        yield Finding(Weight.NOTE, HOT_KEYS, f"not counted: {busiest}")
+        yield Finding(NOTE, Check.HOT_KEYS, CLUSTER, "not checked", f"not sampled: {busiest}")
         return
-    what = "writes" if busiest.writes_only else "requests"
-    rates = {one.name: (one.reads + one.writes) / seconds for one in busiest.keys[:HOT_SHOWN_MAX]}
+    unit = "writes/s" if busiest.writes_only else "requests/s"
+    rates = {key.name: (key.reads + key.writes) / seconds for key in busiest.keys[:HOT_SHOWN_MAX]}
     hot = {key: rate for key, rate in rates.items() if rate >= HOT_PER_S}
     for key, rate in hot.items():
-        cure = "`kvorum keys busy` tells more. Let clients watch it, or write it less often."
-        yield Finding(Weight.NOTE, HOT_KEYS, f"{quote(key)} gets {rate:.0f} {what} a second", cure)
+        value = f"{rate:.0f} {unit}"
+        fix = (
+            "`kvorum keys busy` shows the clients. Watch the key instead of polling, or write less."
+        )
+        yield Finding(NOTE, Check.HOT_KEYS, CLUSTER, value, f"{quote(key)} gets {value}", fix)
     if not hot:
-        yield Finding(Weight.WELL, HOT_KEYS, f"no key gets {HOT_PER_S} {what} a second")
+        yield Finding(OK, Check.HOT_KEYS, CLUSTER, "none", f"no key gets {HOT_PER_S} {unit}")
 
 
-def _slow_clients(evidence: Evidence) -> Findings:
-    for one, plain in _answering(evidence):
-        count = plain.values.get("etcd_debugging_mvcc_slow_watcher_total") if plain else None
+def _slow_watchers(evidence: Evidence) -> Findings:
+    for member, probe in _reachable(evidence):
+        label = member.label
+        count = probe.values.get("etcd_debugging_mvcc_slow_watcher_total") if probe else None
         if count is not None and count > 0:
-            yield Finding(
-                Weight.WARNING,
-                "slow clients",
-                f"{one.label} has watchers that are behind: {count:.0f}",
-                "If it stays so, their clients read too slowly: let them watch fewer keys. "
-                "`ss --tcp` on the member shows them by a long Send-Q.",
+            text = f"{label} has slow watchers: {count:.0f}"
+            fix = (
+                "If this persists, the clients read too slowly: have them watch fewer keys. "
+                "`ss --tcp` on the member shows them with a large Send-Q."
             )
+            yield Finding(WARNING, Check.SLOW_WATCHERS, label, f"{count:.0f}", text, fix)
         elif count is not None:
-            yield Finding(Weight.WELL, "slow clients", f"{one.label} has no watcher that is behind")
+            yield Finding(OK, Check.SLOW_WATCHERS, label, "0", f"{label} has no slow watchers")
 
 
 def _clocks(evidence: Evidence) -> Findings:
-    ahead = {
-        one.label: plain.clock_ahead_s
-        for one, plain in _answering(evidence)
-        if plain is not None and plain.clock_ahead_s is not None
+    offsets = {
+        member.label: probe.clock_ahead_s
+        for member, probe in _reachable(evidence)
+        if probe is not None and probe.clock_ahead_s is not None
     }
-    if not ahead:
+    if not offsets:
         return
-    apart_s = max(ahead.values()) - min(ahead.values())
-    here_s = max(map(abs, ahead.values()))
-    if apart_s > CLOCK_S_MAX:
-        told = ", ".join(f"{label} {s:+.0f} s" for label, s in ahead.items())
-        yield Finding(
-            Weight.WARNING,
-            "clock",
-            f"the members' clocks differ; compared with this machine: {told}",
-            "Run a time service (chrony, systemd-timesyncd) on each: certificates depend on it.",
-        )
-    elif here_s > CLOCK_S_MAX:
-        text = f"this machine's clock is {here_s:.0f} s from that of the members"
-        yield Finding(Weight.NOTE, "clock", text, "Run a time service here.")
+    skew_s = max(offsets.values()) - min(offsets.values())
+    local_s = max(map(abs, offsets.values()))
+    if skew_s > CLOCK_S_MAX:
+        listed = ", ".join(f"{label} {offset_s:+.0f} s" for label, offset_s in offsets.items())
+        text = f"the members' clocks differ; offsets from this machine: {listed}"
+        fix = "Run NTP (chrony, systemd-timesyncd) on every member: TLS depends on the time."
+        yield Finding(WARNING, Check.CLOCK, CLUSTER, f"{skew_s:.0f} s", text, fix)
+    elif local_s > CLOCK_S_MAX:
+        text = f"this machine's clock differs from the members' by {local_s:.0f} s"
+        fix = "Run NTP on this machine."
+        yield Finding(NOTE, Check.CLOCK, "this machine", f"{local_s:.0f} s", text, fix)
     else:
-        yield Finding(Weight.WELL, "clock", "the members' clocks agree")
+        value = f"<= {CLOCK_S_MAX:.0f} s"
+        yield Finding(OK, Check.CLOCK, CLUSTER, value, "the members' clocks agree")
 
 
 def _certificates(evidence: Evidence) -> Findings:
-    for one, plain in _answering(evidence):
-        if plain is not None and plain.certificate_until is not None:
-            yield certificate_finding(f"the certificate of {one.label}", plain.certificate_until)
-        for url in one.peer_urls:
-            what = f"the peer certificate of {one.label} ({url})"
-            until = evidence.peer_certificates.get(url)
-            if isinstance(until, datetime):
-                yield certificate_finding(what, until)
-            elif until is not None:
-                cure = "Run this where the peer port is in reach, with a --cert that it accepts."
-                yield Finding(Weight.NOTE, "certificates", f"{what} is not checked: {until}", cure)
+    for member, probe in _reachable(evidence):
+        label = member.label
+        if probe is not None and probe.certificate_until is not None:
+            yield certificate_finding(label, f"the certificate of {label}", probe.certificate_until)
+        for url in member.peer_urls:
+            what = f"the peer certificate of {label} ({url})"
+            expiry = evidence.peer_certificates.get(url)
+            if isinstance(expiry, datetime):
+                yield certificate_finding(label, what, expiry, Check.PEER_CERTIFICATE)
+            elif expiry is not None:
+                text = f"{what} is not checked: {expiry}"
+                fix = "Run this where the peer port is reachable, with a --cert that it accepts."
+                yield Finding(NOTE, Check.PEER_CERTIFICATE, label, "not checked", text, fix)
 
 
-def certificate_finding(what: str, until: datetime) -> Finding:
-    """How long a certificate lasts."""
-    days = days_until(until)
-    text = f"{what} is valid until {until.astimezone(UTC):%Y-%m-%d}, {days} days"
-    cure = "Issue a new one: `kvorum pki renew`, or your own CA's way."
-    if days < DAYS_URGENT:
-        return Finding(Weight.PROBLEM, "certificates", text, cure)
-    if days < DAYS_WARNED:
-        return Finding(Weight.WARNING, "certificates", text, cure)
-    return Finding(Weight.WELL, "certificates", text)
+def certificate_finding(
+    target: str, what: str, expiry: datetime, check: Check = Check.CERTIFICATE
+) -> Finding:
+    """Return the finding on a certificate's remaining lifetime."""
+    days, date = days_until(expiry), f"{expiry.astimezone(UTC):%Y-%m-%d}"
+    value, text = f"{date} ({days} days)", f"{what} is valid until {date}, {days} days"
+    if days >= EXPIRY_WARNING_DAYS:
+        return Finding(OK, check, target, value, text)
+    severity = PROBLEM if days < EXPIRY_PROBLEM_DAYS else WARNING
+    fix = "Renew it with `kvorum pki renew`, or through your own CA."
+    return Finding(severity, check, target, value, text, fix)
 
 
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     _endpoints,
     _members,
+    _quorum,
+    _leader,
     _alarms,
     _corruption,
     _versions,
@@ -466,24 +446,34 @@ CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     _space,
     _disks,
     _network,
+    _leader_changes,
     _hot_keys,
-    _slow_clients,
+    _slow_watchers,
     _clocks,
     _certificates,
 )
 
 
-def _answering(evidence: Evidence) -> Iterator[tuple[MemberView, Plain | None]]:
-    for one in evidence.view.members:
-        if one.status is not None:
-            yield one, evidence.plain.get(one.id)
+def _reachable(evidence: Evidence) -> Iterator[tuple[MemberView, HttpProbe | None]]:
+    for member in evidence.view.members:
+        if member.status is not None:
+            yield member, evidence.probes.get(member.id)
 
 
-def _sizes(status: StatusResponse, plain: Plain | None) -> Sizes:
-    """Members before 3.6 tell their quota among the metrics only."""
-    told = plain.values.get("etcd_server_quota_backend_bytes") if plain is not None else None
-    return sizes_of(status, status.dbSizeQuota or (int(told) if told else None))
+def _label(view: ClusterView, member_id: int) -> str:
+    member = view.member(member_id)
+    return member.label if member else f"{member_id:x}"
+
+
+def _sizes(status: StatusResponse, probe: HttpProbe | None) -> Sizes:
+    """Return the database sizes. Before 3.6, only the metrics have the quota."""
+    quota = probe.values.get("etcd_server_quota_backend_bytes") if probe is not None else None
+    return sizes_of(status, status.dbSizeQuota or (int(quota) if quota else None))
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    return tuple(int(one) for one in re.findall(r"\d+", version)[:3])
+    return tuple(int(number) for number in re.findall(r"\d+", version)[:3])
+
+
+def _dotted(numbers: tuple[int, ...]) -> str:
+    return ".".join(map(str, numbers))

@@ -1,4 +1,4 @@
-"""What is wrong with the data directory of a stopped member, ours or stock's."""
+"""Offline checks of a stopped member's data directory, Kvorum's or stock etcd's."""
 
 from __future__ import annotations
 
@@ -11,27 +11,31 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView
-from kvorum.ops.doctor.checks import Finding, Findings, Weight, alarm_findings
-from kvorum.ops.upgrade.preflight import V2_DATA_CURE
+from kvorum.ops.doctor.checks import alarm_findings
+from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
+from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
 from kvorum.wal.segments import SEGMENT_BYTES
 
 
-def examine(data_dir: Path, wal_dir: Path | None) -> Findings:
-    """Look at the files, and change nothing.
+def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
+    """Check the files without modifying them.
 
     Raises:
-        ConfigError: this is no data directory, or a member runs on it.
+        ConfigError: the path is not a data directory, or a member is running on it.
     """
+    target = "data directory"
     if problems := verify_data_dir(data_dir, wal_dir):
-        cure = (
+        fix = (
             "If the other members are healthy, see `kvorum member replace --help`. "
             "If not, see `kvorum restore --help`."
         )
-        yield from (Finding(Weight.PROBLEM, "files", problem, cure) for problem in problems)
+        for problem in problems:
+            yield Finding(Severity.PROBLEM, Check.FILES, target, "corrupt", problem, fix)
         return
-    yield Finding(Weight.WELL, "files", "database, log and raft snapshots fit each other")
+    text = "the database, the WAL and the Raft snapshots are consistent"
+    yield Finding(Severity.OK, Check.FILES, target, "consistent", text)
     with StoppedMember(data_dir) as member, member.open_database() as database:
         alarms = [
             AlarmMember.FromString(key) for rows in database.rows(ALARM.name) for key, _ in rows
@@ -40,19 +44,23 @@ def examine(data_dir: Path, wal_dir: Path | None) -> Findings:
         size_bytes = database.size_bytes
         v2_keys = read_v2_data(member.snap_dir, wal_dir or data_dir / "member" / "wal").keys()
     yield from alarm_findings(ClusterView(0, (), 0, 0, alarms=tuple(alarms)))
-    found = file_hash_kv(member.database)
-    yield Finding(Weight.WELL, "data", f"HashKV is {found.hash} at revision {found.hash_revision}")
+    hashed = file_hash_kv(member.database)
+    value = f"{hashed.hash} at revision {hashed.hash_revision}"
+    yield Finding(Severity.OK, Check.HASH, target, value, f"HashKV is {value}")
     if version:
-        yield Finding(Weight.WELL, "versions", f"the cluster works as {version.decode()}")
+        value = version.decode()
+        yield Finding(Severity.OK, Check.VERSION, target, value, f"the cluster version is {value}")
     if v2_keys:
-        text = (
-            f"neither etcd 3.6 nor Kvorum starts with keys of version 2, and it has {len(v2_keys)}"
+        value = f"{len(v2_keys)} v2 keys"
+        text = f"neither etcd 3.6 nor Kvorum starts with v2 keys, and it has {len(v2_keys)}"
+        yield Finding(
+            Severity.WARNING, Check.UPGRADE, target, value, text, f"{V2_DATA_REMEDIATION}."
         )
-        yield Finding(Weight.WARNING, "upgrade", text, f"{V2_DATA_CURE}.")
     free_bytes = shutil.disk_usage(data_dir).free
-    text = f"the database has {format_size(size_bytes)}, and {format_size(free_bytes)} are free"
+    value = f"{format_size(free_bytes)} (database: {format_size(size_bytes)})"
+    text = f"the database takes {format_size(size_bytes)}, and {format_size(free_bytes)} is free"
     if free_bytes < size_bytes + SEGMENT_BYTES:
-        cure = "Make room: a defragmentation writes a second database, and the log grows."
-        yield Finding(Weight.WARNING, "space", text, cure)
+        fix = "Free disk space: defragmentation writes a second database, and the WAL grows."
+        yield Finding(Severity.WARNING, Check.DISK_SPACE, target, value, text, fix)
     else:
-        yield Finding(Weight.WELL, "space", text)
+        yield Finding(Severity.OK, Check.DISK_SPACE, target, value, text)

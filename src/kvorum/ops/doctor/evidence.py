@@ -1,4 +1,4 @@
-"""Asks every member of a cluster for what a judgement needs. Nothing is written."""
+"""Collects the inputs of doctor's checks from every member, with read-only requests."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, client_of, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, member_client
 from kvorum.ops.consistency import Hashes, compare_members
-from kvorum.ops.doctor.http_probes import Plain, ask_plainly, peer_certificate_until
+from kvorum.ops.doctor.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.busy import Busiest, find_busiest
 
@@ -21,58 +21,60 @@ BUSY_LATE_S_MAX = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What the members have said."""
+    """The members' responses."""
 
     view: ClusterView
-    plain: dict[int, Plain]
-    """By member, as the next."""
+    probes: dict[int, HttpProbe]
+    """By member ID, like `ping_s`."""
     ping_s: dict[int, float]
-    """The median time of a request that needs no other member."""
+    """The median latency of a request that involves no other member."""
     read_s: float | None
-    """Of a read that a majority has to confirm; None: there was no answer."""
+    """The median latency of a linearizable read; None if it failed."""
     hashes: Hashes
-    busiest: Busiest | str = "not asked for"
-    """Or why that is not known."""
+    busiest: Busiest | str = "not requested"
+    """The hottest keys, or why they are unknown."""
     busy_s: float = 0.0
-    """For so long requests were counted."""
+    """How long requests were sampled."""
     peer_certificates: dict[str, datetime | str] = field(default_factory=dict)
-    """By peer URL with TLS: when its certificate expires, or why that is not known."""
+    """By https peer URL: when its certificate expires, or why that is unknown."""
 
 
-async def gather(
+async def collect_evidence(
     client: Client, tls: TlsOptions | None, *, hashes: bool, hash_s_max: float, busy_s: float
 ) -> Evidence:
-    """Ask all members.
+    """Query all members.
 
     Args:
-        client: of the cluster.
-        tls: what the client has.
-        hashes: compare checksums too: the members read their whole database for that.
-        hash_s_max: how long that may take.
-        busy_s: how long requests are counted; 0: not at all.
+        client: a client of the cluster.
+        tls: the client's TLS options.
+        hashes: also compare hashes, for which each member reads its whole database.
+        hash_s_max: the timeout for that.
+        busy_s: how long to sample requests; 0 to skip that.
 
     Raises:
-        WireError: no endpoint answers.
+        WireError: no endpoint is reachable.
     """
-    view = await look(client)
-    reached = [one for one in view.members if one.status is not None]
+    view = await fetch_cluster_status(client)
+    reached = [member for member in view.members if member.status is not None]
     plain = await asyncio.gather(
-        *(asyncio.to_thread(ask_plainly, one.endpoint, tls) for one in reached)
+        *(asyncio.to_thread(probe_member, member.endpoint, tls) for member in reached)
     )
-    peer_urls = [url for one in reached for url in one.peer_urls if url.startswith("https://")]
+    peer_urls = [
+        url for member in reached for url in member.peer_urls if url.startswith("https://")
+    ]
     expiries = await asyncio.gather(
         *(asyncio.to_thread(peer_certificate_until, url, tls) for url in peer_urls)
     )
-    pings = [await _ping_s(client, one) for one in reached]
+    pings = [await _ping_s(client, member) for member in reached]
     return Evidence(
         view=view,
-        plain={one.id: told for one, told in zip(reached, plain, strict=True)},
+        probes={one.id: probe for one, probe in zip(reached, plain, strict=True)},
         ping_s={one.id: s for one, s in zip(reached, pings, strict=True) if s is not None},
         read_s=await _read_s(client),
         hashes=await compare_members(client, reached, hash_s_max)
         if hashes
-        else Hashes(problem="not asked for"),
-        busiest=await _busiest(client, view, busy_s) if busy_s else "not asked for",
+        else Hashes(problem="not requested"),
+        busiest=await _busiest(client, view, busy_s) if busy_s else "not requested",
         busy_s=busy_s,
         peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
     )
@@ -82,23 +84,23 @@ async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest
     if not view.has_quorum:
         return "there is no quorum"
     try:
-        # A mixed cluster is counted twice: by its members of Kvorum, and then by a watch.
+        # A mixed cluster is sampled twice: by its Kvorum members, and then by a watch.
         async with asyncio.timeout(2 * seconds + BUSY_LATE_S_MAX):
             return await find_busiest(client, b"", seconds)
     except WireError as error:
         return describe(error)
     except (TimeoutError, RefusedError):
-        return "the members did not answer"
+        return "the members did not respond"
 
 
 async def _ping_s(client: Client, member: MemberView) -> float | None:
     times = []
-    async with client_of(client, member) as alone:
+    async with member_client(client, member) as single:
         try:
-            await alone.maintenance.status()  # it connects
+            await single.maintenance.status()  # connect before timing
             for _ in range(PINGS_COUNT):
                 begin = monotonic()
-                await alone.maintenance.status()
+                await single.maintenance.status()
                 times.append(monotonic() - begin)
         except WireError:
             return None

@@ -1,4 +1,4 @@
-"""What a member tells without gRPC: its metrics, its clock, its certificate."""
+"""HTTP probes of a member: metrics, cluster version, clock, command line and certificate."""
 
 from __future__ import annotations
 
@@ -15,56 +15,56 @@ from kvorum.clock import unix_ms
 from kvorum.ops.command_line import command_line_of
 from kvorum.tls.der import Cert
 
-ANSWER_S_MAX = 5.0
+TIMEOUT_S = 5.0
 BODY_BYTES_MAX = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Plain:
-    """Empty, None: the member has not told."""
+class HttpProbe:
+    """The result of probing a member. Fields that it did not report are empty or None."""
 
     metrics: str = ""
     cluster_version: str = ""
     clock_ahead_s: float | None = None
-    """Of ours, to about a second."""
+    """Its clock's offset from this machine's, accurate to about a second."""
     certificate_until: datetime | None = None
     command_line: tuple[str, ...] = ()
-    """Not for a bug report."""
+    """Never included in a support bundle."""
     problem: str = ""
-    """Why nothing was told."""
+    """Why the probe failed."""
     values: dict[str, float] = field(default_factory=dict)
     """The metrics, by name and labels."""
 
 
-def ask_plainly(endpoint: str, tls: TlsOptions | None) -> Plain:
-    """Ask a member for all of that. Blocks for a few seconds at most."""
+def probe_member(endpoint: str, tls: TlsOptions | None) -> HttpProbe:
+    """Probe a member over HTTP. Blocks for a few seconds at most."""
     if parse_endpoint(endpoint).target.startswith("unix:"):
-        return Plain(problem="it is reached by a Unix socket")
-    # The gRPC calls have checked the certificate already, unless that is not wanted.
-    connection = plain_connection(endpoint, tls, verify=False, timeout_s=ANSWER_S_MAX)
+        return HttpProbe(problem="it is reached through a Unix socket")
+    # The gRPC requests have already verified the certificate, unless that is disabled.
+    connection = plain_connection(endpoint, tls, verify=False, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
         until = _certificate_until(connection)
         version, ahead_s = _get(connection, "/version")
         metrics, _ = _get(connection, "/metrics")
         variables, _ = _get(connection, "/debug/vars")
-        return Plain(
+        return HttpProbe(
             metrics=metrics.decode(errors="replace"),
             cluster_version=str(json.loads(version).get("etcdcluster", "")),
             clock_ahead_s=ahead_s,
             certificate_until=until,
             command_line=tuple(command_line_of(variables)),
-            values=values_of(metrics.decode(errors="replace")),
+            values=parse_metrics(metrics.decode(errors="replace")),
         )
     except (OSError, http.client.HTTPException, ValueError) as error:
-        return Plain(problem=str(error) or type(error).__name__)
+        return HttpProbe(problem=str(error) or type(error).__name__)
     finally:
         connection.close()
 
 
 def peer_certificate_until(url: str, tls: TlsOptions | None) -> datetime | str:
     """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
-    connection = plain_connection(url, tls, verify=False, timeout_s=ANSWER_S_MAX)
+    connection = plain_connection(url, tls, verify=False, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
         return _certificate_until(connection) or "it presents none"
@@ -75,7 +75,7 @@ def peer_certificate_until(url: str, tls: TlsOptions | None) -> datetime | str:
 
 
 def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, float | None]:
-    """A body, and how far the clock of who sent it is ahead of ours."""
+    """Return the response body and the server's clock offset from this machine's."""
     begin_ms = unix_ms()
     connection.request("GET", path)
     response = connection.getresponse()
@@ -86,7 +86,7 @@ def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, floa
     date = response.headers.get("date")
     if date is None:
         return body, None
-    # It has whole seconds, cut off: on average it is half a second late.
+    # The Date header is truncated to seconds, so it is half a second behind on average.
     return body, parsedate_to_datetime(date).timestamp() + 0.5 - middle_s
 
 
@@ -97,8 +97,8 @@ def _certificate_until(connection: http.client.HTTPConnection) -> datetime | Non
     return Cert(found).valid_until if found else None
 
 
-def values_of(metrics: str) -> dict[str, float]:
-    """Metrics in Prometheus' text form: `name{labels}` → value."""
+def parse_metrics(metrics: str) -> dict[str, float]:
+    """Parse the Prometheus text format into `name{labels}` → value."""
     found = {}
     for line in metrics.splitlines():
         name, _, value = line.rpartition(" ")
@@ -108,7 +108,7 @@ def values_of(metrics: str) -> dict[str, float]:
 
 
 def quantile_s(values: dict[str, float], name: str, part: float) -> float | None:
-    """A bound that `part` of all measurements of a histogram are below; None: there are none."""
+    """Return the upper bound of the bucket with the quantile `part`; None without samples."""
     prefix = f'{name}_bucket{{le="'
     count = values.get(f"{name}_count", 0)
     if not count:

@@ -1,4 +1,4 @@
-"""What keys are and were: sizes, history, differences, and how to bring back what was there.
+"""Keyspace inspection and rollback: sizes, hot keys, history, diffs and undelete.
 
-Members keep old revisions until the next compaction; nothing older can be had from them.
+All of it reads the MVCC history, so it reaches back only to the last compaction.
 """

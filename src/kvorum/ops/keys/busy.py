@@ -1,7 +1,7 @@
-"""Which keys, folders and clients are busiest, by looking on for some seconds.
+"""Samples requests for a few seconds to find the hottest keys, prefixes and clients.
 
-Members of Kvorum tell it. Stock members cannot, so with one of them in the cluster only the writes
-are seen: by a watch, which does not know who writes.
+Kvorum members report these themselves. If the cluster has a stock etcd member, a watch is used
+instead, which sees only writes and not their clients.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
-from kvorum.ops.cluster_status import client_of, look
+from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.errors import RefusedError
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.proto.ranges import prefix_range
 
-NAMES_ASKED = 1_000
-"""Of each member, so that what is busy on all of them together is among them."""
+NAMES_PER_MEMBER = 1_000
+"""Requested per member: enough to include what is hot only in the sum over all members."""
 NAMES_MAX = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """Reads and writes of one name."""
+class RequestCounts:
+    """The request counts of one key, prefix or client."""
 
     name: bytes
     reads: int
@@ -34,47 +34,51 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Busiest:
-    """The busiest first; estimates."""
+    """Estimated request counts, the highest first."""
 
-    keys: tuple[Found, ...]
-    folders: tuple[Found, ...]
-    clients: tuple[Found, ...]
+    keys: tuple[RequestCounts, ...]
+    folders: tuple[RequestCounts, ...]
+    clients: tuple[RequestCounts, ...]
     writes_only: bool
-    """Some member is none of Kvorum: reads and clients are not known."""
+    """Some member is not Kvorum, so reads and clients are unknown."""
 
 
 async def find_busiest(client: Client, prefix: bytes, seconds: float) -> Busiest:
-    """Look on for some seconds.
+    """Sample requests for `seconds`.
 
     Raises:
-        RefusedError: no member answers.
-        WireError: this user may not ask.
+        RefusedError: no member is reachable.
+        WireError: the user lacks permission.
     """
-    members = [one for one in (await look(client)).members if one.status is not None]
+    members = [
+        member
+        for member in (await fetch_cluster_status(client)).members
+        if member.status is not None
+    ]
     if not members:
-        raise RefusedError("no member answers", "`kvorum doctor` tells why.")
-    asked = (
-        client_of(client, one).maintenance.busiest(seconds, prefix, limit=NAMES_ASKED)
-        for one in members
+        raise RefusedError("no member is reachable", "See `kvorum doctor`.")
+    requests = (
+        member_client(client, member).maintenance.busiest(seconds, prefix, limit=NAMES_PER_MEMBER)
+        for member in members
     )
-    answers = await asyncio.gather(*asked, return_exceptions=True)
-    told: list[BusiestResponse] = []
-    for answer in answers:
-        if isinstance(answer, WireError) and status_of(answer) == Code.UNIMPLEMENTED:
-            return await _writes(client, prefix, seconds)
-        if isinstance(answer, BaseException):
-            raise answer
-        told.append(answer)
+    results = await asyncio.gather(*requests, return_exceptions=True)
+    responses: list[BusiestResponse] = []
+    for result in results:
+        if isinstance(result, WireError) and status_of(result) == Code.UNIMPLEMENTED:
+            return await _watch_writes(client, prefix, seconds)
+        if isinstance(result, BaseException):
+            raise result
+        responses.append(result)
     return Busiest(
-        keys=_together(one.keys for one in told),
-        folders=_together(one.folders for one in told),
-        clients=_together(one.clients for one in told),
+        keys=_merge_counts(response.keys for response in responses),
+        folders=_merge_counts(response.folders for response in responses),
+        clients=_merge_counts(response.clients for response in responses),
         writes_only=False,
     )
 
 
-async def _writes(client: Client, prefix: bytes, seconds: float) -> Busiest:
-    """What a watch sees."""
+async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busiest:
+    """Count writes with a watch."""
     counts: defaultdict[bytes, int] = defaultdict(int)
     async with client.watch(*prefix_range(prefix)) as watcher:
         await watcher.wait_created()
@@ -88,15 +92,15 @@ async def _writes(client: Client, prefix: bytes, seconds: float) -> Busiest:
             pass
     keys = [Busy(name=key, writes=count) for key, count in counts.items()]
     folders = [Busy(name=one.name[: one.name.rfind(b"/") + 1], writes=one.writes) for one in keys]
-    return Busiest(_together([keys]), _together([folders]), (), writes_only=True)
+    return Busiest(_merge_counts([keys]), _merge_counts([folders]), (), writes_only=True)
 
 
-def _together(answers: Iterable[Sequence[Busy]]) -> tuple[Found, ...]:
+def _merge_counts(results: Iterable[Sequence[Busy]]) -> tuple[RequestCounts, ...]:
     sums: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])
-    for answer in answers:
-        for one in answer:
+    for result in results:
+        for one in result:
             counts = sums[one.name]
             counts[0] += one.reads
             counts[1] += one.writes
-    found = [Found(name, reads, writes) for name, (reads, writes) in sums.items()]
-    return tuple(sorted(found, key=lambda one: (-one.reads - one.writes, one.name)))
+    merged = [RequestCounts(name, reads, writes) for name, (reads, writes) in sums.items()]
+    return tuple(sorted(merged, key=lambda one: (-one.reads - one.writes, one.name)))

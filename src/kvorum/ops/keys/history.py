@@ -1,4 +1,4 @@
-"""Every value that a key had, as far as the members still know."""
+"""The uncompacted versions of a key."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from kvorum.proto.kv_pb2 import Event, KeyValue
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The newest versions of a key, the oldest first."""
+    """The most recent versions of a key, oldest first."""
 
     versions: tuple[KeyValue, ...]
-    """A deletion is one with version 0."""
+    """A deletion has version 0."""
     left_out: int
-    """Older ones."""
+    """The number of older versions that were omitted."""
     oldest_revision: int
-    """What was before is compacted away."""
+    """Earlier revisions have been compacted."""
 
 
-async def history_of(client: Client, key: bytes, limit: int, until: int = 0) -> History:
-    """The last `limit` versions of a key, up to the revision `until`; 0: up to now.
+async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -> History:
+    """Return the last `limit` versions of a key up to the revision `until` (0: the current one).
 
     Raises:
         ConfigError: `until` is compacted, or in the future.
-        CompactedError: a compaction came in between.
+        CompactedError: a compaction ran concurrently.
     """
     keys = (key, b"")
     try:
         now = await client.kv.get(*keys, revision=until, keys_only=True)
     except CompactedError:
-        raise ConfigError(f"revision {until} is compacted away") from None
+        raise ConfigError(f"revision {until} has been compacted") from None
     except FutureRevisionError:
         raise ConfigError(f"there is no revision {until} yet") from None
     last = now.kvs[0].mod_revision if now.kvs else until or now.header.revision

@@ -1,4 +1,4 @@
-"""Keys and values of Kubernetes: which object it is, and what it contains.
+"""Decoding of Kubernetes keys and values: which object a key is, and what it contains.
 
 Source: docs/facts/kubernetes.md, "Keys", "Values" and "Deletion".
 """
@@ -17,7 +17,7 @@ from kvorum.ops.keys.kubernetes_schema import MAGIC, UnknownFields, as_text, dec
 ENCRYPTED: Final = b"k8s:enc:"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 DEPTH_MAX: Final = 100
-"""Of an object: the functions here are recursive."""
+"""The deepest nesting of an object: the functions here are recursive."""
 
 _RENAMED: Final = {
     b"services/specs/": b"services/",
@@ -46,7 +46,7 @@ _SECRET_FIELDS: Final = ("data", "stringData")
 
 @dataclass(frozen=True, slots=True)
 class Hidden:
-    """A value that is only shown on request. Two of them can be compared."""
+    """A secret value that is shown only on request, but can still be compared."""
 
     value: Any
 
@@ -57,15 +57,14 @@ class Hidden:
 # Keys.
 
 
-def object_folder(key: bytes, depth: int) -> bytes:
-    """Resource and namespace of an object: `pods/default/`, `nodes/`, `crontabs.example.com/a/`.
+def object_prefix(key: bytes, depth: int) -> bytes:
+    """Return an object's resource and namespace, such as `pods/default/` or `nodes/`.
+
+    A custom resource gives `crontabs.example.com/a/`. The result is empty for a non-Kubernetes key.
 
     Args:
-        key: with the API server's prefix.
-        depth: 1: the resource alone, 0: with the object's name.
-
-    Returns:
-        Empty: the key is not one of Kubernetes.
+        key: the key, including the API server's prefix.
+        depth: 1 for the resource only; 0 to include the object's name.
     """
     _, _, path = key.removeprefix(b"/").partition(b"/")
     for begin, name in _RENAMED.items():
@@ -86,14 +85,14 @@ def object_folder(key: bytes, depth: int) -> bytes:
 
 
 def parse_object(value: bytes) -> dict[str, Any] | None:
-    """Return the object in a value, secrets included; None: it is encrypted, or no object."""
+    """Return the object in a value, secrets included; None if it is encrypted or not an object."""
     document = _parse(value)
     is_object = document and "kind" in document and isinstance(document.get("metadata"), dict)
     return document if is_object else None
 
 
 def decode(value: bytes) -> dict[str, Any]:
-    """What is known of a value. It may be shown as it is: what is secret is `Hidden`."""
+    """Decode a value as far as possible for display, with secrets wrapped in `Hidden`."""
     document = _parse(value)
     if document is not None:
         return _without_secrets(_bytes_as_text(document))
@@ -116,11 +115,11 @@ def _parse(value: bytes) -> dict[str, Any] | None:
 
 
 def _is_too_deep(value: Any, depth: int) -> bool:
-    """Whether the JSON parser took more nesting than the recursive functions here can."""
+    """Return whether a value is nested deeper than the recursive functions here can handle."""
     if not isinstance(value, dict | list):
         return False
     children = value.values() if isinstance(value, dict) else value
-    return depth == 0 or any(_is_too_deep(one, depth - 1) for one in children)
+    return depth == 0 or any(_is_too_deep(child, depth - 1) for child in children)
 
 
 def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
@@ -129,7 +128,7 @@ def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
     if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
         for entry in metadata["managedFields"]:
             if isinstance(entry, dict):
-                entry.pop("fieldsV1", None)  # long, and of no use to a person
+                entry.pop("fieldsV1", None)  # long and unreadable
     if document.get("kind") != "Secret":
         return document
     for name in _SECRET_FIELDS:
@@ -153,7 +152,7 @@ def _bytes_as_text(value: Any) -> Any:
 
 
 def has_unknown_fields(value: Any) -> bool:
-    """Whether an object from `parse_object` has fields that are known by number only."""
+    """Return whether an object from `parse_object` has fields known only by number."""
     if isinstance(value, dict):
         return isinstance(value, UnknownFields) or any(map(has_unknown_fields, value.values()))
     return isinstance(value, list) and any(map(has_unknown_fields, value))
@@ -203,7 +202,7 @@ def manifest_of(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _convert_definition(spec: dict[str, Any]) -> None:
-    """From v1beta1, which has at the top what all versions of the resource share, to v1."""
+    """Convert a CRD from v1beta1, which has the shared fields at the top, to v1."""
     names = ("validation", "subresources", "additionalPrinterColumns", "selectableFields")
     shared = {name: spec.pop(name) for name in names if name in spec}
     if "validation" in shared:
@@ -243,32 +242,27 @@ def _drop(mapping: Any, *names: str) -> None:
             mapping.pop(name, None)
 
 
-# Both ways to show it.
+# Output.
 
 
-def facts_of(document: Any, path: str = "") -> Iterator[tuple[str, Any]]:
-    """Every value in a document with its path: `metadata.labels.app`, `spec.ports[0].port`."""
+def flatten(document: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield every leaf with its path, such as `metadata.labels.app` or `spec.ports[0].port`."""
     if isinstance(document, dict) and document:
         for name, one in document.items():
-            yield from facts_of(one, f"{path}.{name}" if path else str(name))
+            yield from flatten(one, f"{path}.{name}" if path else str(name))
     elif isinstance(document, list) and document:
         for number, one in enumerate(document):
-            yield from facts_of(one, f"{path}[{number}]")
+            yield from flatten(one, f"{path}[{number}]")
     else:
         yield path, document
 
 
-def shown_document(document: Any, *, secrets: bool) -> Any:
-    """A document as JSON takes it.
-
-    Args:
-        document: as `decode` gives it.
-        secrets: show what is hidden.
-    """
+def to_serializable(document: Any, *, secrets: bool) -> Any:
+    """Return a result of `decode` in JSON-serializable form; `secrets` reveals hidden values."""
     if isinstance(document, Hidden):
         return document.value if secrets else repr(document)
     if isinstance(document, dict):
-        return {name: shown_document(one, secrets=secrets) for name, one in document.items()}
+        return {name: to_serializable(one, secrets=secrets) for name, one in document.items()}
     if isinstance(document, list):
-        return [shown_document(one, secrets=secrets) for one in document]
+        return [to_serializable(one, secrets=secrets) for one in document]
     return document

@@ -1,12 +1,12 @@
-"""Changes a restore of Kubernetes objects so that the control plane does not delete them again.
+"""Adjusts a restore of Kubernetes objects so that the control plane does not delete them again.
 
-The last stored value of an object is often one that is being deleted, and what it depended on may
-have gone with it. So:
+The last stored value of an object is often a terminating one, and what it depended on may have been
+deleted with it. So:
 
 - a value with a deletion timestamp is replaced by the last one without;
-- a deleted namespace or CustomResourceDefinition comes back with the objects that need it;
-- a reference to an owner that is gone is dropped, as `kubectl delete --cascade=orphan` would have.
-  To restore the owner instead would start workloads that nobody has asked for.
+- a deleted namespace or CustomResourceDefinition is restored with the objects that need it;
+- a reference to a deleted owner is dropped, as `kubectl delete --cascade=orphan` would have.
+  Restoring the owner instead would start workloads that were not requested.
 
 Source: docs/facts/kubernetes.md, "Deletion".
 """
@@ -24,7 +24,7 @@ from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
     has_unknown_fields,
     is_terminating,
-    object_folder,
+    object_prefix,
     parse_object,
     remove_deletion_mark,
 )
@@ -38,8 +38,8 @@ _DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
 _BUILT_IN_GROUPS: Final = (b".apiextensions.k8s.io", b".apiregistration.k8s.io")
 
 
-async def make_lasting(client: Client, plan: Plan) -> Plan:
-    """Return a plan whose objects stay. Its notes tell what was adjusted or cannot be checked.
+async def adjust_for_kubernetes(client: Client, plan: Plan) -> Plan:
+    """Return a plan whose objects will not be deleted again. Its notes list the adjustments.
 
     Raises:
         RefusedError: an object would be deleted again.
@@ -56,13 +56,13 @@ async def make_lasting(client: Client, plan: Plan) -> Plan:
 
 
 def _root(key: bytes) -> bytes:
-    """The API server's `--etcd-prefix`, with a slash at its end."""
+    """Return the API server's `--etcd-prefix`, with a trailing slash."""
     return key[: key.find(b"/", 1) + 1]
 
 
 def _parent_keys(key: bytes) -> list[bytes]:
-    """Keys of the object's namespace and definition. Even an encrypted object's key tells them."""
-    resource, *names = object_folder(key, 0).split(b"/")
+    """Return the keys of an object's namespace and CRD. This works for encrypted objects too."""
+    resource, *names = object_prefix(key, 0).split(b"/")
     parents = [b"namespaces/" + names[0]] if len(names) == 2 else []
     if b"." in resource and not resource.endswith(_BUILT_IN_GROUPS):
         parents.append(_DEFINITIONS + resource)
@@ -84,7 +84,7 @@ def _with_value(old: KeyValue, value: bytes) -> KeyValue:
 
 
 class _Restore:
-    """A plan while it is adjusted."""
+    """The working state while a plan is adjusted."""
 
     def __init__(self, client: Client, plan: Plan) -> None:
         self._client, self._plan = client, plan
@@ -155,7 +155,7 @@ class _Restore:
         self._note(parent, "this cluster stores no such objects; check that it exists")
 
     async def drop_missing_owners(self) -> None:
-        """The garbage collector deletes an object whose owners are gone."""
+        """Drop references to deleted owners, or the garbage collector would delete the object."""
         dependents = [
             (restored, document)
             for restored in self.values()
@@ -204,7 +204,7 @@ class _Restore:
             document = parse_object(candidate.value)
             if document is None:
                 # An encrypted value hides its UID, so its resource has to do.
-                resource = object_folder(key, 1).decode(errors="replace")
+                resource = object_prefix(key, 1).decode(errors="replace")
                 if resource.startswith(str(owner.get("kind")).lower().removesuffix("y")):
                     return True
             elif document["metadata"].get("uid") == owner.get("uid"):
@@ -218,7 +218,7 @@ class _Restore:
         return stored[0] if stored else None
 
     async def _versions(self, key: bytes, until: int) -> list[KeyValue]:
-        """The values of a key that are not compacted, the oldest first."""
+        """Return the uncompacted values of a key, oldest first."""
         keys = (key, b"")
         oldest = await oldest_revision(self._client, keys)
         versions = list((await self._client.kv.get(key, revision=oldest)).kvs)

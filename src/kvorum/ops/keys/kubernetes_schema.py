@@ -42,7 +42,7 @@ def decode_object(value: bytes) -> dict[str, Any]:
     """Decode a value that starts with `MAGIC`. Fields of type bytes stay bytes.
 
     Raises:
-        ValueError: it is damaged.
+        ValueError: it is malformed.
     """
     try:
         envelope = _last(value.removeprefix(MAGIC))
@@ -155,7 +155,7 @@ def _numbered(fields: list[tuple[int, Any]], depth: int) -> dict[str, Any]:
 
 
 def _guess(raw: Any, depth: int) -> Any:
-    """The wire format does not tell a string from a message or from bytes."""
+    """Guess a field's type: the wire format does not distinguish strings, messages and bytes."""
     if not isinstance(raw, bytes):
         return raw if isinstance(raw, int) else "(a group)"
     text = as_text(raw)

@@ -1,4 +1,4 @@
-"""Reads keys as they are at a revision, and what happened to them since. Nothing is held whole."""
+"""Streaming reads of the MVCC history: paginated ranges, events between revisions, and diffs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from time import monotonic
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError
-from kvorum.ops.cluster_status import look
+from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
@@ -18,40 +18,36 @@ from kvorum.proto.ranges import EVERYTHING_AFTER
 PAGE_KEYS_FIRST = 50
 PAGE_KEYS_MAX = 5_000
 PAGE_BYTES = 1024 * 1024
-"""About so much is asked for at once. Values may be large, which is known only afterwards."""
+"""The target size of a page. Value sizes are known only after the first page."""
 PROGRESS_S = 0.5
-"""How often a member is asked whether it has told everything."""
+"""The interval between watch progress requests."""
 SILENCE_S_MAX = 60.0
-"""A member that tells nothing for so long will not."""
+"""The timeout for a watch that delivers nothing."""
 FIRST_REVISION = 1
-"""Of a store that nobody has written to."""
+"""The revision of a store that has never been written to."""
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
 Range = tuple[bytes, bytes]
-"""A key and the `range_end` that goes with it; see `kvorum.proto.ranges`."""
+"""A key and its `range_end`; see `kvorum.proto.ranges`."""
 
 
 async def read(
     client: Client, keys: Range, revision: int = 0, *, keys_only: bool = False
 ) -> AsyncGenerator[KeyValue, None]:
-    """The keys of a range in their order.
+    """Yield the keys of a range in order, page by page.
 
-    Args:
-        client: of the cluster.
-        keys: which ones.
-        revision: as they were then. 0: as they are, each page by itself.
-        keys_only: leave the values out.
+    With revision 0, each page is read at the then current revision.
 
     Raises:
-        CompactedError: the revision is gone, perhaps since the last page.
+        CompactedError: the revision has been compacted, possibly since the last page.
     """
     key, end = keys
     count = PAGE_KEYS_FIRST
     while True:
         page = await client.kv.get(key, end, revision=revision, limit=count, keys_only=keys_only)
-        for one in page.kvs:
-            yield one
+        for kv in page.kvs:
+            yield kv
         if not page.more:
             return
         key = page.kvs[-1].key + b"\0"
@@ -60,11 +56,11 @@ async def read(
 
 
 async def oldest_revision(client: Client, keys: Range) -> int:
-    """The first revision that the cluster still has."""
+    """Return the oldest uncompacted revision."""
     key = keys[0]
     if await _has_revision(client, key, FIRST_REVISION):
         return FIRST_REVISION
-    # A watch would tell the number, but stock 3.2 does not cancel one whose revision is compacted.
+    # A watch would report it, but stock 3.2 does not cancel a watch on a compacted revision.
     compacted, kept = FIRST_REVISION, (await client.kv.get(key, count_only=True)).header.revision
     while kept - compacted > 1:
         middle = (compacted + kept) // 2
@@ -86,24 +82,19 @@ async def _has_revision(client: Client, key: bytes, revision: int) -> bool:
 async def changes(
     client: Client, keys: Range, since: int, until: int, *, ends_there: bool = False
 ) -> AsyncGenerator[Event, None]:
-    """What happened to a range after the revision `since`, up to `until`, in order.
+    """Yield the events of a range in the revisions `(since, until]`, in order.
 
-    Args:
-        client: of the cluster.
-        keys: the range.
-        since: where to begin, not included.
-        until: where to end, included.
-        ends_there: it is known that one of these keys was changed in the revision `until`.
+    Pass `ends_there` if one of the keys is known to have changed in the revision `until`.
 
     Raises:
-        CompactedError: the members no longer know.
-        OperationError: they say nothing more.
+        CompactedError: the revisions have been compacted.
+        OperationError: the watch stalled.
     """
     if since >= until:
         return
-    # A change of `until` itself may be of another key, so the member must say that it has told all.
-    # Older members say so too early; a watch of everything is sure to see that change.
-    progress = not ends_there and await _tells_progress(client)
+    # Revision `until` may belong to another key, so a progress notification must mark the end.
+    # Older members send it too early; a watch on all keys is sure to see that revision.
+    progress = not ends_there and await _supports_progress(client)
     watched = keys if progress or ends_there else (EVERYTHING_AFTER, EVERYTHING_AFTER)
     heard_s = monotonic()
     async with client.watch(*watched, start_revision=since + 1) as watcher:
@@ -113,14 +104,16 @@ async def changes(
                 response = await asyncio.wait_for(anext(watcher), PROGRESS_S)
             except TimeoutError:
                 if monotonic() - heard_s > SILENCE_S_MAX:
-                    raise OperationError(f"no member tells what changed up to {until}") from None
+                    raise OperationError(
+                        f"timed out waiting for the events up to revision {until}"
+                    ) from None
                 if progress:
                     watcher.request_progress()
                 continue
             for event in response.events:
                 if event.kv.mod_revision > until:
                     return
-                if is_in(event.kv.key, keys):
+                if is_in_range(event.kv.key, keys):
                     yield event
             heard_s = monotonic()
             reached = (
@@ -134,26 +127,30 @@ async def changes(
                 return
 
 
-def is_in(key: bytes, keys: Range) -> bool:
+def is_in_range(key: bytes, keys: Range) -> bool:
     first, end = keys
     if not end:
         return key == first
     return key >= first and (end == EVERYTHING_AFTER or key < end)
 
 
-async def _tells_progress(client: Client) -> bool:
-    """Whether every member answers a progress request once its watches have caught up.
+async def _supports_progress(client: Client) -> bool:
+    """Return whether every member answers a progress request only once its watches are synced.
 
-    Before 3.4.25 and 3.5.8 the answer comes too early. Until 3.4.31 and 3.5.13, a request that
-    arrives while a watch is behind is deferred to its next event, and later requests are ignored.
+    Before 3.4.25 and 3.5.8 the response comes too early. Until 3.4.31 and 3.5.13, a request that
+    arrives while a watch is unsynced is deferred to its next event, and later requests are ignored.
 
     Source: etcd's changelog; server/etcdserver/api/v3rpc/watch.go of 3.5.12 and 3.5.13.
     """
-    versions = [one.status.version for one in (await look(client)).members if one.status]
-    return all(map(_is_punctual, versions))
+    versions = [
+        member.status.version
+        for member in (await fetch_cluster_status(client)).members
+        if member.status
+    ]
+    return all(map(_has_reliable_progress, versions))
 
 
-def _is_punctual(version: str) -> bool:
+def _has_reliable_progress(version: str) -> bool:
     found = _VERSION.match(version)
     if found is None:
         return False
@@ -164,7 +161,7 @@ def _is_punctual(version: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A key that is not the same at two revisions. None: it did not exist."""
+    """A key that differs between two revisions; None where it did not exist."""
 
     key: bytes
     before: KeyValue | None
@@ -174,7 +171,7 @@ class Difference:
 async def differences(
     client: Client, keys: Range, before: int, after: int
 ) -> AsyncGenerator[Difference, None]:
-    """The keys whose value or lease differ between two revisions, in their order."""
+    """Yield the keys whose value or lease differs between two revisions, in key order."""
     old, new = read(client, keys, before), read(client, keys, after)
     left, right = await anext(old, None), await anext(new, None)
     while left is not None or right is not None:

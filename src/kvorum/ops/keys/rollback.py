@@ -1,7 +1,7 @@
-"""Brings back what keys were: all of a prefix, or those that were deleted.
+"""Rollback of a prefix to an earlier revision, and undelete of keys.
 
-It is looked first what has to change. Then one transaction does all of it, or nothing if any of the
-keys was written meanwhile. That is a new revision like any other, and can be taken back too.
+The changes are planned first. One transaction then applies all of them, or none if any of the keys
+was written meanwhile. It creates a new revision like any other, so it can be rolled back too.
 """
 
 from __future__ import annotations
@@ -24,38 +24,38 @@ from kvorum.ops.keys.reader import (
     Range,
     changes,
     differences,
-    is_in,
+    is_in_range,
     oldest_revision,
 )
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 
 OPS_MAX = 128
-"""Of a transaction, as members have it if --max-txn-ops does not say otherwise."""
+"""The default of --max-txn-ops."""
 NESTED_OPS_MAX = OPS_MAX // 2
-"""A transaction of so many transactions may have so many operations in each."""
+"""A transaction may nest this many transactions with this many operations each."""
 CHANGES_MAX = NESTED_OPS_MAX**2
 CHANGES_BYTES_MAX = 1_400_000
-"""Of all values together: a request may have 1.5 MiB."""
+"""The limit for all keys and values together: a request may have 1.5 MiB."""
 DELETED_MAX = 100_000
-"""So many deleted keys are looked at."""
+"""The most deleted keys that an undelete considers."""
 
-_NARROWER = "Take a longer prefix, one after the other, or restore a backup."
+_NARROWER = "Use several longer prefixes in turn, or restore a backup."
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What brings the keys back."""
+    """The changes that restore a range of keys."""
 
     keys: Range
     revision: int
-    """What the keys were looked at; nothing of them may be newer when they are changed."""
+    """The revision that was read; no key may be newer when the plan is applied."""
     count: int
-    """How many keys the range had then."""
+    """The number of keys in the range at that revision."""
     changes: tuple[Difference, ...]
-    """From what they are to what they will be."""
+    """From the current values to the restored ones."""
     left_out: tuple[KeyValue, ...]
-    """They had a lease that has ended, and would stay for ever now."""
+    """Keys that are skipped because their lease has expired; restored, they would never expire."""
     notes: tuple[str, ...] = ()
 
 
@@ -67,36 +67,37 @@ async def plan_rollback(
     from_revision: int = 0,
     without_lease: bool = False,
 ) -> Plan:
-    """What makes a range what it was at a revision.
+    """Plan the changes that return a range to an earlier revision.
 
     Args:
-        client: of the cluster.
-        keys: which ones.
-        to_revision: when they were well.
+        client: a client of the cluster.
+        keys: the range.
+        to_revision: the revision to roll back to.
         from_revision: undo only the changes up to this revision; 0: all.
-        without_lease: bring back keys whose lease has ended, without one.
+        without_lease: restore keys whose lease has expired, without a lease.
 
     Raises:
-        RefusedError: there is no such revision (any more), it is too much, or a key to undo
-            has changed again since `from_revision`.
+        RefusedError: the revision is compacted, the plan is too large, or a key has changed again
+            since `from_revision`.
+        ConfigError: the revision is in the future.
     """
     now, count = await _revision_and_count(client, keys)
-    wanted = _Wanted(client, without_lease)
+    builder = _PlanBuilder(client, without_lease)
     try:
         async for one in differences(client, keys, from_revision or now, to_revision):
-            await wanted.add(
+            await builder.add(
                 await _as_of(client, one, now, from_revision) if from_revision else one
             )
     except CompactedError:
-        raise await _compacted(client, keys, f"revision {to_revision}") from None
+        raise await _compacted_error(client, keys, f"revision {to_revision}") from None
     except FutureRevisionError:
         future = max(to_revision, from_revision)
-        raise ConfigError(f"there is no revision {future} yet; the newest is {now}") from None
-    return wanted.plan(keys, now, count)
+        raise ConfigError(f"there is no revision {future} yet; the current one is {now}") from None
+    return builder.plan(keys, now, count)
 
 
 async def _as_of(client: Client, change: Difference, now: int, since: int) -> Difference:
-    """Start a change from the key as it is now, which must be as it was at `since`."""
+    """Rebase a change on the key's current state, which must be unchanged since `since`."""
     current = (await client.kv.get(change.key, revision=now)).kvs
     expected = [] if change.before is None else [(change.before.value, change.before.lease)]
     if [(one.value, one.lease) for one in current] != expected:
@@ -108,10 +109,10 @@ async def _as_of(client: Client, change: Difference, now: int, since: int) -> Di
 
 
 async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = False) -> Plan:
-    """What brings back the keys of a range that were deleted, as they were last.
+    """Plan the restore of the deleted keys of a range, with their last values.
 
     Raises:
-        RefusedError: nothing is known of the one key (any more), or it is too much.
+        RefusedError: a single key has no uncompacted history, or the plan is too large.
     """
     now, count = await _revision_and_count(client, keys)
     deleted: dict[bytes, int] = {}
@@ -122,85 +123,89 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
             deleted.pop(event.kv.key, None)
         if len(deleted) > DELETED_MAX:
             raise RefusedError(f"more than {DELETED_MAX} keys were deleted", _NARROWER)
-    wanted = _Wanted(client, without_lease)
+    builder = _PlanBuilder(client, without_lease)
     for key, revision in sorted(deleted.items()):
         found = (await client.kv.get(key, revision=revision - 1)).kvs
-        if found:  # not if one transaction made and deleted it
-            await wanted.add(Difference(key, None, found[0]))
+        if found:  # not if one transaction created and deleted it
+            await builder.add(Difference(key, None, found[0]))
     _, end = keys
     if not deleted and not end and not count:
-        raise await _compacted(client, keys, "this key")
-    return wanted.plan(keys, now, count)
+        raise await _compacted_error(client, keys, "this key")
+    return builder.plan(keys, now, count)
 
 
-async def carry_out(client: Client, plan: Plan, *, guard_range: bool = True) -> int:
-    """Change the keys, all or none; the revision that this made.
+async def apply_plan(client: Client, plan: Plan, *, guard_range: bool = True) -> int:
+    """Apply a plan atomically, and return the new revision.
 
-    Without `guard_range`, writes to other keys of the range do no harm, if the keys to change are
-    few enough to be guarded one by one.
+    Without `guard_range`, writes to other keys of the range do not conflict, as long as the changed
+    keys are few enough to be guarded one by one.
 
     Raises:
-        RefusedError: somebody else has written to them, or the members do not take so much at once.
-        OperationError: the keys were changed, but others were deleted in the same moment.
+        RefusedError: the keys were written concurrently, or the transaction is too large.
+        OperationError: the plan was applied, but other keys were deleted concurrently.
     """
     if not guard_range and len(plan.changes) <= OPS_MAX:
         return await _commit(client, list(map(_unchanged, plan.changes)), plan.changes)
     first, end = plan.keys
     guards = [compare_mod(first, "<", plan.revision + 1, end)]
-    guards += [_unchanged(one) for one in plan.changes if not is_in(one.key, plan.keys)]
+    guards += [
+        _unchanged(change) for change in plan.changes if not is_in_range(change.key, plan.keys)
+    ]
     # A range comparison sees only keys that exist, and a transaction cannot compare a count. So the
     # keys are counted before it, and again at its revision.
     if (await _revision_and_count(client, plan.keys))[1] != plan.count:
-        raise _written_meanwhile()
+        raise _conflict_error()
     revision = await _commit(client, guards, plan.changes)
-    counts = counts_of([one for one in plan.changes if is_in(one.key, plan.keys)])
+    counts = count_changes(
+        [change for change in plan.changes if is_in_range(change.key, plan.keys)]
+    )
     count = (await client.kv.get(*plan.keys, revision=revision, count_only=True)).count
     if count != plan.count + counts["created"] - counts["deleted"]:
         raise OperationError(
-            f"revision {revision} has the changes, but somebody deleted other keys of the range "
-            "just before it. Run the command again"
+            f"revision {revision} has the changes, but other keys of the range were deleted just "
+            "before it. Run the command again"
         )
     return revision
 
 
 async def _commit(client: Client, guards: list[Compare], changed: Sequence[Difference]) -> int:
-    operations = [_operation(one) for one in changed]
+    operations = [_operation(change) for change in changed]
     if len(operations) > OPS_MAX:
         operations = [
             RequestOp(request_txn=TxnRequest(success=operations[at : at + NESTED_OPS_MAX]))
             for at in range(0, len(operations), NESTED_OPS_MAX)
         ]
     try:
-        answer = await client.kv.txn().when(*guards).then(*operations).commit()
+        response = await client.kv.txn().when(*guards).then(*operations).commit()
     except (TooManyOpsError, RequestTooLargeError) as error:
-        raise _too_much(error.message) from None
-    if not answer.succeeded:
-        raise _written_meanwhile()
-    return answer.header.revision
+        raise _too_large_error(error.message) from None
+    if not response.succeeded:
+        raise _conflict_error()
+    return response.header.revision
 
 
 def _unchanged(change: Difference) -> Compare:
     return compare_mod(change.key, "=", 0 if change.before is None else change.before.mod_revision)
 
 
-def _written_meanwhile() -> RefusedError:
-    return RefusedError("somebody has written to these keys meanwhile", "Run it again.")
+def _conflict_error() -> RefusedError:
+    return RefusedError("these keys were modified concurrently", "Run it again.")
 
 
-class _Wanted:
-    """The changes of a plan, as they are found."""
+class _PlanBuilder:
+    """Accumulates the changes of a plan and enforces its limits."""
 
     def __init__(self, client: Client, without_lease: bool) -> None:
         self._client, self._without_lease = client, without_lease
         self._changes: list[Difference] = []
         self._left_out: list[KeyValue] = []
         self._size_bytes = 0
-        self._lasting: dict[int, bool] = {0: True}
-        """Lease → whether it is still there."""
+        self._live_leases: dict[int, bool] = {0: True}
+        """Lease ID → whether the lease still exists."""
 
     async def add(self, change: Difference) -> None:
         new = change.after
-        if new is not None and not await self._lasts(new.lease):
+        if new is not None and not await self._lease_exists(new.lease):
             if not self._without_lease:
                 self._left_out.append(new)
                 return
@@ -208,17 +213,17 @@ class _Wanted:
         self._changes.append(Difference(change.key, change.before, new))
         self._size_bytes += len(change.key) + (len(new.value) if new is not None else 0)
         if len(self._changes) > CHANGES_MAX:
-            raise _too_much(f"more than {CHANGES_MAX} keys would change")
+            raise _too_large_error(f"more than {CHANGES_MAX} keys would change")
         if self._size_bytes > CHANGES_BYTES_MAX:
-            raise _too_much(f"more than {CHANGES_BYTES_MAX} bytes would be written")
+            raise _too_large_error(f"more than {CHANGES_BYTES_MAX} bytes would be written")
 
     def plan(self, keys: Range, revision: int, count: int) -> Plan:
         return Plan(keys, revision, count, tuple(self._changes), tuple(self._left_out))
 
-    async def _lasts(self, lease: int) -> bool:
-        if lease not in self._lasting:
-            self._lasting[lease] = (await self._client.leases.time_to_live(lease)).TTL > 0
-        return self._lasting[lease]
+    async def _lease_exists(self, lease: int) -> bool:
+        if lease not in self._live_leases:
+            self._live_leases[lease] = (await self._client.leases.time_to_live(lease)).TTL > 0
+        return self._live_leases[lease]
 
 
 def _operation(change: Difference) -> RequestOp:
@@ -232,22 +237,24 @@ async def _revision_and_count(client: Client, keys: Range) -> tuple[int, int]:
     return response.header.revision, response.count
 
 
-def _too_much(reason: str) -> RefusedError:
+def _too_large_error(reason: str) -> RefusedError:
     return RefusedError(f"it does not fit into one transaction: {reason}", _NARROWER)
 
 
-async def _compacted(client: Client, keys: Range, what: str) -> RefusedError:
+async def _compacted_error(client: Client, keys: Range, what: str) -> RefusedError:
     oldest = await oldest_revision(client, keys)
     return RefusedError(
-        f"nothing is known of {what}: the oldest revision that the cluster has is {oldest}",
-        "Restore a backup beside the cluster and take the keys from there.",
+        f"no history of {what}: the oldest uncompacted revision is {oldest}",
+        "Restore a backup into a separate cluster and copy the keys from there.",
     )
 
 
-def counts_of(changes_made: Sequence[Difference]) -> dict[str, int]:
-    """How many keys come back, go, and change."""
+def count_changes(changes_made: Sequence[Difference]) -> dict[str, int]:
+    """Return how many keys are created, deleted and changed."""
     return {
-        "created": sum(one.before is None for one in changes_made),
-        "deleted": sum(one.after is None for one in changes_made),
-        "changed": sum(one.before is not None and one.after is not None for one in changes_made),
+        "created": sum(change.before is None for change in changes_made),
+        "deleted": sum(change.after is None for change in changes_made),
+        "changed": sum(
+            change.before is not None and change.after is not None for change in changes_made
+        ),
     }

@@ -1,7 +1,7 @@
-"""What fills a database: keys and their old revisions, by folder.
+"""Space usage of keys and their old revisions, by prefix.
 
-The folders of `/registry/pods/default/a` are `/registry/`, `/registry/pods/` and so on. A key
-without a separator is in none.
+The prefixes of `/registry/pods/default/a` are `/registry/`, `/registry/pods/` and so on. A key
+without a separator has none.
 """
 
 from __future__ import annotations
@@ -13,61 +13,61 @@ from kvorum.client import Client
 from kvorum.errors import ConfigError
 from kvorum.ops.keys.reader import Range, changes, oldest_revision, read
 
-FOLDERS_MAX = 100_000
+PREFIXES_MAX = 100_000
 
 
 @dataclass(slots=True)
 class Usage:
-    """Of all keys in a folder."""
+    """The totals of all keys under a prefix."""
 
     keys: int = 0
     bytes: int = 0
-    """Keys and values as they are now."""
+    """The size of the current keys and values."""
     revisions: int = 0
-    """That were written and are still kept, the present ones included if they are new enough."""
+    """Uncompacted writes, including the current values if they are recent enough."""
     revisions_bytes: int = 0
 
 
-def folder_of(key: bytes, separator: bytes, depth: int) -> bytes:
-    """The folder of a key, `depth` folders deep at most; with 0 the key itself."""
+def key_prefix(key: bytes, separator: bytes, depth: int) -> bytes:
+    """Return a key's prefix of at most `depth` components; the key itself if `depth` is 0."""
     if depth == 0:
         return key
     begin = len(separator) if key.startswith(separator) else 0
     end = 0
     for _ in range(depth):
-        found = key.find(separator, begin)
-        if found < 0:
+        result = key.find(separator, begin)
+        if result < 0:
             break
-        begin = end = found + len(separator)
+        begin = end = result + len(separator)
     return key[:end]
 
 
-async def usage_by_folder(
-    client: Client, keys: Range, folder_of: Callable[[bytes], bytes], *, history: bool
+async def usage_by_prefix(
+    client: Client, keys: Range, key_prefix: Callable[[bytes], bytes], *, history: bool
 ) -> dict[bytes, Usage]:
-    """How much each folder takes.
+    """Return the usage of each prefix in a range.
 
     Args:
-        client: of the cluster.
-        keys: which ones are looked at.
-        folder_of: the folder that a key counts for.
-        history: look at old revisions too.
+        client: a client of the cluster.
+        keys: the range.
+        key_prefix: maps a key to the prefix that it counts towards.
+        history: include old revisions.
 
     Raises:
-        ConfigError: there are more than FOLDERS_MAX.
+        ConfigError: there are more than `PREFIXES_MAX` prefixes.
     """
-    found: dict[bytes, Usage] = {}
+    result: dict[bytes, Usage] = {}
 
     def usage_of(key: bytes) -> Usage:
-        folder = folder_of(key)
-        usage = found.get(folder)
+        prefix = key_prefix(key)
+        usage = result.get(prefix)
         if usage is None:
-            if len(found) >= FOLDERS_MAX:
+            if len(result) >= PREFIXES_MAX:
                 raise ConfigError(
-                    f"there are more than {FOLDERS_MAX} folders: "
-                    "give a longer prefix, or a smaller --depth"
+                    f"there are more than {PREFIXES_MAX} prefixes: pass a longer prefix, or a "
+                    "smaller --depth"
                 )
-            usage = found[folder] = Usage()
+            usage = result[prefix] = Usage()
         return usage
 
     async for one in read(client, keys):
@@ -80,35 +80,35 @@ async def usage_by_folder(
             usage = usage_of(event.kv.key)
             usage.revisions += 1
             usage.revisions_bytes += len(event.kv.key) + len(event.kv.value)
-    return found
+    return result
 
 
 @dataclass(slots=True)
-class Folder:
-    """A folder in a tree."""
+class PrefixNode:
+    """A node of the prefix tree."""
 
     name: bytes
-    """With its separator, without the folders above."""
+    """The last path component, with its separator."""
     usage: Usage = field(default_factory=Usage)
-    """With everything below."""
-    folders: dict[bytes, Folder] = field(default_factory=dict)
+    """Includes all descendants."""
+    folders: dict[bytes, PrefixNode] = field(default_factory=dict)
 
 
-def tree_of(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Folder:
-    """The folders as a tree."""
-    root = Folder(b"")
+def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> PrefixNode:
+    """Build the prefix tree."""
+    root = PrefixNode(b"")
     for path, usage in usages:
-        at = root
-        _add(at.usage, usage)
+        node = root
+        _add(node.usage, usage)
         begin = 0
         while begin < len(path):
-            # As in `folder_of`, a separator at the start of a key ends no folder.
+            # As in `key_prefix`, a leading separator does not end a prefix.
             after = len(separator) if begin == 0 and path.startswith(separator) else begin
-            found = path.find(separator, after)
-            end = len(path) if found < 0 else found + len(separator)
+            result = path.find(separator, after)
+            end = len(path) if result < 0 else result + len(separator)
             name = path[begin:end]
-            at = at.folders.setdefault(name, Folder(name))
-            _add(at.usage, usage)
+            node = node.folders.setdefault(name, PrefixNode(name))
+            _add(node.usage, usage)
             begin = end
     return root
 

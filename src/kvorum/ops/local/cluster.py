@@ -1,12 +1,12 @@
-"""A whole cluster on this machine, for tests and for trying things out.
+"""A cluster of processes on this machine, for tests and development.
 
     with LocalCluster(Path("cluster"), size=3) as cluster:
         Client(cluster.endpoints)
         cluster.kill(2)
         cluster.restart(2)
 
-Members are processes. Their folder holds what is needed to go on with them later, or from another
-program: `LocalCluster.opened(folder)`.
+The cluster's directory holds everything needed to reopen it later, or from another program:
+`LocalCluster.opened(folder)`.
 
     <folder>/cluster.json    the members, their ports and flags
     <folder>/m1, m1.log, m1.pid, …
@@ -27,7 +27,7 @@ from typing import Self
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError, WireError
-from kvorum.ops.cluster_status import look
+from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.local.member import (
     HOST,
     LocalClusterError,
@@ -38,7 +38,7 @@ from kvorum.ops.local.member import (
     wait_ready,
 )
 from kvorum.ops.local.pki import Certificates
-from kvorum.ops.members.execute import initial_cluster, insist, remove_member
+from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
 from kvorum.proto.rpc_pb2 import StatusResponse
 
@@ -47,7 +47,7 @@ FIRST_CLIENT_PORT, PORT_STEP = 2379, (0, 20_000, 30_000, 40_000, 50_000, 51_000,
 """Member 1 is at 2379, member 2 at 22379, member 3 at 32379: as in etcd's own examples."""
 READY_S_MAX = 60.0
 ALONE_S_MAX = 5.0
-"""Of a member that has no majority to join: it cannot become ready, only fail to start."""
+"""How long to watch a member that has no quorum: it cannot become ready, only fail to start."""
 STATUS_S_MAX = 1.0
 REPLACE_S_MAX = 30.0
 _FILE = "cluster.json"
@@ -56,22 +56,20 @@ _FILE = "cluster.json"
 class LocalCluster:
     """A cluster of processes on this machine.
 
-    `with` starts all members and stops them in the end.
+    As a context manager it starts all members, and stops them on exit. An existing cluster keeps
+    its ports and its TLS setting; `extra_flags` replaces the previous flags.
 
     Args:
-        folder: of all data; made when it is not there.
-        size: how many members.
-        client_ports: one per member; empty: 2379, 22379, 32379, …
-        peer_ports: likewise; empty: each one above the client port.
-        extra_flags: of every member, as `etcd` takes them.
-        secured: with TLS, and certificates in the folder `pki`.
+        folder: the directory for all data; created if it is missing.
+        size: the number of members.
+        client_ports: one per member; by default 2379, 22379, 32379, …
+        peer_ports: one per member; by default each client port plus one.
+        extra_flags: `etcd` flags for every member.
+        secured: use mTLS, with certificates in the subdirectory `pki`.
 
     Raises:
-        LocalClusterError: the folder holds a cluster of another size or on other ports, or the
-            ports do not fit.
-
-    A cluster that is in the folder already keeps its ports, and TLS or none; `extra_flags` are
-    taken anew.
+        LocalClusterError: the directory holds a cluster of another size or on other ports, or the
+            ports are invalid or in use.
     """
 
     def __init__(
@@ -88,19 +86,21 @@ class LocalCluster:
         self.certificates = Certificates(self.folder)
         self._children: list[Starting] = []
         self.removed: list[LocalMember] = []
-        """Who was not started, for somebody has removed it from the cluster."""
+        """The members that were not started because they have been removed from the cluster."""
         if (self.folder / _FILE).exists():
             self.members = _read(self.folder)
             if len(self.members) != size:
                 raise LocalClusterError(
-                    f"{folder} holds a cluster of {len(self.members)} members; "
-                    f"start it with --size={len(self.members)}, or use another folder"
+                    f"{folder} holds a cluster of {len(self.members)} members; start it with "
+                    f"--size={len(self.members)}, or use another --dir"
                 )
-            _check_same("client", client_ports, [one.client_port for one in self.members], folder)
-            _check_same("peer", peer_ports, [one.peer_port for one in self.members], folder)
+            _check_same(
+                "client", client_ports, [member.client_port for member in self.members], folder
+            )
+            _check_same("peer", peer_ports, [member.peer_port for member in self.members], folder)
             if secured and not self.is_secured:
                 raise LocalClusterError(
-                    f"{folder} holds a cluster without TLS; for one with it, name another --folder"
+                    f"{folder} holds a cluster without TLS; for one with TLS, use another --dir"
                 )
             for member in self.members:
                 member.extra_flags = tuple(extra_flags)
@@ -113,7 +113,7 @@ class LocalCluster:
 
     @classmethod
     def opened(cls, folder: Path) -> LocalCluster:
-        """The cluster that is in a folder.
+        """Open the existing cluster in a directory.
 
         Raises:
             LocalClusterError: there is none.
@@ -135,7 +135,7 @@ class LocalCluster:
 
     @property
     def client_variables(self) -> dict[str, str]:
-        """What `etcdctl` has to know beside the endpoints."""
+        """The `ETCDCTL_*` variables that `etcdctl` needs in addition to the endpoints."""
         if not self.is_secured:
             return {}
         made = self.certificates
@@ -151,22 +151,23 @@ class LocalCluster:
 
     @property
     def endpoints(self) -> list[str]:
-        """What a client connects to."""
+        """The client URLs of all members."""
         return [member.client_url for member in self.members]
 
     def start(self) -> None:
         """Start all members and wait until they serve.
 
         Raises:
-            LocalClusterError: one runs already; or one does not start, then all are stopped again.
+            LocalClusterError: a member is already running, or one fails to start; in the latter
+                case all are stopped again.
         """
-        # Looked at beforehand: what somebody else has started is not ours to stop.
+        # Check first, so that a failure does not stop members that another program started.
         for member in self.members:
             if (pid := member.pid()) is not None:
                 raise LocalClusterError(
                     f"the cluster in {self.folder} is running: {member.name} is process {pid} "
-                    f"(`kvorum local-cluster --folder={self.folder} stop` stops all). "
-                    "For another cluster use another --folder and other --client-ports"
+                    f"(`kvorum local-cluster --dir={self.folder} stop` stops all). For another "
+                    "cluster use another --dir and other --client-ports"
                 )
         if self.is_secured:
             try:
@@ -183,12 +184,14 @@ class LocalCluster:
         self._write()
 
     def _wait_all(self) -> None:
-        """Wait for those that were started, but for the ones that the cluster has removed."""
+        """Wait for the started members, except for those that the cluster has removed."""
         while True:
             try:
                 wait_ready(self._children, READY_S_MAX)
             except RemovedError as error:
-                self._children = [one for one in self._children if one.member is not error.member]
+                self._children = [
+                    child for child in self._children if child.member is not error.member
+                ]
                 if not self._children:
                     raise
                 self.removed.append(error.member)
@@ -196,50 +199,51 @@ class LocalCluster:
                 return
 
     def stop(self) -> None:
-        """Stop all members that run, whoever started them.
+        """Stop all running members, whoever started them.
 
-        The leader goes last: it would try to hand over to a member that is going as well.
+        The leader stops last, so that it does not transfer leadership to a member that is stopping
+        too.
         """
         running = self.running()
-        leading = [
+        leaders = [
             member
-            for member, told in zip(self.members, self.statuses(), strict=True)
-            if member in running and told is not None and told.leader == told.header.member_id
+            for member, status in zip(self.members, self.statuses(), strict=True)
+            if member in running and status is not None and status.leader == status.header.member_id
         ]
-        for group in ([member for member in running if member not in leading], leading):
+        for group in ([member for member in running if member not in leaders], leaders):
             for member in group:
-                with contextlib.suppress(LocalClusterError):  # it has ended by itself meanwhile
+                with contextlib.suppress(LocalClusterError):  # it has already exited
                     member.signal(signal.SIGTERM)
             for member in group:
                 self._reap(member)
         self._children.clear()
 
     def running(self) -> list[LocalMember]:
-        """The members whose processes are there."""
+        """Return the members whose processes are running."""
         return [member for member in self.members if member.pid() is not None]
 
     def forget_ended(self) -> None:
-        """Take note of children that have ended, so that they do not stay as zombies."""
-        self._children = [one for one in self._children if one.process.poll() is None]
+        """Reap child processes that have exited, so that they do not remain zombies."""
+        self._children = [child for child in self._children if child.process.poll() is None]
 
     def kill(self, number: int) -> None:
-        """`kill -9` of one member; the first is 1.
+        """Send SIGKILL to a member; members are numbered from 1.
 
         Raises:
-            LocalClusterError: it does not run, or there is no such member.
+            LocalClusterError: it is not running, or does not exist.
         """
         member = self.member(number)
         member.signal(signal.SIGKILL)
         self._reap(member)
 
     def stop_member(self, number: int) -> None:
-        """Stop one member in order."""
+        """Stop a member gracefully."""
         member = self.member(number)
         member.signal(signal.SIGTERM)
         self._reap(member)
 
     def restart(self, number: int) -> None:
-        """Start one member again on its data, and wait until it serves; stop it first if it runs.
+        """Restart a member on its data and wait until it serves, stopping it first if necessary.
 
         Raises:
             LocalClusterError: it does not start.
@@ -250,37 +254,38 @@ class LocalCluster:
         self._start(member)
 
     def replace(self, number: int) -> list[str]:
-        """Replace a member by a new one on the same ports, as if its disk were lost.
+        """Replace a member with a new one on the same ports, as after a disk failure.
 
         Returns:
-            The commands that do the same with etcdctl and etcd.
+            The equivalent etcdctl and etcd commands.
 
         Raises:
-            LocalClusterError: the others have no majority, and nothing was stopped; or they refuse.
+            LocalClusterError: the others have no quorum (nothing was stopped), or reject the
+                change.
         """
         member = self.member(number)
         if len(self.members) == 1:
             raise LocalClusterError(
-                f"{member.name} is the only member: nobody could give its data to a new one. "
-                "`restart 1` starts it again with its data"
+                f"{member.name} is the only member, so a new one could not get its data. `restart "
+                "1` restarts it with its data"
             )
         others = [one for one in self.running() if one is not member]
         if not self._is_majority(len(others)):
             raise LocalClusterError(
-                f"to replace {member.name}, a majority of the {len(self.members)} members must run "
+                f"to replace {member.name}, a quorum of the {len(self.members)} members must run "
                 f"without it, and {len(others)} do: start others first (`restart N`)"
             )
         if member.pid() is not None:
             self.kill(number)
         try:
-            told, initial = asyncio.run(self._exchange(member))
+            commands, initial = asyncio.run(self._replace_membership(member))
         except TimeoutError:
             raise LocalClusterError(
-                "the other members take no change: start first who is missing. It stands in "
-                f"`kvorum member list --endpoints={others[0].client_url}`"
+                "the membership change timed out: start the missing members first. See `kvorum "
+                f"member list --endpoints={others[0].client_url}`"
             ) from None
         except WireError as error:
-            raise LocalClusterError(f"the cluster refused: {error.message}") from None
+            raise LocalClusterError(f"the cluster rejected the change: {error.message}") from None
         aside = 1
         while (kept := self.folder / f"{member.name}.replaced-{aside}").exists():
             aside += 1
@@ -291,15 +296,15 @@ class LocalCluster:
         self._write()
         self._start(member)
         return [
-            *told,
+            *commands,
             f"ETCD_NAME={member.name} ETCD_INITIAL_CLUSTER_STATE=existing "
             f"ETCD_INITIAL_CLUSTER={member.initial_cluster} etcd …",
         ]
 
-    async def _exchange(self, member: LocalMember) -> tuple[list[str], str]:
-        """Change the list of members; the commands that do it, and `--initial-cluster` then."""
+    async def _replace_membership(self, member: LocalMember) -> tuple[list[str], str]:
+        """Remove and re-add a member; return the equivalent commands and `--initial-cluster`."""
         others = [one.client_url for one in self.members if one is not member]
-        # By the variable: whoever has it set already is refused the flag beside it.
+        # Use the variable: etcdctl rejects the flag if the variable is already set.
         variables = {"ETCDCTL_ENDPOINTS": ",".join(others)} | self.client_variables
         etcdctl = " ".join([*(f"{name}={text}" for name, text in variables.items()), "etcdctl"])
         async with self._client(others) as client, asyncio.timeout(REPLACE_S_MAX):
@@ -309,14 +314,14 @@ class LocalCluster:
             for member_id in old:
                 await remove_member(client, member_id)
                 commands.append(f"{etcdctl} member remove {member_id:x}")
-            await insist(partial(client.cluster.member_add, [member.peer_url]))
+            await retry_member_change(partial(client.cluster.member_add, [member.peer_url]))
             commands.append(f"{etcdctl} member add {member.name} --peer-urls={member.peer_url}")
-            # Members that somebody has started by hand are in it too.
-            view = await look(client)
+            # This includes members that were added manually.
+            view = await fetch_cluster_status(client)
         return commands, initial_cluster(view.members, NewMember(member.name, (member.peer_url,)))
 
     def statuses(self) -> list[StatusResponse | None]:
-        """What each member says of itself; None for one that does not answer."""
+        """Return each member's Status response; None for an unreachable one."""
         return asyncio.run(self._statuses())
 
     async def _statuses(self) -> list[StatusResponse | None]:
@@ -331,7 +336,7 @@ class LocalCluster:
             return list(await asyncio.gather(*map(ask, self.endpoints)))
 
     def member(self, number: int) -> LocalMember:
-        """A member by its number, from 1 on.
+        """Return a member by its number, starting at 1.
 
         Raises:
             LocalClusterError: there is no such member.
@@ -356,14 +361,14 @@ class LocalCluster:
             wait_ready([child], ALONE_S_MAX)
         except NotReadyError:
             raise LocalClusterError(
-                f"{member.name} has started and waits for a majority: {running} of "
-                f"{len(self.members)} members run. Start others too (`restart N`)"
+                f"{member.name} has started and is waiting for quorum: {running} of "
+                f"{len(self.members)} members are running. Start others too (`restart N`)"
             ) from None
 
     def _reap(self, member: LocalMember) -> None:
-        """Wait for the end of a process, and take note of it if it is a child of ours."""
+        """Wait for a member's process to exit, and reap it if it is a child."""
         member.wait_gone()
-        for child in [one for one in self._children if one.member is member]:
+        for child in [child for child in self._children if child.member is member]:
             child.process.wait()
             self._children.remove(child)
 
@@ -388,11 +393,13 @@ def _new_members(
     peers = list(peer_ports) or [port + 1 for port in clients]
     if not peer_ports and len({*clients}) == size and (shared := {*clients} & {*peers}):
         raise LocalClusterError(
-            f"port {min(shared)} is wanted twice: members speak with each other on the port above "
-            "the one for clients. Leave a gap between the client ports, or give --peer-ports too"
+            f"port {min(shared)} is needed twice: each peer port is the client port plus one. "
+            "Leave a gap between the client ports, or pass --peer-ports"
         )
     if len(clients) != size or len(peers) != size or len({*clients, *peers}) != 2 * size:
-        raise LocalClusterError(f"{size} members need {size} different ports for each purpose")
+        raise LocalClusterError(
+            f"{size} members need {size} distinct client ports and {size} distinct peer ports"
+        )
     for port in (*clients, *peers):
         _check_free(port)
     members = [
@@ -411,23 +418,19 @@ def _check_free(port: int) -> None:
             probe.bind((HOST, port))
         except (OSError, OverflowError) as error:
             raise LocalClusterError(
-                f"port {port} of {HOST} cannot be had ({error}); choose others: "
-                "--client-ports=12379,22379,32379, or `make up PORTS=12379,22379,32379`. "
-                "The members use the port above each as well"
+                f"cannot bind port {port} of {HOST} ({error}); choose others: "
+                "--client-ports=12379,22379,32379, or `make up PORTS=12379,22379,32379`. Each "
+                "peer port is the client port plus one"
             ) from None
 
 
 def _check_same(purpose: str, given: Sequence[int], kept: Sequence[int], folder: Path) -> None:
-    """Refuse other ports than those of a cluster that exists: its members know each other by them.
-
-    Raises:
-        LocalClusterError
-    """
+    """Reject ports that differ from an existing cluster's: they are in its members' URLs."""
     if given and list(given) != kept:
         raise LocalClusterError(
-            f"{folder} holds a cluster with the {purpose} ports {','.join(map(str, kept))}, and "
-            f"keeps them: leave --{purpose}-ports (make up: PORTS) away, or use another folder "
-            "(--folder; make up: DATA)"
+            f"{folder} holds a cluster with the {purpose} ports {','.join(map(str, kept))}, which "
+            f"cannot change: omit --{purpose}-ports (make up: PORTS), or use another directory "
+            "(--dir; make up: DATA)"
         )
 
 

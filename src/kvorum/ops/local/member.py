@@ -1,4 +1,4 @@
-"""One member of a cluster on this machine: a process, its folder and its log."""
+"""One member of a local cluster: its process, data directory and server log."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -24,34 +24,34 @@ LOG_LINE_CHARS = 500
 
 
 class LocalClusterError(Exception):
-    """What was asked of a cluster on this machine cannot be done; the text says why."""
+    """An operation on a local cluster failed."""
 
 
 class RemovedError(LocalClusterError):
-    """A member was removed from its cluster while it did not run."""
+    """A member was removed from the cluster while it was stopped."""
 
     def __init__(self, member: LocalMember) -> None:
         super().__init__(
-            f"{member.name} was removed from the cluster, and does not start again; "
-            f"`replace {member.name.removeprefix('m')}` starts a new member in its place"
+            f"{member.name} was removed from the cluster and cannot restart; `replace "
+            f"{member.name.removeprefix('m')}` starts a new member in its place"
         )
         self.member = member
 
 
 class NotReadyError(LocalClusterError):
-    """Members run and do not serve yet."""
+    """Members are running but not yet serving."""
 
 
 @dataclass(slots=True)
 class LocalMember:
-    """One member. Everything but the process itself is kept in the cluster's file.
+    """One member. Its configuration is stored in cluster.json.
 
-    Whether it runs is told by a file with the process id, so that any program on this machine can
-    stop what another one has started.
+    A pid file records its process, so that any program on this machine can stop a member that
+    another one started.
     """
 
     folder: Path
-    """Of the cluster; the member's own are below."""
+    """The cluster's directory, which contains the member's files."""
     name: str
     client_port: int
     peer_port: int
@@ -59,18 +59,32 @@ class LocalMember:
     initial_cluster_state: str = "new"
     extra_flags: tuple[str, ...] = ()
     is_secured: bool = False
-    """It speaks TLS, with the certificates of its cluster."""
+    """Whether it uses TLS, with the cluster's certificates."""
 
     @classmethod
     def from_record(cls, folder: Path, record: dict[str, Any]) -> LocalMember:
-        flags = tuple(record.pop("extra_flags"))
-        return cls(folder=folder, extra_flags=flags, **record)
+        return cls(
+            folder=folder,
+            name=record["name"],
+            client_port=record["client_port"],
+            peer_port=record["peer_port"],
+            initial_cluster=record.get("initial_cluster", ""),
+            initial_cluster_state=record.get("initial_cluster_state", "new"),
+            extra_flags=tuple(record["extra_flags"]),
+            is_secured=record.get("is_secured", False),
+        )
 
     def record(self) -> dict[str, Any]:
-        """What is kept of it."""
-        fields = asdict(self)
-        del fields["folder"]
-        return fields
+        """Return the member's entry in cluster.json, an on-disk format."""
+        return {
+            "name": self.name,
+            "client_port": self.client_port,
+            "peer_port": self.peer_port,
+            "initial_cluster": self.initial_cluster,
+            "initial_cluster_state": self.initial_cluster_state,
+            "extra_flags": self.extra_flags,
+            "is_secured": self.is_secured,
+        }
 
     @property
     def client_url(self) -> str:
@@ -100,7 +114,7 @@ class LocalMember:
         secured = Certificates(self.folder).member_flags() if self.is_secured else []
         return [
             sys.executable,
-            "-P",  # no module of the working directory is imported
+            "-P",  # do not import modules from the working directory
             "-m",
             "kvorum.cli.etcd",
             f"--name={self.name}",
@@ -117,25 +131,21 @@ class LocalMember:
         ]
 
     def pid(self) -> int | None:
-        """The id of its process; None when it does not run."""
+        """Return its process ID, or None if it is not running."""
         try:
             pid = int(self._pid_path.read_text())
-            # The id may be somebody else's by now.
+            # The pid may have been reused.
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except (OSError, ValueError):
             return None
         return pid if f"--data-dir={self.data_dir}".encode() in words else None
 
     def start(self) -> Starting:
-        """Start the process.
-
-        Raises:
-            LocalClusterError: it runs already.
-        """
+        """Start the process. Raises LocalClusterError if it is already running."""
         if self.pid() is not None:
-            raise LocalClusterError(f"{self.name} runs already")
+            raise LocalClusterError(f"{self.name} is already running")
         log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
-        # A session of its own: Ctrl-C reaches who started it alone, and that one stops it in order.
+        # A new session: Ctrl-C reaches only the parent, which then stops the member gracefully.
         with self.log_path.open("ab") as log:
             process = subprocess.Popen(
                 self.command(),
@@ -148,21 +158,17 @@ class LocalMember:
         return Starting(self, process, log_start)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to its process.
-
-        Raises:
-            LocalClusterError: it does not run.
-        """
+        """Send a signal to the process. Raises LocalClusterError if it is not running."""
         pid = self.pid()
         if pid is None:
-            raise LocalClusterError(f"{self.name} does not run")
+            raise LocalClusterError(f"{self.name} is not running")
         os.kill(pid, number)
 
     def wait_gone(self) -> None:
-        """Return when its process has ended; SIGKILL after 20 s."""
-        give_up = time.monotonic() + STOP_S_MAX
+        """Wait for the process to exit; send SIGKILL after 20 s."""
+        deadline = time.monotonic() + STOP_S_MAX
         while (pid := self.pid()) is not None:
-            if time.monotonic() > give_up:
+            if time.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
             time.sleep(POLL_S)
 
@@ -174,24 +180,26 @@ class LocalMember:
 
 @dataclass(slots=True)
 class Starting:
-    """A member that was just started. Its process is a child of ours, to be waited for."""
+    """A member that was just started, as a child process that must be reaped."""
 
     member: LocalMember
     process: subprocess.Popen[bytes]
     log_start: int
 
     def is_ready(self) -> bool:
-        """Whether its log says so. Asking the port would not do: another program may answer there.
+        """Return whether the server log reports readiness.
+
+        Probing the port would not do: another program might be listening there.
 
         Raises:
-            RemovedError: it is no member any more.
-            LocalClusterError: it has ended.
+            RemovedError: it was removed from the cluster.
+            LocalClusterError: the process has exited.
         """
         member = self.member
         if self.process.poll() is not None:
-            said = member.log_path.read_bytes()[self.log_start :].decode(errors="replace")
-            # Behind the error of a wrong flag stands the usage, which is longer than a tail.
-            lines = said.partition("\nUsage:\n")[0].splitlines()[-LOG_TAIL_LINES:]
+            output = member.log_path.read_bytes()[self.log_start :].decode(errors="replace")
+            # A flag error is followed by the usage text, which would fill the tail.
+            lines = output.partition("\nUsage:\n")[0].splitlines()[-LOG_TAIL_LINES:]
             if any(REMOVED_TEXT in line for line in lines):
                 raise RemovedError(member)
             tail = "\n".join(f"  {line[:LOG_LINE_CHARS]}" for line in lines)
@@ -202,16 +210,16 @@ class Starting:
 
 
 def wait_ready(starting: Sequence[Starting], timeout_s: float) -> None:
-    """Return when all are ready.
+    """Wait until all members are ready.
 
     Raises:
-        NotReadyError: it takes too long.
-        LocalClusterError: one has ended.
+        NotReadyError: the timeout expired.
+        LocalClusterError: a process has exited.
     """
-    give_up = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
     waiting = list(starting)
     while waiting := [one for one in waiting if not one.is_ready()]:
-        if time.monotonic() > give_up:
+        if time.monotonic() > deadline:
             names = ", ".join(one.member.name for one in waiting)
             raise NotReadyError(f"not ready after {timeout_s:g} s: {names}")
         time.sleep(POLL_S)

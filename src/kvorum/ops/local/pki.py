@@ -1,4 +1,4 @@
-"""The certificates of a cluster on this machine, in its folder `pki`."""
+"""The TLS certificates of a local cluster, in its subdirectory `pki`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class Certificates:
-    """One pair for all members, for they are on one machine, and one for clients."""
+    """One certificate for all members, which share a machine, and one for clients."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder / "pki"
@@ -20,20 +20,20 @@ class Certificates:
         self._cert, self._key = self._folder / "member.crt", self._folder / "member.key"
 
     def make(self) -> None:
-        """Issue both pairs anew: a cluster that nobody has started for a year starts again.
+        """Reissue both certificates, so that a cluster still starts after they have expired.
 
         Raises:
             ConfigError, OSError
         """
         if not self.ca.exists():
-            (self._folder / "ca.key").unlink(missing_ok=True)  # of a start that was broken off
+            (self._folder / "ca.key").unlink(missing_ok=True)  # left by an interrupted start
             Authority.create(self._folder, common_name="local-cluster")
         authority = Authority.open(self._folder)
         authority.issue(self._cert, self._key, common_name="member", hosts=HOSTS)
         authority.issue(self.client_cert, self.client_key, common_name="root", usage=Usage.CLIENT)
 
     def member_flags(self) -> list[str]:
-        """What `etcd` is given."""
+        """Return the TLS flags for `etcd`."""
         return [
             f"--{plane}{flag}"
             for plane in ("", "peer-")

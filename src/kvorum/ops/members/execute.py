@@ -1,6 +1,6 @@
-"""Taking the steps of a change of members (`kvorum.ops.members.plan`) on a running cluster.
+"""Executes a membership change plan (`kvorum.ops.members.plan`) on a running cluster.
 
-Each step can be taken twice: what it finds done already is well.
+Each step is idempotent.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from kvorum.errors import (
     UnhealthyClusterError,
     WireError,
 )
-from kvorum.ops.cluster_status import ClusterView, MemberView, look
-from kvorum.ops.errors import OperationError, RefusedError, Say
-from kvorum.ops.members.plan import Action, NewMember, Step, check_can_lose
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
 from kvorum.ops.members.removals import record_removal
 
 RETRY_S = 0.2
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 CHANGE_S_MAX = 30.0
-"""For a change of the members. Before one, all of them must have been connected for 5 s."""
+"""The timeout of one membership change, which needs all members connected for 5 s."""
 SETTLE_S_MAX = 30.0
-"""After the last step, until the cluster is well."""
+"""The timeout for the cluster to become healthy after the last step."""
 CAUGHT_UP_ENTRIES = 1_000
-"""So few entries behind the others counts as caught up: they arrive in less than a second."""
+"""A lag of this many entries counts as caught up: they arrive in less than a second."""
 
-DONE_ALREADY = (
-    MemberExistsError,  # the id is made of the URLs and the second
+ALREADY_APPLIED = (
+    MemberExistsError,  # the ID is derived from the URLs and the current second
     PeerUrlExistsError,
     MemberNotFoundError,
     MemberNotLearnerError,
@@ -45,73 +45,86 @@ DONE_ALREADY = (
 
 T = TypeVar("T")
 
-Begin = Callable[[NewMember, str], None]
-"""Told when a new member is to be started, and with which `--initial-cluster`."""
+StartCallback = Callable[[NewMember, str], None]
+"""Called when a new member must be started, with its `--initial-cluster`."""
 
 
-async def insist(change: Callable[[], Awaitable[T]]) -> T | None:
-    """Ask for a change again while the cluster elects a leader, or gets to know its members.
+async def retry_member_change(change: Callable[[], Awaitable[T]]) -> T | None:
+    """Retry a membership RPC while the cluster is unavailable or unhealthy.
 
-    Repeating it is safe: the second time it is refused, as done already, and None is returned. It
-    may also be done by somebody else, who gave the same command.
+    Retrying is safe: a change that is already applied, by this or a concurrent command, is
+    rejected, and None is returned.
     """
     while True:
         try:
             return await change()
         except (UnavailableError, UnhealthyClusterError, StatusError) as error:
-            # Stock 3.5 gives `Unknown: context deadline exceeded` for want of a leader.
+            # Without a leader, stock 3.5 returns `Unknown: context deadline exceeded`.
             if isinstance(error, StatusError) and "deadline exceeded" not in error.message:
                 raise
             await asyncio.sleep(RETRY_S)
-        except DONE_ALREADY:
+        except ALREADY_APPLIED:
             return None
 
 
 async def remove_member(client: Client, member_id: int) -> None:
-    """Remove a member; returns when a majority knows that it is gone.
+    """Remove a member, and return once a linearizable member list confirms it.
 
-    One member may say `not found` because it is behind the others, so its word alone does not do.
+    `not found` alone is not enough: it may come from a lagging member.
     """
     while True:
-        await insist(partial(client.cluster.member_remove, member_id))
-        listed = await insist(client.cluster.member_list)
-        if listed and listed.members and all(member_id != one.ID for one in listed.members):
+        await retry_member_change(partial(client.cluster.member_remove, member_id))
+        listed = await retry_member_change(client.cluster.member_list)
+        if listed and listed.members and all(member_id != member.ID for member in listed.members):
             return
         await asyncio.sleep(RETRY_S)
 
 
-async def hand_over(client: Client, view: ClusterView, leader: MemberView, say: Say) -> None:
-    """Have another member lead, so that writes do not wait for an election."""
-    heir = next(one for one in view.healthy if one.id != leader.id)
-    say(f"  {leader.label} leads: {heir.label} takes over")
+async def transfer_leadership(
+    client: Client, view: ClusterView, leader: MemberView, report_progress: ProgressCallback
+) -> None:
+    """Transfer leadership to another member, so that writes do not wait for an election."""
+    transferee = next(member for member in view.healthy if member.id != leader.id)
+    report_progress(f"  transferring leadership from {leader.label} to {transferee.label}")
     try:
-        await client.maintenance.move_leader(heir.id, leader.endpoint)
+        await client.maintenance.move_leader(transferee.id, leader.endpoint)
     except WireError as error:
-        say(f"  it does not ({error.message}); the others will elect a leader")
+        report_progress(f"  the transfer failed ({error.message}); the others will elect a leader")
 
 
-class Changer:
-    """Takes steps, one after the other.
+class PlanExecutor:
+    """Executes the steps of a plan in order.
 
     Args:
-        client: of the cluster.
-        begin: see `Begin`.
-        say: told of each step.
-        join_s_max: how long a new member may take until it has caught up.
+        client: a client of the cluster.
+        begin: called when a new member must be started.
+        report_progress: receives a line for each step.
+        join_s_max: the timeout for a new member to catch up.
     """
 
-    def __init__(self, client: Client, begin: Begin, say: Say, join_s_max: float) -> None:
-        self._client, self._begin, self._say, self._join_s_max = client, begin, say, join_s_max
+    def __init__(
+        self,
+        client: Client,
+        begin: StartCallback,
+        report_progress: ProgressCallback,
+        join_s_max: float,
+    ) -> None:
+        self._client, self._begin, self._report_progress, self._join_s_max = (
+            client,
+            begin,
+            report_progress,
+            join_s_max,
+        )
 
-    async def take(self, steps: Sequence[Step]) -> ClusterView:
-        """Take the steps and wait until the cluster is well; the cluster then.
+    async def execute(self, steps: Sequence[Step]) -> ClusterView:
+        """Execute the steps, wait until the cluster is healthy, and return its status.
 
         Raises:
-            OperationError: a step takes too long, or would harm the cluster as it is by now; asking
-                again goes on from there.
+            OperationError: a step timed out or has become unsafe; running the command again resumes
+                from there.
         """
         for step in steps:
-            self._say(step.text)
+            self._report_progress(step.text)
             target = step.target
             if isinstance(target, MemberView):
                 await self._remove(target, step)
@@ -127,16 +140,18 @@ class Changer:
         return view
 
     async def _remove(self, member: MemberView, step: Step) -> None:
-        view = await look(self._client)
+        view = await fetch_cluster_status(self._client)
         try:
-            if view.member(member.id) is not None:  # or an earlier run has removed it
-                check_can_lose(view, [member])
+            if view.member(member.id) is not None:  # otherwise an earlier run has removed it
+                check_can_remove(view, [member])
         except RefusedError as error:
             raise OperationError(f"the cluster has changed meanwhile: {error}") from None
         record_removal(view, member)
         if view.leader_id == member.id:
-            await hand_over(self._client, view, view.member(member.id) or member, self._say)
-        # It may be the only endpoint that was named, and it will not answer any more.
+            await transfer_leadership(
+                self._client, view, view.member(member.id) or member, self._report_progress
+            )
+        # It may be the only endpoint that was given, and will stop responding.
         self._client.use_endpoints(
             [one.endpoint for one in view.members if one.endpoint and one.id != member.id]
         )
@@ -145,83 +160,85 @@ class Changer:
     async def _change(self, change: Callable[[], Awaitable[object]], step: Step) -> None:
         try:
             async with asyncio.timeout(CHANGE_S_MAX):
-                await insist(change)
+                await retry_member_change(change)
         except TimeoutError:
             raise OperationError(
-                f"the cluster does not take this change for {CHANGE_S_MAX:g} s: {step.text}. "
-                "See `kvorum member list`, then give the same command again"
+                f"the cluster did not accept this change within {CHANGE_S_MAX:g} s: {step.text}. "
+                "See `kvorum member list`, then run the same command again"
             ) from None
 
     async def _join(self, new: NewMember) -> None:
-        """Have the member started, and wait until it has the data.
+        """Request the new member's start, and wait until it has caught up.
 
-        It must answer here. The leader alone would also promote one that has died meanwhile.
+        It must respond here: the leader alone would also promote a learner that has since died.
         """
-        view = await look(self._client)
-        if _found(view, new).status is None:
+        view = await fetch_cluster_status(self._client)
+        if _find_member(view, new).status is None:
             self._begin(new, initial_cluster(view.members, new))
-        told = ""
-        give_up = asyncio.get_running_loop().time() + self._join_s_max
+        reported = ""
+        deadline = asyncio.get_running_loop().time() + self._join_s_max
         while (state := _progress(view, new)) != _CAUGHT_UP:
-            if state != told:
-                self._say(f"  {state}")
-                told = state
-            if asyncio.get_running_loop().time() > give_up:
+            if state != reported:
+                self._report_progress(f"  {state}")
+                reported = state
+            if asyncio.get_running_loop().time() > deadline:
                 raise OperationError(
-                    f"{new.name} has not caught up in {self._join_s_max:g} s ({state}). "
-                    "Look at its log, then give the same command again: it goes on from here"
+                    f"{new.name} has not caught up in {self._join_s_max:g} s ({state}). Check its "
+                    "server log, then run the same command again to resume"
                 )
-            await asyncio.sleep(LOOK_S)
-            view = await look(self._client)
-        self._say(f"  {state}")
+            await asyncio.sleep(POLL_INTERVAL_S)
+            view = await fetch_cluster_status(self._client)
+        self._report_progress(f"  {state}")
 
     async def _promote(self, new: NewMember) -> None:
-        member_id = _found(await look(self._client), new).id
+        member_id = _find_member(await fetch_cluster_status(self._client), new).id
         try:
             async with asyncio.timeout(self._join_s_max):
                 while True:
                     try:
-                        await insist(partial(self._client.cluster.member_promote, member_id))
+                        await retry_member_change(
+                            partial(self._client.cluster.member_promote, member_id)
+                        )
                         return
                     except LearnerNotReadyError:
-                        await asyncio.sleep(LOOK_S)
+                        await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError:
             raise OperationError(
-                f"{new.name} cannot be promoted: it stays too far behind the leader. "
-                "Look at its log, then give the same command again"
+                f"{new.name} cannot be promoted: it stays too far behind the leader. Check its "
+                "server log, then run the same command again"
             ) from None
 
     async def _settled(self) -> ClusterView:
-        """The cluster, once it is well; or as it is when it does not become so."""
-        give_up = asyncio.get_running_loop().time() + SETTLE_S_MAX
+        """Return the cluster's status once it is healthy, or after the timeout."""
+        deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
         while True:
-            view = await look(self._client)
-            if not view.check_well() or asyncio.get_running_loop().time() > give_up:
+            view = await fetch_cluster_status(self._client)
+            if not view.find_problems() or asyncio.get_running_loop().time() > deadline:
                 return view
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def check_outcome(view: ClusterView, steps: Sequence[Step]) -> None:
-    """Confirm by ids and names that the steps have had their effect.
+    """Confirm by IDs and names that the steps took effect.
 
     Raises:
-        OperationError: somebody else has changed the members meanwhile.
+        OperationError: the membership was changed concurrently.
     """
     for step in steps:
         target = step.target
         if isinstance(target, MemberView):
             if view.member(target.id) is not None:
                 raise OperationError(f"{target.label} is still a member")
-        elif (joined := _found(view, target)).is_learner or not joined.name:
+        elif (joined := _find_member(view, target)).is_learner or not joined.name:
             raise OperationError(f"{target.name} is not a started voting member")
 
 
 def initial_cluster(members: Sequence[MemberView], new: NewMember) -> str:
-    """The value of `--initial-cluster` for a new member that is in the list already."""
+    """Return `--initial-cluster` for a new member that is already in the member list."""
     return ",".join(
-        f"{new.name if new.is_at(one) else one.name}={url}"
-        for one in members
-        for url in one.peer_urls
+        f"{new.name if new.is_at(member) else member.name}={url}"
+        for member in members
+        for url in member.peer_urls
     )
 
 
@@ -229,25 +246,27 @@ _CAUGHT_UP = "it has caught up"
 
 
 def _progress(view: ClusterView, new: NewMember) -> str:
-    """How far a new member is, in words."""
-    joined = _found(view, new)
+    """Describe a new member's progress."""
+    joined = _find_member(view, new)
     if not joined.name:
-        return "waiting for its start"
+        return "waiting for it to start"
     if joined.status is None:
         urls = ", ".join(joined.client_urls)
-        return f"it has started, and does not answer yet at {urls}: {joined.error}"
-    ahead = max(one.status.raftAppliedIndex for one in view.members if one.status is not None)
+        return f"it has started, but is not yet reachable at {urls}: {joined.error}"
+    ahead = max(
+        member.status.raftAppliedIndex for member in view.members if member.status is not None
+    )
     if ahead - joined.status.raftAppliedIndex > CAUGHT_UP_ENTRIES:
-        return "it receives the data"
+        return "it is catching up"
     return _CAUGHT_UP
 
 
-def _found(view: ClusterView, new: NewMember) -> MemberView:
-    for one in view.members:
-        if new.matches(one):
-            return one
-        if new.is_at(one):
+def _find_member(view: ClusterView, new: NewMember) -> MemberView:
+    for member in view.members:
+        if new.matches(member):
+            return member
+        if new.is_at(member):
             raise OperationError(
-                f"the member at {', '.join(one.peer_urls)} is {one.label}, not {new.name}"
+                f"the member at {', '.join(member.peer_urls)} is {member.label}, not {new.name}"
             )
-    raise OperationError(f"somebody has removed {new.name} meanwhile")
+    raise OperationError(f"{new.name} was removed concurrently")

@@ -1,13 +1,14 @@
-"""Changes of who belongs to a running cluster, planned from what the cluster is now.
+"""Plans a membership change from the cluster's current state.
 
-    steps = plan_replace(await look(client), "m3", NewMember("m4", ("http://10.0.0.4:2380",)))
+    view = await fetch_cluster_status(client)
+    steps = plan_replace(view, "m3", NewMember("m4", ("http://10.0.0.4:2380",)))
 
-A plan has only the steps that are left. So a change that was interrupted, at any point, is asked
-for again and goes on. `kvorum.ops.members.execute` takes the steps.
+A plan has only the remaining steps, so an interrupted change resumes when it is planned again.
+`kvorum.ops.members.execute` executes the steps.
 
-What guides the order: a member that is gone is removed before another joins, for it counts in every
-majority; one that runs stays until its successor votes. A new member joins as a learner, which
-does not vote before it has the data.
+The order preserves quorum. An unreachable member is removed before another joins, because it counts
+towards every majority; a running one stays until its replacement votes. A new member joins as a
+learner, which does not vote until it has the data.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from kvorum.ops.errors import RefusedError
 
 @dataclass(frozen=True)
 class NewMember:
-    """A member that is to join; its peer URLs and its name tell whether it has."""
+    """A member to add, identified by its peer URLs and its name."""
 
     name: str
     peer_urls: tuple[str, ...]
@@ -37,12 +38,12 @@ class NewMember:
         return not {*self.peer_urls}.isdisjoint(member.peer_urls)
 
     def matches(self, member: MemberView) -> bool:
-        """Whether `member` is this one. A member has no name until its first start."""
+        """Return whether `member` is this one. A member has no name until its first start."""
         return {*self.peer_urls} == {*member.peer_urls} and member.name in {"", self.name}
 
 
 class Action(Enum):
-    """What a step does."""
+    """The kind of a step."""
 
     REMOVE = "remove"
     ADD = "add"
@@ -52,7 +53,7 @@ class Action(Enum):
 
 @dataclass(frozen=True)
 class Step:
-    """One step; `target` is who leaves, or who comes."""
+    """One step; `target` is the member that is removed or added."""
 
     action: Action
     target: MemberView | NewMember
@@ -68,55 +69,56 @@ class Step:
             case Action.JOIN:
                 return f"wait until {label} is started and has caught up"
             case Action.PROMOTE:
-                return f"promote {label}: it votes from then on"
+                return f"promote {label} to a voting member"
 
 
 def plan_add(view: ClusterView, *new: NewMember) -> list[Step]:
-    """New members join, one after the other.
+    """Plan the addition of members, one at a time.
 
     Raises:
         ConfigError: a name or a peer URL is taken.
-        RefusedError: the cluster is not well enough.
+        RefusedError: the cluster is not healthy enough.
     """
     view.require_one_cluster()
-    _check_free(view.members, new)
-    steps = [step for one in new for step in _joining(view, one)]
+    _check_unique(view.members, new)
+    steps = [step for one in new for step in _remaining_steps(view, one)]
     if steps:
-        _check_can_grow(view, new)
+        _check_can_add(view, new)
     return steps
 
 
 def plan_remove(view: ClusterView, word: str) -> list[Step]:
-    """A member leaves for good. `word` is its name, id or URL.
+    """Plan the removal of the member whose name, ID or URL is `word`.
 
     Raises:
-        ConfigError: there is no such member, or there are several.
-        RefusedError: the others would have no majority.
+        ConfigError: no member matches, or several do.
+        RefusedError: the others would have no quorum.
     """
     view.require_one_cluster()
-    old = _one(view, view.named(word), word)
-    check_can_lose(view, [old])
+    old = _single_match(view, view.named(word), word)
+    check_can_remove(view, [old])
     return [Step(Action.REMOVE, old)]
 
 
 def plan_replace(
     view: ClusterView, word: str, new: NewMember, *, was_removed: bool = False
 ) -> list[Step]:
-    """One member takes the place of another, also at the same URL with an empty disk.
+    """Plan the replacement of a member, possibly at the same URL with an empty disk.
 
     Args:
         view: the cluster.
-        word: name, id or URL of the old member.
+        word: the name, ID or URL of the old member.
         new: its replacement.
-        was_removed: an earlier run has removed a member that `word` named.
+        was_removed: an earlier run has removed a member that matched `word`.
 
     Raises:
-        ConfigError, RefusedError: as `plan_remove` and `plan_add`.
+        ConfigError, RefusedError: for the reasons in `plan_remove` and `plan_add`.
     """
-    _check_majority(view)
+    _check_quorum(view)
 
     def is_replacement(member: MemberView) -> bool:
-        # Old and new may share name and URL. Then a voter is the new one only on record.
+        # Old and new may share name and URL. A voter is then the new one only if the removal is on
+        # record.
         is_joining = member.is_learner or not member.name
         is_done = was_removed and member.status is not None
         return new.matches(member) and not member.has_id(word) and (is_joining or is_done)
@@ -126,8 +128,10 @@ def plan_replace(
         if was_removed or any(map(new.matches, view.members)):
             return plan_add(view, new)
         rest = add_command(new.name, new.peer_urls)
-        raise _unknown(view, word, f"; if it is removed already, `{rest}` does what is left")
-    old = _one(view, named, word)
+        raise _unknown(
+            view, word, f"; if it was already removed, `{rest}` finishes the replacement"
+        )
+    old = _single_match(view, named, word)
     if new.is_at(old) and old.status is not None:
         raise RefusedError(
             f"{old.label} still runs at {', '.join(old.peer_urls)}",
@@ -135,12 +139,15 @@ def plan_replace(
         )
     if old in view.healthy:
         steps = plan_add(view, new)
-        _check_can_grow(view, [new] if steps else [])  # a replacement that votes must be well
+        _check_can_add(view, [new] if steps else [])  # a replacement that votes must be healthy
         return [*steps, Step(Action.REMOVE, old)]
-    _check_free([one for one in view.members if one is not old], [new])
-    check_can_lose(view, [old])
-    _check_can_grow(view, [new], without=old)
-    return [Step(Action.REMOVE, old), *(_all_steps(new) if new.is_at(old) else _joining(view, new))]
+    _check_unique([member for member in view.members if member is not old], [new])
+    check_can_remove(view, [old])
+    _check_can_add(view, [new], without=old)
+    return [
+        Step(Action.REMOVE, old),
+        *(_all_steps(new) if new.is_at(old) else _remaining_steps(view, new)),
+    ]
 
 
 def add_command(name: str, peer_urls: Sequence[str]) -> str:
@@ -166,23 +173,23 @@ def replace_command(member: MemberView) -> str:
 def plan_scale(
     view: ClusterView, size: int, new: Sequence[NewMember], leaving: Sequence[str] = ()
 ) -> list[Step]:
-    """The cluster gets `size` voting members.
+    """Plan scaling the cluster to `size` voting members.
 
     Args:
         view: the cluster.
-        size: how many there shall be.
-        new: who joins, to make it larger.
-        leaving: who leaves, to make it smaller; empty: those that are gone first, the leader last.
+        size: the target number of voting members.
+        new: the members to add.
+        leaving: the members to remove; by default unreachable ones first, the leader last.
 
     Raises:
         ConfigError: the names do not make up the difference.
-        RefusedError: as `plan_remove` and `plan_add`.
+        RefusedError: for the reasons in `plan_remove` and `plan_add`.
     """
-    _check_majority(view)
+    _check_quorum(view)
     if size < 1:
         raise ConfigError("a cluster has at least one member")
-    _check_free(view.members, new)
-    staying = [one for one in view.voters if not any(each.is_at(one) for each in new)]
+    _check_unique(view.members, new)
+    staying = [member for member in view.voters if not any(each.is_at(member) for each in new)]
     if new:
         if len(staying) + len(new) != size:
             raise ConfigError(
@@ -195,27 +202,27 @@ def plan_scale(
         raise ConfigError(
             f"name {-surplus} new members (NAME=PEER-URL): there are {len(staying)} of {size}"
         )
-    chosen = [_one(view, view.named(word), word) for word in leaving]
-    chosen = list({one.id: one for one in chosen}.values())
-    voters_count = sum(not one.is_learner for one in chosen)
+    chosen = [_single_match(view, view.named(word), word) for word in leaving]
+    chosen = list({member.id: member for member in chosen}.values())
+    voters_count = sum(not member.is_learner for member in chosen)
     if chosen and voters_count != surplus:
-        raise ConfigError(f"{surplus} members must leave, and {voters_count} are named that vote")
-    # Those that are gone first, the leader last; among equals the last by name.
-    order = sorted(staying, key=lambda one: one.name, reverse=True)
+        raise ConfigError(f"{surplus} voting members must be removed, but {voters_count} are named")
+    # Unhealthy members first, the leader last; ties in reverse name order.
+    order = sorted(staying, key=lambda member: member.name, reverse=True)
     order.sort(key=lambda one: (one in view.healthy, one.id == view.leader_id))
     chosen = chosen or order[:surplus]
-    check_can_lose(view, chosen)
-    return [Step(Action.REMOVE, one) for one in chosen]
+    check_can_remove(view, chosen)
+    return [Step(Action.REMOVE, member) for member in chosen]
 
 
-def _joining(view: ClusterView, new: NewMember) -> list[Step]:
-    """What is left until a new member votes."""
+def _remaining_steps(view: ClusterView, new: NewMember) -> list[Step]:
+    """Return the remaining steps until a new member votes."""
     joined = next(filter(new.matches, view.members), None)
     if joined is None:
         return _all_steps(new)
     if joined.is_learner:
         return _all_steps(new)[1:]
-    # A voter: somebody added it by hand, and it may not have been started.
+    # A voter that was added manually, and may not have been started.
     return [] if joined.name else [Step(Action.JOIN, new)]
 
 
@@ -223,83 +230,88 @@ def _all_steps(new: NewMember) -> list[Step]:
     return [Step(action, new) for action in (Action.ADD, Action.JOIN, Action.PROMOTE)]
 
 
-def _one(view: ClusterView, found: Sequence[MemberView], word: str) -> MemberView:
-    if not found:
+def _single_match(view: ClusterView, matches: Sequence[MemberView], word: str) -> MemberView:
+    if not matches:
         raise _unknown(view, word)
-    if len(found) > 1:
-        ids = " or ".join(f"{one.id:x}" for one in found)
-        raise ConfigError(f"{len(found)} members are called {word}: say {ids}")
-    return found[0]
+    if len(matches) > 1:
+        ids = " or ".join(f"{one.id:x}" for one in matches)
+        raise ConfigError(f"{len(matches)} members are called {word}: specify {ids}")
+    return matches[0]
 
 
 def _unknown(view: ClusterView, word: str, more: str = "") -> ConfigError:
-    known = ", ".join(one.label for one in view.members)
+    known = ", ".join(member.label for member in view.members)
     return ConfigError(f"there is no member {word}: they are {known}{more}")
 
 
-def _check_free(members: Sequence[MemberView], new: Sequence[NewMember]) -> None:
-    """Refuse a name or peer URL that another member has, or that is given twice."""
-    for index, wanted in enumerate(new):
-        others: list[MemberView | NewMember] = [one for one in members if not wanted.matches(one)]
+def _check_unique(members: Sequence[MemberView], new: Sequence[NewMember]) -> None:
+    """Reject a name or peer URL that another member has, or that is given twice."""
+    for index, candidate in enumerate(new):
+        others: list[MemberView | NewMember] = [
+            member for member in members if not candidate.matches(member)
+        ]
         for one in (*others, *new[:index]):
-            if one.name == wanted.name or {*one.peer_urls} & {*wanted.peer_urls}:
+            if one.name == candidate.name or {*one.peer_urls} & {*candidate.peer_urls}:
                 urls = ", ".join(one.peer_urls)
                 raise ConfigError(f"there is a member {one.label} at {urls} already")
 
 
-def _check_majority(view: ClusterView) -> None:
+def _check_quorum(view: ClusterView) -> None:
     view.require_one_cluster()
     if not view.has_quorum:
         raise RefusedError(
-            f"only {len(view.healthy)} of {len(view.voters)} voting members are well: "
-            "without a majority the cluster takes no change",
-            "start the others again; if they are lost for good, see `kvorum recover-quorum`",
+            f"only {len(view.healthy)} of {len(view.voters)} voting members are healthy: a "
+            "membership change needs quorum",
+            "restart the others; if they are lost permanently, see `kvorum recover-quorum`",
         )
 
 
-def check_can_lose(view: ClusterView, leaving: Sequence[MemberView]) -> None:
-    """Refuse what would leave the others without a majority."""
-    _check_majority(view)
-    ids = {one.id for one in leaving}  # they may be from an earlier view, with another status
-    voters = [one for one in view.voters if one.id not in ids]
-    well = [one for one in view.healthy if one.id not in ids]
-    names = ", ".join(one.label for one in leaving)
+def check_can_remove(view: ClusterView, leaving: Sequence[MemberView]) -> None:
+    """Raise RefusedError if the remaining members would have no quorum."""
+    _check_quorum(view)
+    ids = {member.id for member in leaving}  # they may be from an earlier view, with another status
+    voters = [member for member in view.voters if member.id not in ids]
+    healthy = [member for member in view.healthy if member.id not in ids]
+    names = ", ".join(member.label for member in leaving)
     if not voters:
         raise RefusedError(
-            f"nobody would have the data without {names}",
+            f"removing {names} would leave no voting member",
             "add another member first, or replace it: see `kvorum member replace --help`",
         )
-    if 2 * len(well) <= len(voters):
-        gone = ", ".join(one.label for one in voters if one not in well)
+    if 2 * len(healthy) <= len(voters):
+        unhealthy = ", ".join(member.label for member in voters if member not in healthy)
         raise RefusedError(
-            f"without {names}, only {len(well)} of {len(voters)} voting members would be well: "
-            "no majority",
-            f"remove or replace first who is not well: {gone}",
+            f"without {names}, only {len(healthy)} of {len(voters)} voting members would be "
+            "healthy: "
+            "no quorum",
+            f"first remove or replace the unhealthy members: {unhealthy}",
         )
 
 
-def _check_can_grow(
+def _check_can_add(
     view: ClusterView, new: Sequence[NewMember], without: MemberView | None = None
 ) -> None:
-    """Refuse new members beside others that are gone, or that are joining themselves."""
-    _check_majority(view)
+    """Raise RefusedError if another member is unhealthy, or is still joining."""
+    _check_quorum(view)
     settled = [
-        one
-        for one in view.members
-        if one is not without and not any(each.is_at(one) for each in new)
+        member
+        for member in view.members
+        if member is not without and not any(each.is_at(member) for each in new)
     ]
-    gone = [one for one in settled if not one.is_learner and one not in view.healthy]
-    if gone:
+    unhealthy = [
+        member for member in settled if not member.is_learner and member not in view.healthy
+    ]
+    if unhealthy:
         raise RefusedError(
-            f"{', '.join(one.label for one in gone)} must be well "
-            "before the cluster takes a new member",
-            f"start it again, or `{remove_command(gone[0])}` first",
+            f"{', '.join(one.label for one in unhealthy)} must be healthy before a member can be "
+            "added",
+            f"restart it, or `{remove_command(unhealthy[0])}` first",
         )
-    for one in settled:
-        if one.is_learner:
-            url = ",".join(one.peer_urls)
+    for member in settled:
+        if member.is_learner:
+            url = ",".join(member.peer_urls)
             raise RefusedError(
-                f"{one.label} ({url}) is joining already, and one member joins at a time",
-                f"let it finish: `{add_command(one.name, one.peer_urls)}`; "
-                f"or take it back: `{remove_command(one)}`",
+                f"{member.label} ({url}) is already joining, and members join one at a time",
+                f"finish adding it: `{add_command(member.name, member.peer_urls)}`; or remove it: "
+                f"`{remove_command(member)}`",
             )

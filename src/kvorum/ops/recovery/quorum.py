@@ -1,15 +1,14 @@
-"""A cluster that has lost its majority for good goes on with one survivor: the newest.
+"""Recovery from permanent quorum loss: the most up-to-date survivor becomes a new cluster.
 
-The survivor's data directory is made that of a cluster of one. `etcd --force-new-cluster` does it,
-on this machine alone, and ends; then the member is started as always, and others join it. A
-directory of stock etcd stays one. In order:
+`etcd --force-new-cluster` runs once, offline, on the survivor's data directory. The member is then
+started as usual, and others join it. A directory in stock etcd's format keeps that format.
 
-    1. The directory and its WAL are copied to `DIR.recovering`. While that is there, the work is
-       not done.
-    2. The member runs with --force-new-cluster until it is alone, and stops.
-    3. The copy becomes `DIR.before-recovery-1`.
+    1. The directory and its WAL are copied to `DIR.recovering`. While that exists, the recovery is
+        incomplete.
+    2. The member runs with --force-new-cluster until it is the only member, and stops.
+    3. The copy is renamed to `DIR.before-recovery-1`.
 
-Broken off at any point, the work is done again from step 1 or 2.
+After an interruption, the recovery resumes from step 1 or 2.
 """
 
 from __future__ import annotations
@@ -35,12 +34,12 @@ from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError, RefusedError, Say
+from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.proto.versions import NEWEST_STOCK, parse_version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.wal import read_wal, valid_snapshot_entries
 
-ANSWER_S_MAX = 3.0
+CONNECT_TIMEOUT_S = 3.0
 ANY_PORT = "http://127.0.0.1:0"
 NOTICE_BYTES_MAX = 4_096
 POLL_S = 0.2
@@ -48,17 +47,17 @@ LOG_TAIL_CHARS = 2_000
 
 _PROGRAM = """\
 import ctypes, os, signal, sys
-ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG: it does not outlive who started it
+ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG: die with the parent
 if os.getppid() != int(sys.argv.pop(1)):
-    sys.exit("whoever started this is gone already")
+    sys.exit("the parent process has already exited")
 from kvorum.cli.etcd import main
 main()
 """
 
 
 @dataclass(frozen=True)
-class Known:
-    """A member as a survivor remembers it."""
+class KnownMember:
+    """A member as recorded in a survivor's database."""
 
     id: int
     name: str
@@ -71,27 +70,27 @@ class Survivor:
 
     data_dir: Path
     wal_dir: Path
-    """Without symbolic links."""
+    """With symbolic links resolved."""
     cluster_id: int
     member_id: int
     last_term: int
     last_index: int
     cluster_version: str
-    """`3.5`"""
-    members: tuple[Known, ...]
+    """The minor version, such as `3.5`."""
+    members: tuple[KnownMember, ...]
 
     @classmethod
     def read(cls, data_dir: Path, wal_dir: Path | None = None) -> Survivor:
-        """What a directory says; `wal_dir` is the member's --wal-dir, if it has one.
+        """Read a data directory; `wal_dir` is the member's --wal-dir, if it has one.
 
         Raises:
-            ConfigError: it is none, or its member runs.
-            CorruptionError: it is damaged.
+            ConfigError: it is not a data directory, or is in use.
+            CorruptionError: it is corrupt.
         """
         with StoppedMember(data_dir) as stopped:
             database = stopped.database
         if wal_dir is None and not (data_dir / "member" / "wal").exists():
-            raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, name that too")
+            raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, pass that too")
         wal_dir = log_directory(wal_dir or data_dir / "member" / "wal").resolve()
         contents = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
         last = contents.entries[-1] if contents.entries else contents.start
@@ -103,7 +102,7 @@ class Survivor:
         if not versions:
             raise ConfigError(f"{data_dir}: its cluster has never had a leader")
         members = tuple(
-            Known(
+            KnownMember(
                 int(row.fields["id"]),
                 row.fields.get("name", ""),
                 tuple(row.fields.get("peerURLs", ())),
@@ -134,15 +133,15 @@ class Survivor:
                 shutil.copy2(file, target / "member" / name, follow_symlinks=is_own)
 
     @property
-    def others(self) -> tuple[Known, ...]:
-        """Whom the cluster had beside this member."""
-        others = [one for one in self.members if one.id != self.member_id]
-        return tuple(sorted(others, key=lambda one: one.name))
+    def others(self) -> tuple[KnownMember, ...]:
+        """The cluster's other members."""
+        others = [member for member in self.members if member.id != self.member_id]
+        return tuple(sorted(others, key=lambda member: member.name))
 
     def has_served_since(self, copy: Survivor) -> bool:
-        """Whether the member has been in a cluster with others after a copy was made.
+        """Return whether the member has been in a multi-member cluster since `copy` was made.
 
-        For that there was an election. A recovery that was broken off adds entries of the old term.
+        That takes an election. An interrupted recovery only adds entries of the old term.
         """
         return bool(self.others) and self.last_term > copy.last_term
 
@@ -155,7 +154,8 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
     """Read data directories of one cluster; `wal_dirs` is empty or has one for each, in order.
 
     Raises:
-        ConfigError, CorruptionError: as `Survivor.read`; or they do not belong together.
+        ConfigError: one is not a data directory or is in use, or they belong to different clusters.
+        CorruptionError: one is corrupt.
     """
     if wal_dirs and len(wal_dirs) != len(data_dirs):
         raise ConfigError(
@@ -163,25 +163,21 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
             "name one WAL directory for each, in the same order"
         )
     survivors = [Survivor.read(*pair) for pair in zip_longest(data_dirs, wal_dirs)]
-    for one in survivors:
-        if one.cluster_id != survivors[0].cluster_id:
+    for survivor in survivors:
+        if survivor.cluster_id != survivors[0].cluster_id:
             raise ConfigError(
-                f"{one.data_dir} and {survivors[0].data_dir} belong to different clusters"
+                f"{survivor.data_dir} and {survivors[0].data_dir} belong to different clusters"
             )
     return survivors
 
 
-def newest(survivors: Iterable[Survivor]) -> Survivor:
-    """The one that has every write that any of them has, as in an election."""
-    return max(survivors, key=lambda one: (one.last_term, one.last_index))
+def most_recent(survivors: Iterable[Survivor]) -> Survivor:
+    """Return the survivor with the most up-to-date Raft log, as an election would choose."""
+    return max(survivors, key=lambda survivor: (survivor.last_term, survivor.last_index))
 
 
 def check_format(survivor: Survivor) -> None:
-    """Refuse a directory that could not be given back to stock etcd.
-
-    Raises:
-        RefusedError
-    """
+    """Raise RefusedError if the directory could not be exported to stock etcd's format again."""
     is_stock = is_bolt(survivor.data_dir / "member" / "snap" / "db")
     if is_stock and parse_version(survivor.cluster_version) > NEWEST_STOCK:
         raise RefusedError(
@@ -190,32 +186,31 @@ def check_format(survivor: Survivor) -> None:
         )
 
 
-async def check_all_gone(survivor: Survivor) -> None:
-    """Refuse while another member runs: there would be two clusters with one id.
+async def check_others_stopped(survivor: Survivor) -> None:
+    """Raise RefusedError if another member is running: two clusters would share one ID.
 
-    A member without a majority need not answer clients, but it listens for the others.
-
-    Raises:
-        RefusedError
+    A member without quorum may not respond to clients, but it still listens on its peer URLs.
     """
-    urls = [(one, url) for one in survivor.others for url in one.peer_urls]
-    found = await asyncio.gather(*(_is_there(url) for _, url in urls))
+    urls = [(member, url) for member in survivor.others for url in member.peer_urls]
+    found = await asyncio.gather(*(_is_listening(url) for _, url in urls))
     running = [
-        f"{one.name} ({url})" for (one, url), there in zip(urls, found, strict=True) if there
+        f"{one.name} ({url})"
+        for (one, url), is_listening in zip(urls, found, strict=True)
+        if is_listening
     ]
     if running:
         raise RefusedError(
             f"still running: {', '.join(running)}. There would be two clusters with the same id",
-            "if a majority can be started again, do that, and nothing is lost. Else stop all "
+            "if a quorum can be restarted, do that, and no data is lost. Otherwise stop all "
             "members first",
         )
 
 
-async def _is_there(peer_url: str) -> bool:
-    """Whether anybody listens at a URL."""
+async def _is_listening(peer_url: str) -> bool:
+    """Return whether a URL accepts TCP connections."""
     parts = urlsplit(peer_url)
     try:
-        async with asyncio.timeout(ANSWER_S_MAX):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(parts.hostname, parts.port)
     except (OSError, TimeoutError):
         return False
@@ -223,41 +218,41 @@ async def _is_there(peer_url: str) -> bool:
     return True
 
 
-async def make_alone(survivor: Survivor, say: Say) -> Path:
-    """Make the directory that of a cluster of one; returns the copy of what it was.
+async def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> Path:
+    """Turn the directory into a single-member cluster; return the copy of the original.
 
     Raises:
-        OperationError: it did not work; the copy is there.
+        OperationError: the recovery failed; the copy is kept.
     """
     data_dir, copy = survivor.data_dir, survivor._copy
     if copy.exists() and survivor.has_served_since(Survivor.read(copy)):
-        say(f"{copy} is left from a recovery that was given up; it is now {_keep(survivor)}")
+        report_progress(f"{copy} is left from an abandoned recovery; it is now {_keep(survivor)}")
     if copy.exists():
-        say(f"an earlier run was broken off; {copy} has the directory as it was")
+        report_progress(f"an earlier run was interrupted; {copy} has the original directory")
     else:
-        say(f"copy {data_dir}, to be safe")
-        _copy_whole(survivor, copy)
+        report_progress(f"backing up {data_dir}")
+        _copy_atomically(survivor, copy)
     is_stock = is_bolt(copy / "member" / "snap" / "db")
-    say("let the member forget the others (etcd --force-new-cluster)")
+    report_progress("removing the other members (etcd --force-new-cluster)")
     snap_dir = (data_dir / "member" / "snap").resolve()
     try:
         with TemporaryDirectory() as sockets:
-            await _run_alone(survivor, sockets, is_stock=is_stock)
+            await _run_member(survivor, sockets, is_stock=is_stock)
     finally:
         chown_to_member(snap_dir, survivor.wal_dir, copy)
     if is_stock != is_bolt(data_dir / "member" / "snap" / "db"):
         raise OperationError(
-            f"{data_dir} could not be given back to stock etcd. Put {copy} in its place, and start "
-            "stock etcd on it as always, once with --force-new-cluster"
+            f"{data_dir} could not be exported to stock etcd's format. Put {copy} in its place, "
+            "and start stock etcd on it as usual, once with --force-new-cluster"
         )
     if others := Survivor.read(data_dir, survivor.wal_dir).others:
-        names = ", ".join(one.name or f"{one.id:x}" for one in others)
-        raise OperationError(f"{data_dir} still has the members {names}; {copy} has it as it was")
+        names = ", ".join(member.name or f"{member.id:x}" for member in others)
+        raise OperationError(f"{data_dir} still has the members {names}; the original is in {copy}")
     return _keep(survivor)
 
 
 def _keep(survivor: Survivor) -> Path:
-    """Give the copy the name that it stays with."""
+    """Rename the copy to its final name."""
     data_dir, number = survivor.data_dir, 1
     while (kept := data_dir.with_name(f"{data_dir.name}.before-recovery-{number}")).exists():
         number += 1
@@ -266,8 +261,8 @@ def _keep(survivor: Survivor) -> Path:
     return kept
 
 
-def _copy_whole(survivor: Survivor, target: Path) -> None:
-    """Copy a directory; the target is there only when all of it is."""
+def _copy_atomically(survivor: Survivor, target: Path) -> None:
+    """Copy a data directory atomically."""
     partial = target.with_name(f"{target.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
     try:
@@ -275,7 +270,7 @@ def _copy_whole(survivor: Survivor, target: Path) -> None:
             survivor.data_dir,
             partial,
             symlinks=True,
-            ignore=lambda folder, _: ["member"] if Path(folder) == survivor.data_dir else [],
+            ignore=lambda directory, _: ["member"] if Path(directory) == survivor.data_dir else [],
         )
         survivor.copy_member_to(partial)
         _fsync_tree(partial)  # the original is changed next
@@ -289,16 +284,16 @@ def _copy_whole(survivor: Survivor, target: Path) -> None:
 
 
 def _fsync_tree(top: Path) -> None:
-    for folder, _, names in os.walk(top):
-        for path in (Path(folder, name) for name in names):
+    for directory, _, names in os.walk(top):
+        for path in (Path(directory, name) for name in names):
             if not path.is_symlink():
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
-        fsync_directory(Path(folder))
+        fsync_directory(Path(directory))
 
 
-async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> None:
-    """All sockets are in the private folder `sockets`: the member runs without its TLS."""
+async def _run_member(survivor: Survivor, sockets: str, *, is_stock: bool) -> None:
+    """Run the member once. It has no TLS, so it listens only in the private directory `sockets`."""
     flags = [
         "--name=recovering",
         f"--data-dir={survivor.data_dir}",
@@ -310,7 +305,7 @@ async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> Non
         f"--initial-cluster=recovering={ANY_PORT}",
         f"--emulated-version={survivor.cluster_version}",
         "--force-new-cluster",
-        *(["--leave-format=etcd"] if is_stock else []),
+        *(["--format-on-stop=etcd"] if is_stock else []),
     ]
     log_path = survivor.data_dir.with_name(f"{survivor.data_dir.name}.recovering.log")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
@@ -322,20 +317,23 @@ async def _run_alone(survivor: Survivor, sockets: str, *, is_stock: bool) -> Non
         while not is_ready and process.poll() is None:
             await asyncio.sleep(POLL_S)
             with contextlib.suppress(BlockingIOError):
-                # It serves, so it has a leader: itself.
+                # Ready implies a leader, which can only be this member.
                 is_ready = b"READY=1" in notices.recv(NOTICE_BYTES_MAX)
         if is_ready:
             process.send_signal(signal.SIGTERM)
         await asyncio.to_thread(process.wait)
     if not is_ready or process.returncode != -signal.SIGTERM:
-        said = log_path.read_text(errors="replace")[-LOG_TAIL_CHARS:]
-        raise OperationError(f"the member did not start alone. The end of {log_path}:\n{said}")
+        log_tail = log_path.read_text(errors="replace")[-LOG_TAIL_CHARS:]
+        raise OperationError(
+            "the member did not start as a single-member cluster. The end of "
+            f"{log_path}:\n{log_tail}"
+        )
     log_path.unlink()
 
 
 def _start(flags: Sequence[str], log_path: Path, notify_socket: str) -> subprocess.Popen[bytes]:
-    """Start `etcd`, which tells the socket when it serves, as it would tell systemd."""
-    # The variables of the member itself, such as those for TLS, would be flags of this one.
+    """Start `etcd`, which reports readiness to the socket through sd_notify."""
+    # The real member's variables, such as those for TLS, would act as flags of this one.
     env = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
     with log_path.open("wb") as log:
         return subprocess.Popen(

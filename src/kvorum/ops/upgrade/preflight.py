@@ -1,7 +1,7 @@
-"""What would break when the members of a cluster move to the next version, or back.
+"""Preflight checks for a rolling upgrade or downgrade.
 
-Members move one at a time, and by one minor version: 3.4, 3.5, 3.6, 3.7. As long as one has not,
-the others can go back.
+Members are upgraded one at a time and by one minor version: 3.4, 3.5, 3.6, 3.7. Until the last one
+is upgraded, the others can be rolled back.
 
 Source: the upgrade guides of etcd.io.
 """
@@ -15,8 +15,9 @@ from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.errors import OperationError
+from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.members.plan import add_command, remove_command
-from kvorum.ops.upgrade.process_lookup import process_of
+from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.proto.flag_versions import FLAG_VALUES, GONE_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
 
@@ -24,63 +25,75 @@ PATCH_BEFORE: Mapping[Version, Version] = {
     Version(3, 6): Version(3, 5, 26),
     Version(3, 7): Version(3, 6, 11),
 }
-"""By version: what stock members must run before. With an older 3.5, members that were removed or
-promoted long ago can come back as they were."""
+"""By target version: the oldest patch release that stock members may upgrade from.
+
+With an older 3.5, members that were removed or promoted long ago can reappear in their old state.
+"""
 
 LEASE_FIX = Version(3, 2, 31)
-"""Before it, a leader revokes an expired lease anonymously, which members of 3.3 deny."""
+"""Before this release a leader revokes an expired lease anonymously, which 3.3 members deny."""
 
 V2_OFF_SINCE = Version(3, 4)
 V2_GONE_SINCE = Version(3, 6)
-V2_DATA_CURE = (
-    "Export and delete it with `ETCDCTL_API=2 etcdctl` while the members run with --enable-v2;"
-    " keys that have expired count until the next raft snapshot"
+V2_DATA_REMEDIATION = (
+    "Export and delete it with `ETCDCTL_API=2 etcdctl` while the members run with --enable-v2; "
+    "expired keys count until the next Raft snapshot"
 )
 
 USERS_DIFFER_SINCE = Version(3, 5)
-"""This version writes changes of users into the log in another form than the one before."""
+"""This version encodes user changes in the Raft log differently from the previous one."""
 
 
 @dataclass(frozen=True)
 class Finding:
-    """Something that is in the way, or should be known."""
+    """A blocker or a note from a preflight check."""
 
-    where: str
-    """A member, or empty: the cluster."""
+    member: str
+    """The member's label; empty for the whole cluster."""
     problem: str
-    cure: str
+    remediation: str
     blocks: bool = True
-    """It would break the upgrade, or the cluster."""
+    """Whether it would break the upgrade or the cluster."""
 
     @property
     def text(self) -> str:
-        """In a line."""
-        place = f"{self.where}: " if self.where else ""
-        return f"{'BLOCKS' if self.blocks else 'note'}: {place}{self.problem}. {self.cure}"
+        """The finding as one line."""
+        place = f"{self.member}: " if self.member else ""
+        return f"{'BLOCKS' if self.blocks else 'note'}: {place}{self.problem}. {self.remediation}"
+
+    def to_json(self) -> dict[str, object]:
+        """Return the public JSON form."""
+        document = {
+            "member": self.member,
+            "problem": self.problem,
+            "remediation": self.remediation,
+            "blocks": self.blocks,
+        }
+        return with_legacy_fields(document, member="where", remediation="cure")
 
 
-def minor_of(member: MemberView) -> Version | None:
-    """The version of a member without its patch; None: it does not answer."""
+def minor_version(member: MemberView) -> Version | None:
+    """Return a member's minor version, or None if it is unreachable."""
     return parse_version(member.status.version).cluster if member.status is not None else None
 
 
 def next_version(view: ClusterView) -> Version:
-    """Where the cluster would go: the newest there is, if its members differ; else one further.
+    """Return the default target: the highest version in a mixed cluster, else the next minor.
 
     Raises:
-        OperationError: no member tells its version.
+        OperationError: no member reports its version.
     """
-    known = {version for one in view.members if (version := minor_of(one)) is not None}
+    known = {version for member in view.members if (version := minor_version(member)) is not None}
     if not known:
-        raise OperationError("no member tells its version: see `kvorum member list`")
+        raise OperationError("no member reports its version: see `kvorum member list`")
     newest = max(known)
     return newest if len(known) > 1 else Version(newest.major, newest.minor + 1)
 
 
-def members_to_move(view: ClusterView, target: Version) -> list[MemberView]:
-    """Who does not run `target` yet, the leader last."""
-    moving = [one for one in view.members if minor_of(one) != target.cluster]
-    return sorted(moving, key=lambda one: (one.id == view.leader_id, one.label))
+def members_to_upgrade(view: ClusterView, target: Version) -> list[MemberView]:
+    """Return the members that do not run `target` yet, the leader last."""
+    moving = [member for member in view.members if minor_version(member) != target.cluster]
+    return sorted(moving, key=lambda member: (member.id == view.leader_id, member.label))
 
 
 def check_upgrade(
@@ -90,129 +103,145 @@ def check_upgrade(
     *,
     has_credentials: bool = False,
 ) -> list[Finding]:
-    """What stands between a cluster and `target`.
+    """Return the findings for an upgrade or downgrade to `target`.
 
     Args:
         view: the cluster.
-        target: the version to go to, or back to.
-        command_lines: what each member was started with, by its id.
+        target: the target version.
+        command_lines: each member's command line, by member ID.
         has_credentials: the operator has logged in, so authentication is enabled.
     """
-    versions = {target.cluster, *filter(None, map(minor_of, view.members))}
-    if unknown := sorted(one.short for one in versions if one.short not in EMULATED_MINORS):
-        cure = f"It knows etcd {EMULATED_MINORS[0]} to {EMULATED_MINORS[-1]}"
-        return [Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", cure)]
-    found = [*check_health(view), *_of_step(view, target), *_going_back(view, target)]
-    for member in members_to_move(view, target):
+    versions = {target.cluster, *filter(None, map(minor_version, view.members))}
+    if unknown := sorted(kv.short for kv in versions if kv.short not in EMULATED_MINORS):
+        remediation = f"It supports etcd {EMULATED_MINORS[0]} to {EMULATED_MINORS[-1]}"
+        return [
+            Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", remediation)
+        ]
+    findings = [
+        *check_health(view),
+        *_check_auth_compatibility(view, target),
+        *_check_downgrade(view, target),
+    ]
+    for member in members_to_upgrade(view, target):
         if member.status is not None:
-            words = command_lines.get(member.id, ())
-            found += _of_member(member.label, parse_version(member.status.version), target, words)
+            args = command_lines.get(member.id, ())
+            findings += _check_member(
+                member.label, parse_version(member.status.version), target, args
+            )
             if parse_version(member.status.version) < LEASE_FIX < target:
-                problem = (
-                    "with authentication enabled, members of 3.3 keep the leases that it expires"
-                )
-                cure = f"Then bring all members to {LEASE_FIX} or later first"
-                found.append(Finding(member.label, problem, cure, blocks=has_credentials))
-    return found
+                problem = "with authentication enabled, 3.3 members keep the leases that it expires"
+                remediation = f"In that case, upgrade all members to {LEASE_FIX} or later first"
+                findings.append(Finding(member.label, problem, remediation, blocks=has_credentials))
+    return findings
 
 
 def check_v2_data(
     view: ClusterView, target: Version, command_lines: Mapping[int, Sequence[str]]
 ) -> list[Finding]:
-    """Look for version 2 data in the files of a stock member on this machine; all have the same.
+    """Check for v2 data in the files of one local stock member; all members have the same.
 
     Raises:
         KvorumError, OSError: the files cannot be read.
     """
     stock = [
-        one
-        for one in view.members
-        if (minor_of(one) or target) < target and not is_kvorum(command_lines.get(one.id, ()))
+        member
+        for member in view.members
+        if (minor_version(member) or target) < target
+        and not is_kvorum(command_lines.get(member.id, ()))
     ]
     if target not in {V2_OFF_SINCE, V2_GONE_SINCE} or not stock:
         return []
-    for process in filter(None, (process_of(view.id, one.id) for one in stock)):
-        for database, log in zip(
+    for process in filter(None, (find_process(view.id, member.id) for member in stock)):
+        for database, segment in zip(
             process.written("/snap/db"), process.written(".wal"), strict=False
         ):
-            data = read_v2_data(database.parent, log.parent)
+            data = read_v2_data(database.parent, segment.parent)
             if data and target == V2_OFF_SINCE:
                 problem = f"{target.short} does not serve v2 data by default: {data.summary()}"
                 return [Finding("", problem, "Start it with --enable-v2", blocks=False)]
-            problem = f"{target.short} does not start with version 2 data: {data.summary()}"
-            return [Finding("", problem, V2_DATA_CURE)] if data.keys() else []
-    problem = "only the files of a member show whether there is version 2 data"
-    cure = "Give this command on the machine of a stock member, as root or as the member's user"
-    return [Finding("", problem, cure, blocks=False)]
+            problem = f"{target.short} does not start with v2 data: {data.summary()}"
+            return [Finding("", problem, V2_DATA_REMEDIATION)] if data.keys() else []
+    problem = "v2 data can be detected only in a member's files"
+    remediation = (
+        "Run this command on the machine of a stock member, as root or as the member's user"
+    )
+    return [Finding("", problem, remediation, blocks=False)]
 
 
 def check_health(view: ClusterView) -> Iterator[Finding]:
-    """Yield what speaks against restarting the members one at a time."""
-    for problem in view.check_well():
-        yield Finding("", problem, "Let the cluster be well first: `kvorum member list`")
-    for one in view.learners:
-        cure = (
-            f"Let it join: `{add_command(one.name, one.peer_urls)}`; "
-            f"or remove it: `{remove_command(one)}`"
+    """Yield the health problems that make a rolling restart unsafe."""
+    for problem in view.find_problems():
+        yield Finding("", problem, "Restore the cluster's health first: `kvorum member list`")
+    for member in view.learners:
+        remediation = (
+            f"Finish adding it: `{add_command(member.name, member.peer_urls)}`; or remove it: "
+            f"`{remove_command(member)}`"
         )
-        yield Finding(one.label, "it does not vote yet", cure)
+        yield Finding(member.label, "it is still a learner", remediation)
     if len(view.voters) < 3:
-        problem, cure = "clients wait while a member restarts", "Three members avoid that"
-        yield Finding("", problem, cure, blocks=False)
+        problem, remediation = (
+            "the cluster is unavailable while a member restarts",
+            "Three members avoid that",
+        )
+        yield Finding("", problem, remediation, blocks=False)
 
 
-def _of_step(view: ClusterView, target: Version) -> Iterator[Finding]:
-    if target.cluster == USERS_DIFFER_SINCE and members_to_move(view, target):
-        problem = "members of 3.4 and 3.5 do not understand each other's changes of users"
-        cure = "If authentication is on, change no users and roles until all have moved"
-        yield Finding("", problem, cure, blocks=False)
+def _check_auth_compatibility(view: ClusterView, target: Version) -> Iterator[Finding]:
+    if target.cluster == USERS_DIFFER_SINCE and members_to_upgrade(view, target):
+        problem = "3.4 and 3.5 members cannot apply each other's user changes"
+        remediation = (
+            "If authentication is enabled, change no users or roles until all members are upgraded"
+        )
+        yield Finding("", problem, remediation, blocks=False)
 
 
-def _of_member(
-    label: str, version: Version, target: Version, words: Sequence[str]
+def _check_member(
+    label: str, version: Version, target: Version, args: Sequence[str]
 ) -> Iterator[Finding]:
     if target.major != version.major or abs(target.minor - version.minor) > 1:
         step = Version(version.major, version.minor + (1 if target > version else -1))
-        problem = f"from {version.short} to {target.short} is more than one step"
+        problem = f"{version.short} to {target.short} skips a minor version"
         yield Finding(label, problem, f"Go to {step.short} first")
     if target < version:
-        if not is_kvorum(words):
-            cure = f"Remove the flags that came with {version.short}"
-            yield Finding(label, "its flags are not checked for a downgrade", cure, blocks=False)
+        if not is_kvorum(args):
+            remediation = f"Remove the flags that were introduced in {version.short}"
+            yield Finding(
+                label, "its flags are not checked for a downgrade", remediation, blocks=False
+            )
         return
     needed = PATCH_BEFORE.get(target.cluster)
-    if needed is not None and version < needed and not is_kvorum(words):
-        problem = f"it runs {version}, which cannot safely move to {target.short}"
-        yield Finding(label, problem, f"Bring all members to {needed} or later first")
-    gone = GONE_FLAGS.get(target.cluster, {})
-    if is_kvorum(words) and target.cluster == Version(3, 7):  # it still takes those flags
-        gone = {}
-    if gone and not words:
-        cure = f"See that none of these is set: {', '.join(gone)}"
-        yield Finding(label, "it does not tell its flags", cure, blocks=False)
-    flags = flags_of(words)
-    for flag in sorted(flags.keys() & gone.keys()):
+    if needed is not None and version < needed and not is_kvorum(args):
+        problem = f"it runs {version}, which cannot be safely upgraded to {target.short}"
+        yield Finding(label, problem, f"Upgrade all members to {needed} or later first")
+    removed_flags = GONE_FLAGS.get(target.cluster, {})
+    if is_kvorum(args) and target.cluster == Version(3, 7):  # Kvorum still accepts those flags
+        removed_flags = {}
+    if removed_flags and not args:
+        remediation = f"Make sure that none of these is set: {', '.join(removed_flags)}"
+        yield Finding(label, "its flags cannot be read", remediation, blocks=False)
+    flags = flags_of(args)
+    for flag in sorted(flags.keys() & removed_flags.keys()):
         problem = f"{target.short} does not start with --{flag}"
-        yield Finding(label, problem, f"There, {gone[flag]}")
+        yield Finding(label, problem, f"In that version, {removed_flags[flag]}")
     for flag, values in FLAG_VALUES.get(target.cluster, {}).items():
         if flag in flags and flags[flag] not in values:
             problem = f"{target.short} does not start with --{flag}={flags[flag]}"
-            yield Finding(label, problem, f"There, use {' or '.join(values)}, or omit the flag")
+            yield Finding(label, problem, f"Use {' or '.join(values)}, or omit the flag")
 
 
-def _going_back(view: ClusterView, target: Version) -> list[Finding]:
-    """Whether the members may go down: as long as one has not gone up, or if it is allowed."""
-    known = [version for one in view.members if (version := minor_of(one)) is not None]
+def _check_downgrade(view: ClusterView, target: Version) -> list[Finding]:
+    """Check a downgrade: allowed while a member has the old version, or once it is enabled."""
+    known = [version for member in view.members if (version := minor_version(member)) is not None]
     if not known or min(known) <= target.cluster:
         return []
     allowed = [
-        one.status.downgradeInfo.targetVersion.startswith(target.short)
-        for one in view.members
-        if one.status is not None and one.status.downgradeInfo.enabled
+        member.status.downgradeInfo.targetVersion.startswith(target.short)
+        for member in view.members
+        if member.status is not None and member.status.downgradeInfo.enabled
     ]
     if any(allowed):
         return []
-    cure = f"Allow it first: `etcdctl downgrade enable {target.short}`"
+    remediation = f"Enable the downgrade first: `etcdctl downgrade enable {target.short}`"
     if min(known) < Version(3, 6):
-        cure = f"Restore a backup that was taken with {target.short}"
-    return [Finding("", f"the cluster has moved beyond {target.short} as a whole", cure)]
+        remediation = f"Restore a backup that was taken with {target.short}"
+    return [Finding("", f"the cluster version is already above {target.short}", remediation)]

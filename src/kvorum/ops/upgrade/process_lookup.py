@@ -1,8 +1,8 @@
-"""The process of a member that runs on this machine, found by the log that it writes.
+"""Finds the process of a local member by the WAL that it has open for writing.
 
-Names and addresses can mislead, but each segment of a log begins with the ids of member and
-cluster. Only root and the member's own user see the files of its process. But any user can
-write such a log, so the process may be an impostor.
+Names and addresses can mislead, but each WAL segment starts with the member and cluster IDs. Only
+root and the member's own user can see its open files. Any user can write such a WAL, however, so
+the process may be an impostor.
 
 Source: proc(5).
 """
@@ -21,7 +21,7 @@ from kvorum.ops.errors import OperationError
 from kvorum.proto.etcdserver_pb2 import Metadata
 
 HEAD_BYTES: Final = 128
-"""The ids stand within so many bytes of a segment."""
+"""The IDs are within this many bytes of a segment's start."""
 ORIGINAL_COMMAND_LINE: Final = "kvorum-command-line"
 """Name of the memfd in which a member keeps its command line when it changes its title."""
 
@@ -31,14 +31,14 @@ class Process:
     """A running member. Every method may raise OSError."""
 
     folder: Path
-    """Below `/proc`."""
+    """Its directory in `/proc`."""
 
     @property
     def pid(self) -> int:
         return int(self.folder.name)
 
-    def words(self) -> list[str]:
-        """The command line that started it; of Kvorum, with the Python interpreter first."""
+    def args(self) -> list[str]:
+        """Return the original command line; for Kvorum it starts with the Python interpreter."""
         for link, _ in self._links(f"/memfd:{ORIGINAL_COMMAND_LINE} (deleted)"):
             return self._strings(f"fd/{link.name}")
         return self._strings("cmdline")
@@ -47,18 +47,20 @@ class Process:
         return dict(one.split("=", 1) for one in self._strings("environ") if "=" in one)
 
     def numbers(self, name: str) -> list[int]:
-        """A line of its status, such as `Uid`."""
+        """Return a field of its `status` file, such as `Uid`."""
         rest = (self.folder / "status").read_text().partition(f"\n{name}:")[2]
         return [int(word) for word in rest.partition("\n")[0].split()]
 
     def written(self, ending: str) -> Iterator[Path]:
-        """The files with this ending that it writes; the paths lead into a container too."""
+        """Return the files with this suffix that it has open for writing, even in a container."""
         return (self.folder / "root" / name.lstrip("/") for _, name in self._links(ending))
 
-    def has_log_of(self, user: int) -> bool:
-        """Whether it writes a log that this user owns, and that not everybody may write."""
-        logs = (link.stat() for link, _ in self._links(".wal"))
-        return any(log.st_uid == user and not log.st_mode & stat.S_IWOTH for log in logs)
+    def has_wal_owned_by(self, user: int) -> bool:
+        """Return whether it writes a WAL that `user` owns and that is not world-writable."""
+        segments = (link.stat() for link, _ in self._links(".wal"))
+        return any(
+            segment.st_uid == user and not segment.st_mode & stat.S_IWOTH for segment in segments
+        )
 
     def _links(self, ending: str) -> Iterator[tuple[Path, str]]:
         for link in (self.folder / "fd").iterdir():
@@ -71,22 +73,22 @@ class Process:
         return os.fsdecode((self.folder / name).read_bytes()).split("\0")[:-1]
 
 
-def process_of(cluster_id: int, member_id: int) -> Process | None:
-    """The process of a member; None: this user sees none on this machine.
+def find_process(cluster_id: int, member_id: int) -> Process | None:
+    """Return a member's process; None if this user can see none on this machine.
 
     Raises:
         OperationError: there are several.
     """
     ids = Metadata(NodeID=member_id, ClusterID=cluster_id).SerializeToString()
-    found = [one for one in map(Process, Path("/proc").glob("[0-9]*")) if ids in _head_of_log(one)]
+    found = [one for one in map(Process, Path("/proc").glob("[0-9]*")) if ids in _wal_header(one)]
     if len(found) > 1:
         pids = ", ".join(str(one.pid) for one in found)
-        raise OperationError(f"several processes write a log of member {member_id:x}: {pids}")
+        raise OperationError(f"several processes write a WAL of member {member_id:x}: {pids}")
     return found[0] if found else None
 
 
-def _head_of_log(process: Process) -> bytes:
-    with suppress(OSError):  # it has ended, or it is somebody else's
+def _wal_header(process: Process) -> bytes:
+    with suppress(OSError):  # it has exited, or belongs to another user
         for path in process.written(".wal"):
             with path.open("rb") as file:
                 return file.read(HEAD_BYTES)

@@ -1,7 +1,7 @@
-"""A program that stops processes, and becomes the member in their place. `exchanging` starts it.
+"""A helper process, started by `replace_binary`, that stops a member and execs its successor.
 
-It changes its user itself. `subprocess` would need a real fork for that, which is not safe beside
-the threads of gRPC.
+It drops privileges itself. `subprocess` would need a real fork for that, which is unsafe with
+gRPC's threads.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final
 
 ORDER: Final = "KVORUM_SUCCESSOR"
-"""The variable that says what to do. Every user could read an argument."""
+"""The environment variable with the instructions. Arguments would be visible to all users."""
 
 PIDFD_SEND_SIGNAL: Final = 424
 PIDFD_OPEN: Final = 434
@@ -24,10 +24,9 @@ PIDFD_GETFD: Final = 438
 
 
 def system_call(*numbers: int) -> int:
-    """Call Linux by number. No Python has `pidfd_getfd`, and some lack all calls for pidfds.
+    """Make a Linux system call by number; raise OSError if it fails.
 
-    Raises:
-        OSError
+    No Python has `pidfd_getfd`, and some builds lack all pidfd calls.
     """
     result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, numbers))
     if result < 0:

@@ -1,9 +1,8 @@
-"""Exchanges the program of a member on this machine: of a static Pod, a unit, or a plain process.
+"""Replaces the binary of a local member: a static Pod, a systemd unit or a plain process.
 
-In an upgrade, a stock member gets another program or image, and a member of Kvorum another
-`--emulated-version`. In a migration both change. Somebody else stops and starts the member: the
-kubelet, systemd, or `successor`. So a run that is killed between the two does not leave the member
-stopped.
+In an upgrade, a stock member gets another binary or image, and a Kvorum member another
+`--emulated-version`. In a migration both change. Another process stops and starts the member: the
+kubelet, systemd or `reexec`. A run that is killed in between therefore does not leave it stopped.
 """
 
 from __future__ import annotations
@@ -38,72 +37,78 @@ from kvorum.proto.versions import Version
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-kvorum-upgrade.conf"
-"""systemd reads drop-ins in the order of their names, and the last one counts."""
+"""systemd reads drop-ins in name order, and the last one wins."""
 COMMAND_S_MAX: Final = 60.0
 
 OWN_FLAGS: Final = ("emulated-version", "format-on-stop", "leave-format")
-"""Kvorum's flags that mean nothing once stock etcd runs."""
+"""Kvorum's flags that are dropped for stock etcd; the last is an alias."""
 
-_BY_HAND: Final = "leave --here away, and exchange it by hand or by --with"
+_MANUAL_HINT: Final = "omit --local, and restart it manually or with --restart-command"
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
-    """What the members are to run."""
+class TargetBinary:
+    """The version and the binary or image that the members are to run."""
 
     version: Version
     program: str
-    """For processes and units; in an upgrade, only for those of stock etcd."""
+    """The binary for processes and units; in an upgrade, only for stock etcd's."""
     image: str
-    """The same for Pods."""
+    """The image for Pods, under the same rule."""
     manifest: Path
     implementation: str = ""
-    """Empty: the one that the member has."""
+    """Empty: keep the member's implementation."""
 
-    def of(self, words: Sequence[str]) -> Wanted:
-        """Return the same with an implementation, for the member with this command line."""
+    def of(self, words: Sequence[str]) -> TargetBinary:
+        """Return a copy whose implementation defaults to that of this command line."""
         return replace(self, implementation=self.implementation or _implementation(words))
 
 
 @dataclass(frozen=True, slots=True)
-class Swap:
-    """An exchange that is prepared. Neither function waits for the member."""
+class BinarySwap:
+    """A prepared binary replacement and its rollback. Neither waits for the member."""
 
     text: str
-    forth: Callable[[], None]
-    back: Callable[[], None]
+    apply: Callable[[], None]
+    roll_back: Callable[[], None]
     check: Callable[[], None] | None = None
-    """Polled after `forth`: raises OperationError once the new program is known to have failed."""
+    """Polled after `apply`: raises OperationError once the new binary is known to have failed."""
     repair: Callable[[], None] | None = None
-    """Polled after `back`: does what the old program needs in order to start."""
+    """Polled after `roll_back`: does what the old binary needs in order to start."""
 
 
-def prepare(process: Process, wanted: Wanted) -> Swap:
-    """Find out how a member is started, and how that has to change. Nothing is changed yet.
+def prepare(process: Process, target: TargetBinary) -> BinarySwap:
+    """Detect how a member is started and prepare the replacement, without changing anything.
 
     Raises:
-        ConfigError: the program or the image is missing, or wrong.
-        RefusedError: the member is started in another way.
-        OperationError, OSError: that cannot be found out.
+        ConfigError: the binary or the image is missing or wrong.
+        RefusedError: the member is started in an unsupported way.
+        OperationError, OSError: the detection failed.
     """
-    words, variables = process.words(), process.variables()
-    if is_kvorum(words) and not wanted.implementation:
+    words, variables = process.args(), process.variables()
+    if is_kvorum(words) and not target.implementation:
         settings = {"config-file", "ETCD_CONFIG_FILE"}
         if found := settings & {*flags_of(words), *variables}:
-            raise RefusedError(f"process {process.pid} has its version from {min(found)}", _BY_HAND)
-    wanted = wanted.of(words)
-    return _of_pod(words, wanted) or _of_unit(process, wanted) or _of_process(process, wanted)
+            raise RefusedError(
+                f"process {process.pid} has its version from {min(found)}", _MANUAL_HINT
+            )
+    target = target.of(words)
+    return (
+        _prepare_pod(words, target)
+        or _prepare_unit(process, target)
+        or _prepare_process(process, target)
+    )
 
 
 def arguments_for(words: Sequence[str], implementation: str, version: Version) -> list[str]:
     """Return the arguments that `implementation` needs in place of the command line `words`."""
-    return _adapted(words[_program_length(words) :], implementation, version)
+    return _adapt_flags(words[_program_length(words) :], implementation, version)
 
 
-def _of_pod(words: list[str], wanted: Wanted) -> Swap | None:
+def _prepare_pod(words: list[str], target: TargetBinary) -> BinarySwap | None:
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
-    path = wanted.manifest
+    path = target.manifest
     if not path.exists():
         return None
     old = path.read_bytes()
@@ -118,34 +123,37 @@ def _of_pod(words: list[str], wanted: Wanted) -> Swap | None:
     for key, skipped in (("command", 1), ("args", 0)):
         if container.get(key):
             is_last = key == "args" or not container.get("args")
-            kept = wanted.implementation if is_last else STOCK
+            kept = target.implementation if is_last else STOCK
             own = container[key]
-            container[key] = own[:skipped] + _adapted(own[skipped:], kept, wanted.version)
-    if not _keeps_program(words, wanted):
-        if not wanted.image:
+            container[key] = own[:skipped] + _adapt_flags(own[skipped:], kept, target.version)
+    if not _keeps_program(words, target):
+        if not target.image:
             kind = NAMES[_implementation(words)]
-            raise ConfigError(f"{path} is a Pod of {kind}; name the new image with --image")
-        container["image"] = wanted.image
+            raise ConfigError(f"{path} is a Pod of {kind}; pass the new image with --image")
+        container["image"] = target.image
     write = partial(replace_file, path, mode=stat.S_IMODE(path.stat().st_mode))
-    return Swap(f"rewrite {path}", partial(write, as_yaml(pod).encode()), partial(write, old))
+    return BinarySwap(f"rewrite {path}", partial(write, as_yaml(pod).encode()), partial(write, old))
 
 
-def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
+def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
     found = re.search(r"/([^/\n]+\.service)$", (process.folder / "cgroup").read_text(), re.M)
     if found is None or not Path("/run/systemd/system").exists():
         return None
     unit = found[1]
     if int(_output("systemctl", "show", "--value", "--property=MainPID", unit)) != process.pid:
         return None
-    # The text of the unit, not the words of the process: variables in it stay variables.
+    # Edit the unit's text, not the process's arguments, so that variables stay unexpanded.
     text = re.sub(r"(?m)^\s*[#;].*\n", "", _output("systemctl", "cat", unit)).replace("\\\n", " ")
     program, flags = re.findall(r"(?m)^\s*ExecStart *= *(\S+)(.*)", text)[-1]
     if not Path(program).name.startswith(("etcd", "python")):
-        raise RefusedError(f"{unit} starts its member through {program}", _BY_HAND)
+        raise RefusedError(f"{unit} starts its member through {program}", _MANUAL_HINT)
     old = [program, *flags.split(" ")[1:]]
-    if not _keeps_program(process.words(), wanted):
-        program, old = command_line([_program(process, wanted)]), ["", *old[_program_length(old) :]]
-    flags = " ".join(["", *_adapted(old[1:], wanted.implementation, wanted.version)])
+    if not _keeps_program(process.args(), target):
+        program, old = (
+            command_line([_resolve_binary(process, target)]),
+            ["", *old[_program_length(old) :]],
+        )
+    flags = " ".join(["", *_adapt_flags(old[1:], target.implementation, target.version)])
     path = UNITS / f"{unit}.d" / DROP_IN
 
     def restart(content: bytes | None) -> None:
@@ -155,43 +163,47 @@ def _of_unit(process: Process, wanted: Wanted) -> Swap | None:
             path.parent.mkdir(exist_ok=True)
             replace_file(path, content)
         _output("systemctl", "daemon-reload")
-        _output("systemctl", "reset-failed", unit)  # it may have reached its limit of starts
+        _output("systemctl", "reset-failed", unit)  # it may have hit its start rate limit
         _output("systemctl", "restart", "--no-block", unit)
 
-    return Swap(
+    return BinarySwap(
         f"write {path} and restart {unit}",
         partial(restart, f"[Service]\nExecStart=\nExecStart={program}{flags}\n".encode()),
         partial(restart, path.read_bytes() if path.exists() else None),
     )
 
 
-def _of_process(process: Process, wanted: Wanted) -> Swap:
-    """The process may be an impostor, so its successor gets no other user, file or folder."""
+def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
+    """The process may be an impostor, so its successor gets no other user, file or directory."""
 
     def call(*numbers: int) -> int:
         try:
             return system_call(*numbers)
         except OSError as error:
-            reason = f"Linux does not hand over process {process.pid}: {error.strerror}"
-            raise RefusedError(reason, _BY_HAND) from None
+            reason = f"cannot take over process {process.pid}: {error.strerror}"
+            raise RefusedError(reason, _MANUAL_HINT) from None
 
-    pidfd = call(PIDFD_OPEN, process.pid, 0)  # unlike an id, it never means a later process
-    old, variables, folder = process.words(), process.variables(), process.folder
+    pidfd = call(PIDFD_OPEN, process.pid, 0)  # unlike a pid, it is never reused
+    old, variables, folder = process.args(), process.variables(), process.folder
     # The variable names the main process of a unit: this one, or its supervisor.
     watched = variables.get("SYSTEMD_EXEC_PID") in {str(process.pid), str(*process.numbers("PPid"))}
-    watched |= any((folder / "fd" / one).is_socket() for one in "12")  # that of a journal
+    watched |= any((folder / "fd" / one).is_socket() for one in "12")  # the journal's
     if watched or not all(
         (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net", "root")
     ):
-        raise RefusedError(f"process {process.pid} has a supervisor or a container", _BY_HAND)
+        raise RefusedError(f"process {process.pid} has a supervisor or a container", _MANUAL_HINT)
     program = (
-        old[: _program_length(old)] if _keeps_program(old, wanted) else [_program(process, wanted)]
+        old[: _program_length(old)]
+        if _keeps_program(old, target)
+        else [_resolve_binary(process, target)]
     )
-    new = [*program, *arguments_for(old, wanted.implementation, wanted.version)]
+    new = [*program, *arguments_for(old, target.implementation, target.version)]
     owner = _owner(process)
     user = owner["Uid"][0]
-    if not process.has_log_of(user):  # a setuid program has the words and files of its caller
-        raise RefusedError(f"the user of process {process.pid} does not own its log", _BY_HAND)
+    if not process.has_wal_owned_by(
+        user
+    ):  # a setuid program has the arguments and files of its caller
+        raise RefusedError(f"the user of process {process.pid} does not own its WAL", _MANUAL_HINT)
 
     def output(number: int) -> int:
         if user != os.geteuid():  # root could open for writing what the process may only read
@@ -201,9 +213,9 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
         os.set_blocking(fd, True)
         return fd
 
-    # These stay open until we end: going back needs them, and a pipe must not lose its writer.
+    # These stay open until exit: a rollback needs them, and a pipe must not lose its writer.
     stdout, stderr, cwd = output(1), output(2), os.open(folder / "cwd", os.O_PATH)
-    call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # it still runs, so all of this is about one process
+    call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # still alive, so all of the above is about one process
     pidfds, same = [pidfd], {"folder": cwd, "variables": variables}
     successors: list[subprocess.Popen[bytes]] = []
 
@@ -226,19 +238,19 @@ def _of_process(process: Process, wanted: Wanted) -> Swap:
             raise OperationError(f"{new[0]} exited with {code}")
 
     text = f"stop process {process.pid} and start {new[0]} in its place"
-    return Swap(text, partial(restart, new), partial(restart, old), check)
+    return BinarySwap(text, partial(restart, new), partial(restart, old), check)
 
 
 def _implementation(words: Sequence[str]) -> str:
     return KVORUM if is_kvorum(words) else STOCK
 
 
-def _keeps_program(words: Sequence[str], wanted: Wanted) -> bool:
-    return is_kvorum(words) and wanted.implementation == KVORUM
+def _keeps_program(words: Sequence[str], target: TargetBinary) -> bool:
+    return is_kvorum(words) and target.implementation == KVORUM
 
 
 def _program_length(words: Sequence[str]) -> int:
-    """How many words name the program: Python has its options, and a script or a module."""
+    """Return how many arguments name the program: for Python, its options and script or module."""
     if not is_kvorum(words):
         return 1
     for at, (before, word) in enumerate(pairwise(words), 2):
@@ -247,7 +259,7 @@ def _program_length(words: Sequence[str]) -> int:
     return len(words)
 
 
-def _adapted(arguments: Sequence[str], implementation: str, version: Version) -> list[str]:
+def _adapt_flags(arguments: Sequence[str], implementation: str, version: Version) -> list[str]:
     """Add --emulated-version for Kvorum, or remove `OWN_FLAGS` for stock."""
     dropped = OWN_FLAGS[:1] if implementation == KVORUM else OWN_FLAGS
     kept, words = [], iter(arguments)
@@ -260,25 +272,25 @@ def _adapted(arguments: Sequence[str], implementation: str, version: Version) ->
     return [*kept, f"--{OWN_FLAGS[0]}={version.short}"] if implementation == KVORUM else kept
 
 
-def _program(process: Process, wanted: Wanted) -> str:
-    """The full path of the new program, if it has the version and the member's user can run it."""
-    version, to_kvorum = wanted.version.short, wanted.implementation == KVORUM
+def _resolve_binary(process: Process, target: TargetBinary) -> str:
+    """Return the new binary's absolute path, after checking its version and that it can run."""
+    version, to_kvorum = target.version.short, target.implementation == KVORUM
     own = os.path.join(sysconfig.get_path("scripts"), "etcd") if to_kvorum else ""
-    path = which(wanted.program or own)
+    path = which(target.program or own)
     if path is None:
         what = NAMES[KVORUM] if to_kvorum else version
         found = (
-            f"{wanted.program} is not an executable file"
-            if wanted.program
+            f"{target.program} is not an executable file"
+            if target.program
             else "a member runs here"
         )
-        raise ConfigError(f"{found}, so --program must name the etcd of {what}")
-    told = _output(path, "--version")
-    if ("Git SHA: kvorum" in told) != to_kvorum:
-        raise ConfigError(f"--program {path} is not {NAMES[wanted.implementation]}")
-    first = told.partition("\n")[0]
+        raise ConfigError(f"{found}, so --binary must name the etcd of {what}")
+    version_text = _output(path, "--version")
+    if ("Git SHA: kvorum" in version_text) != to_kvorum:
+        raise ConfigError(f"--binary {path} is not {NAMES[target.implementation]}")
+    first = version_text.partition("\n")[0]
     if not to_kvorum and not first.startswith(f"etcd Version: {version}."):
-        raise ConfigError(f"--program {path} is not etcd {version}: it says {first!r}")
+        raise ConfigError(f"--binary {path} is not etcd {version}: it reports {first!r}")
     path = os.path.abspath(path)
     if (user := process.numbers("Uid")[0]) != os.geteuid() and not _runs_as(process, path):
         raise ConfigError(

@@ -1,8 +1,8 @@
-"""A rolling restart: every member moves to another version or implementation, one at a time.
+"""A rolling restart into another version or implementation, one member at a time.
 
-Who exchanges the program of a member is not known here: `exchanging`, a command, or a person. It
-shows when the member answers as the target. So an interrupted run is simply repeated, and members
-that have moved are skipped.
+The binary may be replaced by `replace_binary`, a shell command or the operator; this module only
+waits until the member reports the target. An interrupted run is therefore simply repeated, and
+finished members are skipped.
 """
 
 from __future__ import annotations
@@ -13,146 +13,148 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.errors import OperationError, Say
+from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import NAMES, implementation_of
-from kvorum.ops.members.execute import hand_over
-from kvorum.ops.upgrade.preflight import minor_of
-from kvorum.ops.upgrade.replace_binary import Swap
+from kvorum.ops.members.execute import transfer_leadership
+from kvorum.ops.upgrade.preflight import minor_version
+from kvorum.ops.upgrade.replace_binary import BinarySwap
 from kvorum.proto.versions import Version
 
-LOOK_S = 0.5
+POLL_INTERVAL_S = 0.5
 
-_OLD_PROGRAM_STARTS = (
-    "its old program still starts on its data as long as another member has not moved"
+_OLD_BINARY_STARTS = (
+    "its old binary still starts on its data as long as another member is not upgraded"
 )
 _EXPORT_FIRST = (
     "Kvorum starts on its data directory as it is, and stock etcd after an export with etcdutl"
     " migrate --format stock"
 )
 
-Exchange = Callable[[MemberView], Awaitable[Swap | None]]
-"""Has the program of a member exchanged, or tells somebody to do it; may return a way back."""
+RestartMember = Callable[[MemberView], Awaitable[BinarySwap | None]]
+"""Restarts a member with the new binary, or prompts for that; may return a rollback."""
 Verify = Callable[[ClusterView], Awaitable[None]]
-"""Raises OperationError if the cluster is not as it should be after a member has moved."""
+"""Raises OperationError if the cluster fails verification after a member's restart."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a member is to run."""
+    """The version and the implementation that a member is to run."""
 
     version: Version
     implementation: str = ""
-    """Empty: either."""
+    """Empty: either implementation."""
 
     def __str__(self) -> str:
         return f"{NAMES.get(self.implementation, '')} {self.version.short}".lstrip()
 
     async def is_run_by(self, client: Client, member: MemberView) -> bool:
-        if minor_of(member) != self.version.cluster:
+        if minor_version(member) != self.version.cluster:
             return False
-        wanted = self.implementation
-        return not wanted or await implementation_of(client, member.endpoint) == wanted
+        implementation = self.implementation
+        return (
+            not implementation or await implementation_of(client, member.endpoint) == implementation
+        )
 
 
 async def pending_members(client: Client, view: ClusterView, target: Target) -> list[MemberView]:
     """Return the members that do not run `target` yet, the leader last."""
-    pending = [one for one in view.members if not await target.is_run_by(client, one)]
-    return sorted(pending, key=lambda one: (one.id == view.leader_id, one.label))
+    pending = [member for member in view.members if not await target.is_run_by(client, member)]
+    return sorted(pending, key=lambda member: (member.id == view.leader_id, member.label))
 
 
 @dataclass(frozen=True, slots=True)
 class RollingRestart:
-    """Moves the members of one cluster.
+    """Restarts the members of one cluster in turn.
 
     Attributes:
-        wait_s: how long one member may take, until all are healthy again.
+        wait_s: the timeout, per member, for the cluster to be healthy again.
     """
 
     client: Client
     target: Target
-    exchange: Exchange
-    say: Say
+    restart_member: RestartMember
+    report_progress: ProgressCallback
     wait_s: float
     verify: Verify | None = None
 
     async def run(self) -> ClusterView:
-        """Move every member; return the cluster when it is healthy again.
+        """Restart every pending member; return the status once the cluster is healthy again.
 
         Raises:
-            OperationError: a member does not come back as it should. The others go on.
+            OperationError: a member did not come back. The others keep running.
         """
         view = await self._wait_healthy("the cluster is not healthy")
         while pending := await pending_members(self.client, view, self.target):
             member = pending[0]
             if member.id == view.leader_id and len(view.healthy) > 1:
-                await hand_over(self.client, view, member, self.say)
+                await transfer_leadership(self.client, view, member, self.report_progress)
             view = await self._move(member)
-            self.say(f"{member.label} runs {self.target}, and the cluster is healthy")
+            self.report_progress(f"{member.label} runs {self.target}, and the cluster is healthy")
         return view
 
     async def _move(self, member: MemberView) -> ClusterView:
-        old = Target(minor_of(member) or self.target.version)
+        old = Target(minor_version(member) or self.target.version)
         if self.target.implementation:
             old = Target(old.version, await implementation_of(self.client, member.endpoint))
-        self.say(f"{member.label}: stop it, and start {self.target} on the same data")
-        swap = await self.exchange(member)
-        trouble = f"{member.label} does not come back with {self.target}"
+        self.report_progress(f"{member.label}: stop it, and start {self.target} on the same data")
+        swap = await self.restart_member(member)
+        failure = f"{member.label} did not come back with {self.target}"
         try:
             view = await self._wait_healthy(
-                trouble, member, self.target, swap.check if swap else None
+                failure, member, self.target, swap.check if swap else None
             )
         except OperationError as error:
             if swap is None or not await self._may_restart(member):
-                advice = _EXPORT_FIRST if self.target.implementation else _OLD_PROGRAM_STARTS
+                advice = _EXPORT_FIRST if self.target.implementation else _OLD_BINARY_STARTS
                 raise OperationError(
-                    f"{error}. Look at its log; {advice}. Then give the same command again"
+                    f"{error}. Check its server log; {advice}. Then run the same command again"
                 ) from None
-            self.say(f"{trouble}: rolling it back")
-            swap.back()
-            await self._wait_healthy(f"{trouble}, nor as it was", member, old, swap.repair)
-            raise OperationError(f"{error}. It runs as before. Look at its log") from None
+            self.report_progress(f"{failure}: rolling it back")
+            swap.roll_back()
+            await self._wait_healthy(f"{failure}, nor after the rollback", member, old, swap.repair)
+            raise OperationError(f"{error}. It was rolled back. Check its server log") from None
         if self.verify is not None:
             await self.verify(view)
         return view
 
     async def _may_restart(self, member: MemberView) -> bool:
-        """Whether that does no harm: the member does not serve, or all others do."""
+        """Return whether a restart is safe: the member is down, or the cluster is healthy."""
         try:
-            view = await look(self.client)
+            view = await fetch_cluster_status(self.client)
         except WireError:
             return True
         now = view.member(member.id)
-        return now is not None and (now.status is None or not view.check_well())
+        return now is not None and (now.status is None or not view.find_problems())
 
     async def _wait_healthy(
         self,
-        trouble: str,
+        failure: str,
         member: MemberView | None = None,
         target: Target | None = None,
-        meanwhile: Callable[[], None] | None = None,
+        on_poll: Callable[[], None] | None = None,
     ) -> ClusterView:
         """Return the cluster once it is healthy, and `member` runs `target`."""
-        give_up = asyncio.get_running_loop().time() + self.wait_s
+        deadline = asyncio.get_running_loop().time() + self.wait_s
         while True:
             try:
-                view = await look(self.client)
+                view = await fetch_cluster_status(self.client)
             except WireError as error:  # the only endpoint may be the member that restarts
                 problems = [reason_of(error)]
             else:
                 now = member and view.member(member.id)
-                problems = view.check_well()
+                problems = view.find_problems()
                 if not problems and (
                     not (now and target) or await target.is_run_by(self.client, now)
                 ):
                     return view
-            if asyncio.get_running_loop().time() > give_up:
-                reason = "; ".join(problems) or "it runs another program"
-                raise OperationError(f"{trouble} in {self.wait_s:g} s ({reason})")
-            if meanwhile is not None:
+            if asyncio.get_running_loop().time() > deadline:
+                reason = "; ".join(problems) or "it still runs another binary"
+                raise OperationError(f"{failure} in {self.wait_s:g} s ({reason})")
+            if on_poll is not None:
                 try:
-                    meanwhile()
+                    on_poll()
                 except OperationError as error:
-                    raise OperationError(f"{trouble} ({error})") from None
-            await asyncio.sleep(LOOK_S)
+                    raise OperationError(f"{failure} ({error})") from None
+            await asyncio.sleep(POLL_INTERVAL_S)

@@ -23,7 +23,7 @@ def test_the_first_help_fits_on_a_screen_and_leads_on(capfd: pytest.CaptureFixtu
 
 def test_the_help_of_a_group_shows_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
     text = told(capfd, "keys")
-    assert "\n  rollback  Make all keys" in text
+    assert "\n  rollback  Roll back all keys" in text
     assert "Run 'kvorum keys COMMAND --help' for more." in text
     text = told(capfd, "deploy")
     assert "Usage: kvorum deploy [flags] FILE\n" in text

@@ -6,7 +6,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.ops.backup.metrics import Figures
+from kvorum.ops.backup.metrics import ServiceMetrics
 from tests.servers import free_port
 
 
@@ -14,7 +14,7 @@ from tests.servers import free_port
 def test_status_page_listens_in_the_family_of_its_address(host: str) -> None:
     address = f"{host}:{free_port()}"
     with (
-        status_page(f"http://{address}", Figures(healthy_s_max=30)),
+        status_page(f"http://{address}", ServiceMetrics(healthy_s_max=30)),
         closing(HTTPConnection(address, timeout=30)) as connection,
     ):
         connection.request("GET", "/metrics")

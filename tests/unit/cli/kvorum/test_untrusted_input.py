@@ -15,7 +15,7 @@ from kvorum.cli.kvorum.root import ROOT
 from kvorum.cli.shared.cobra import Command, Group
 from kvorum.cli.shared.program import run_program
 from kvorum.cli.shared.stdio import escape
-from kvorum.ops.keys.sizes import Usage, folder_of, tree_of
+from kvorum.ops.keys.sizes import Usage, build_tree, key_prefix
 from tests.robustness.calls import Calls
 from tests.seeds import seeds
 from tests.servers import start_server
@@ -66,8 +66,8 @@ def test_tree_has_each_key_at_the_path_of_its_folder() -> None:
     for seed in seeds(500):
         rng = random.Random(seed)
         separator = rng.choice([b"/", b"//", b":"])
-        path = folder_of(random_text(rng).encode(), separator, rng.randint(1, 5))
-        folder, names = tree_of([(path, Usage(keys=1))], separator), b""
+        path = key_prefix(random_text(rng).encode(), separator, rng.randint(1, 5))
+        folder, names = build_tree([(path, Usage(keys=1))], separator), b""
         while folder.folders:
             (folder,) = folder.folders.values()
             names += folder.name
@@ -87,7 +87,7 @@ def test_no_command_crashes_or_prints_control_characters(capfd: pytest.CaptureFi
 
         check("member", "list")
         check("member", "remove", "m\x1b[2J\x9b", code=2)
-        check("doctor", "--all", "--busy-time=0")
+        check("doctor", "--all", "--sample-time=0")
         calls.put(b"/deep", b'{"a":' * 900 + b"1" + b"}" * 900)
         calls.put(b"/deep", rb'{"metadata":{"managedFields":1},"a":"\ud83d"}')
         check("keys", "history", "--kubernetes", "/deep")

@@ -6,15 +6,15 @@ from threading import Event
 import pytest
 
 from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.fanout import in_any
-from kvorum.ops.backup.store import FolderStore, Store
+from kvorum.ops.backup.fanout import run_on_stores
+from kvorum.ops.backup.store import DirectoryStore, Store
 
 
 @pytest.fixture
 def stores(tmp_path: Path) -> list[Store]:
     for name in ("one", "other"):
         (tmp_path / name).mkdir()
-    return [FolderStore(tmp_path / "one"), FolderStore(tmp_path / "other")]
+    return [DirectoryStore(tmp_path / "one"), DirectoryStore(tmp_path / "other")]
 
 
 def test_a_store_that_hangs_does_not_hold_up_the_other(stores: list[Store]) -> None:
@@ -28,10 +28,10 @@ def test_a_store_that_hangs_does_not_hold_up_the_other(stores: list[Store]) -> N
         reached.append(store)
 
     for _ in range(2):
-        in_any(stores, work, told.append, grace_s=0)
+        run_on_stores(stores, work, told.append, grace_s=0)
     assert reached == [stores[1]] * 2
     assert len(told) == 2
-    assert all(f"{stores[0].url} hangs" in text for text in told)
+    assert all(f"{stores[0].url} is not responding" in text for text in told)
     released.set()
     assert ended.wait(10)
 
@@ -44,8 +44,8 @@ def test_an_error_is_raised_only_when_no_store_has_done_it(stores: list[Store]) 
             raise StoreError(f"{store.url} is full")
 
     failing = stores[:1]
-    in_any(stores, fail, told.append)
+    run_on_stores(stores, fail, told.append)
     assert told == [f"{stores[0].url} is full"]
     failing = stores
     with pytest.raises(StoreError, match="is full"):
-        in_any(stores, fail, told.append)
+        run_on_stores(stores, fail, told.append)

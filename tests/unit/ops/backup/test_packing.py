@@ -74,7 +74,7 @@ def test_a_damaged_file_is_refused(key: tuple[str, Path]) -> None:
 
 
 def test_keys_that_are_none_are_refused(key: tuple[str, Path], tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="no public key of age"):
+    with pytest.raises(ConfigError, match="not an age public key"):
         Packer(["age1nonsense"])
     (tmp_path / "empty").touch()
     with pytest.raises(ConfigError, match="has no private key"):

@@ -6,7 +6,7 @@ import fsspec
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.errors import StoreError, failures_told
+from kvorum.ops.backup.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.remote import library_options
 from kvorum.ops.backup.store import open_store
 
@@ -56,5 +56,5 @@ def test_rejected_settings_are_wrong_use_unless_the_store_may_be_down(
 
 
 def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
-    with pytest.raises(AttributeError), failures_told("store"):
+    with pytest.raises(AttributeError), translate_store_errors("store"):
         raise AttributeError

@@ -9,8 +9,8 @@ import pytest
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment, segment_name
 from kvorum.ops.backup.errors import MANIFEST
-from kvorum.ops.backup.retention import ALWAYS_KEPT, Retention, remove_surplus, surplus
-from kvorum.ops.backup.store import FolderStore
+from kvorum.ops.backup.retention import ALWAYS_KEPT, Retention, expired_backups, remove_expired
+from kvorum.ops.backup.store import DirectoryStore
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
 HOUR = timedelta(hours=1)
@@ -27,13 +27,13 @@ def every_half_hour(days: int) -> list[str]:
 
 def test_the_newest_are_kept() -> None:
     folders = every_half_hour(1)
-    assert surplus(folders, 5, thin=False, now=NOW) == folders[:-5]
-    assert surplus(folders, 0, thin=False, now=NOW) == []
+    assert expired_backups(folders, 5, tiered=False, now=NOW) == folders[:-5]
+    assert expired_backups(folders, 0, tiered=False, now=NOW) == []
 
 
 def test_the_older_the_fewer() -> None:
     folders = every_half_hour(60)
-    gone = set(surplus(folders, 0, thin=True, now=NOW))
+    gone = set(expired_backups(folders, 0, tiered=True, now=NOW))
     ages = [
         NOW - datetime.strptime(one[7:23], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
         for one in folders
@@ -62,24 +62,24 @@ def test_thinning_again_and_again_leaves_old_ones() -> None:
     for number in range(1, 24 * 40):
         now = NOW + number * HOUR
         folders.append(f"{number:06d}-{now:%Y%m%dT%H%M%SZ}-0000")
-        gone = surplus(folders, 0, thin=True, now=now)
+        gone = expired_backups(folders, 0, tiered=True, now=now)
         folders = [one for one in folders if one not in gone]
     assert 30 < len(folders) < 40
 
 
 def test_a_clock_that_leaps_ahead_does_not_empty_the_store() -> None:
     folders = every_half_hour(1)
-    gone = surplus(folders, 0, thin=True, now=NOW + timedelta(days=3650))
+    gone = expired_backups(folders, 0, tiered=True, now=NOW + timedelta(days=3650))
     assert gone == folders[:-ALWAYS_KEPT]
 
 
 def test_keep_and_thin_together_keep_what_either_keeps() -> None:
     folders = every_half_hour(40)
     by_count, by_age = (
-        surplus(folders, 28, thin=False, now=NOW),
-        surplus(folders, 0, thin=True, now=NOW),
+        expired_backups(folders, 28, tiered=False, now=NOW),
+        expired_backups(folders, 0, tiered=True, now=NOW),
     )
-    assert set(surplus(folders, 28, thin=True, now=NOW)) == set(by_count) & set(by_age)
+    assert set(expired_backups(folders, 28, tiered=True, now=NOW)) == set(by_count) & set(by_age)
 
 
 def stored(
@@ -125,7 +125,7 @@ def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None
     for name in names[3:5]:
         stored(tmp_path, name, "foreign", cluster="2")
     newest = [stored(tmp_path, name) for name in names[5:]][-1]
-    gone = remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, {names[6]}, NOW)
+    gone = remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, {names[6]}, NOW)
     assert gone == [names[1], names[5], names[7]]
 
 
@@ -134,7 +134,7 @@ def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: 
     (tmp_path / damaged.folder / damaged.file).write_bytes(b"x")
     newest = stored(tmp_path, folder(3, HOUR))
     with pytest.raises(CorruptionError):
-        remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, (), NOW)
+        remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, (), NOW)
     assert (tmp_path / good.folder / MANIFEST).exists()
 
 
@@ -143,7 +143,7 @@ def test_retention_removes_a_link_and_not_what_it_leads_to(tmp_path: Path) -> No
     store.mkdir()
     old, newest = stored(tmp_path, folder(1, HOUR)), stored(store, folder(2, HOUR))
     (store / old.folder).symlink_to(tmp_path / old.folder)
-    assert remove_surplus(FolderStore(store), Retention(keep=1), newest, (), NOW) == [old.folder]
+    assert remove_expired(DirectoryStore(store), Retention(keep=1), newest, (), NOW) == [old.folder]
     assert not (store / old.folder).is_symlink()
     assert len(list((tmp_path / old.folder).iterdir())) == 2
 
@@ -162,7 +162,7 @@ def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:
         if what in {"whole", "last"}:
             newest = stored(tmp_path, name)
     (tmp_path / "somebody else's").touch()
-    gone = remove_surplus(FolderStore(tmp_path), Retention(keep=1), newest, (), NOW)
+    gone = remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, (), NOW)
     assert gone == [names["whole"]]
     left = {path.name for path in tmp_path.iterdir()}
     assert left == {

@@ -49,8 +49,8 @@ WELL: Series = {
     f"etcd_server_quota_backend_bytes{ONE}": "2000000000+0",
     f"process_open_fds{ONE}": "50+0",
     f"process_max_fds{ONE}": "1000+0",
-    f"kvorum_certificate_valid_until_seconds{ONE}": f"{90 * 86400}+0",
-    f"kvorum_long_reads_refused_total{ONE}": "7+0",
+    f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{90 * 86400}+0",
+    f"kvorum_long_reads_rejected_total{ONE}": "7+0",
     f"kvorum_backup_healthy{ONE}": "1+0",
     f"kvorum_backup_stores_differ{ONE}": "0+0",
     f"kvorum_backup_full_due_time_seconds{ONE}": "0+60",
@@ -74,8 +74,10 @@ GOES_WRONG: dict[str, Series] = {
     "EtcdDatabaseFullSoon": {f"etcd_mvcc_db_total_size_in_use_in_bytes{ONE}": "500000000+2000000"},
     "EtcdDatabaseMostlyFree": {f"etcd_mvcc_db_total_size_in_use_in_bytes{ONE}": "400000000+0"},
     "EtcdFilesRunOut": {f"process_open_fds{ONE}": "900+0"},
-    "KvorumCertificateEnds": {f"kvorum_certificate_valid_until_seconds{ONE}": f"{9 * 86400}+0"},
-    "KvorumRefusesLargeReads": {f"kvorum_long_reads_refused_total{ONE}": "0+1"},
+    "KvorumCertificateEnds": {
+        f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{9 * 86400}+0"
+    },
+    "KvorumRefusesLargeReads": {f"kvorum_long_reads_rejected_total{ONE}": "0+1"},
     "KvorumBackupLate": {f"kvorum_backup_healthy{ONE}": "0+0"},
     "KvorumBackupStoresDiffer": {f"kvorum_backup_stores_differ{ONE}": "1+0"},
     "KvorumBackupDown": {f"kvorum_backup_healthy{ONE}": "1 1 stale _"},
@@ -154,10 +156,10 @@ def test_an_alert_tells_what_is_wrong_and_what_helps(tmp_path: Path) -> None:
             {
                 "exp_labels": {"severity": "critical", "job": "db-etcd", "instance": "m0"},
                 "exp_annotations": {
-                    "summary": "The database of m0 has 85% of its quota. At 100% the cluster takes"
-                    " no writes.",
-                    "description": "`kvorum defrag --cluster` frees what it can; `kvorum keys top`"
-                    " shows what is there.",
+                    "summary": "The database of m0 uses 85% of its quota. At 100% the cluster"
+                    " rejects writes (NOSPACE).",
+                    "description": "`kvorum defrag --cluster` reclaims space; `kvorum keys top`"
+                    " shows the largest prefixes.",
                 },
             }
         ],

@@ -1,4 +1,4 @@
-"""`kvorum backup`: once, or as a service."""
+"""`kvorum backup`: a single full backup, or the continuous backup service."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,
+    report_progress,
     run_operation,
-    say,
     show_result,
 )
 from kvorum.cli.kvorum.status_page import status_page
@@ -28,62 +28,94 @@ from kvorum.errors import ConfigError, KvorumError
 from kvorum.ops.backup.catalog import FORMAT, Backup, new_folder, read_catalog
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.full import take_backup
-from kvorum.ops.backup.incremental import Pace
-from kvorum.ops.backup.lineage import Lineage, lineages_of
-from kvorum.ops.backup.lock import Claim
-from kvorum.ops.backup.metrics import Figures
-from kvorum.ops.backup.retention import Retention, prune, surplus_of
-from kvorum.ops.backup.service import Plan, Service
+from kvorum.ops.backup.incremental import IncrementalOptions
+from kvorum.ops.backup.lineage import Lineage, group_lineages
+from kvorum.ops.backup.lock import StoreLock
+from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.retention import Retention, apply_retention, expired_in_lineage
+from kvorum.ops.backup.service import Service, ServiceOptions
 from kvorum.ops.backup.sources import choose_members, is_corrupt
 from kvorum.ops.backup.store import Store, open_store
-from kvorum.ops.backup.sync_stores import level
-from kvorum.ops.backup.threads import apart
+from kvorum.ops.backup.sync_stores import sync_stores
+from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.backup.verification import verify_store
-from kvorum.ops.backup.workdir import Workplace
-from kvorum.ops.cluster_status import ClusterView, look
+from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.rules.schedule import Schedule
 
 SECOND_NS: Final = 10**9
 HEALTHY_PERIODS: Final = 6
-"""So many periods without complete changes, and the service is not healthy."""
+"""The service is unhealthy when it lags by more than this many incremental intervals."""
 HEALTHY_S_MIN: Final = 30.0
 
 _TEXT = """\
-Without --once it is a service: a full backup at its start and by --schedule, and every revision \
-in between as incremental segments. A follower gives the backup, not the leader. Each one is \
-restored, started and compared with two members before it counts.
+Without --once it runs as a service: a full backup at startup and on --schedule, and every \
+revision in between as incremental segments. Backups are taken from a follower if possible. Each \
+full backup is restored, started and compared with two members' hashes before it is stored.
 
-A store is a folder, or a URL such as s3://bucket/path, gs://, az:// or sftp://. Keys and \
-addresses come from the variables that each service's own tools have.
+A store is a directory, or a URL such as s3://bucket/path, gs://, az:// or sftp://. Credentials \
+and endpoints come from the provider's standard environment variables.
 """
 
 
-@command("backup", "", "Back up a cluster, once or all the time", _TEXT, words_count=0)
-@flag("store", STRING, "", "where to: a folder or a URL", required=True)
-@flag("second-store", STRING, "", "another one, which gets the same")
-@flag("once", BOOL, False, "take one full backup, and end")
-@flag("list", BOOL, False, "show lineages, restorable revisions and gaps, and end")
-@flag("verify", BOOL, False, "as --list, after reading and checking every file")
-@flag("age-identity", STRINGS, [], "for --verify: file with the private key")
-@flag("schedule", STRING, "0 * * * *", 'full backups: cron, in UTC  [default: "0 * * * *"]')
-@flag("changes-period", DURATION, 5 * SECOND_NS, "store changes so often  [default: 5s]")
-@flag("changes-size-bytes", INT64, 8 << 20, "or when there are so many bytes  [default: 8388608]")
+@command("backup", "", "Back up a cluster, once or continuously", _TEXT, words_count=0)
+@flag("store", STRING, "", "where to store backups: a directory or a URL", required=True)
 @flag(
-    "prove-interval", DURATION, 600 * SECOND_NS, "verify the stored chain so often  [default: 10m]"
+    "secondary-store",
+    STRING,
+    "",
+    "a second store that receives the same backups",
+    aliases=("second-store",),
 )
-@flag("keep", INT64, 0, "keep so many full backups of each lineage; 0: all")
-@flag("thin", BOOL, False, "keep all of an hour, hourly for a day, daily a week, weekly 4 weeks")
-@flag("age-recipient", STRINGS, [], "encrypt for this public key of age; may be given again")
-@flag("work-dir", PATH, "", "room for three databases, not encrypted  [default: $TMPDIR]")
-@flag("listen-status-url", STRING, "", "serve /, /metrics and /health, as http://127.0.0.1:2390")
+@flag("once", BOOL, False, "take one full backup and exit")
+@flag("list", BOOL, False, "list lineages, restorable revisions and gaps, and exit")
+@flag("verify", BOOL, False, "read and verify every file, then print the list")
+@flag("age-identity", STRINGS, [], "with --verify: file with the age private key")
+@flag(
+    "schedule", STRING, "0 * * * *", 'cron schedule of full backups, in UTC  [default: "0 * * * *"]'
+)
+@flag(
+    "incremental-interval",
+    DURATION,
+    5 * SECOND_NS,
+    "interval between incremental segments  [default: 5s]",
+    aliases=("changes-period",),
+)
+@flag(
+    "incremental-max-bytes",
+    INT64,
+    8 << 20,
+    "size at which a segment is stored early  [default: 8388608]",
+    aliases=("changes-size-bytes",),
+)
+@flag(
+    "verify-interval",
+    DURATION,
+    600 * SECOND_NS,
+    "how often to verify the stored backup  [default: 10m]",
+    aliases=("prove-interval",),
+)
+@flag("keep", INT64, 0, "number of full backups to keep per lineage; 0: all")
+@flag(
+    "tiered-retention",
+    BOOL,
+    False,
+    "keep all backups for an hour, hourly for a day, daily for a week, weekly for 4 weeks",
+    aliases=("thin",),
+)
+@flag("age-recipient", STRINGS, [], "encrypt to this age public key; repeatable")
+@flag("work-dir", PATH, "", "scratch space for three unencrypted databases  [default: $TMPDIR]")
+@flag(
+    "listen-status-url", STRING, "", "serve /, /metrics and /health, e.g. on http://127.0.0.1:2390"
+)
 @dry_run_flag
 @connection_flags
 def backup(call: Call) -> None:
     modes = [name for name in ("list", "verify", "once") if call.on(name)]
     with offline():
         if len(modes) > 1:
-            raise ConfigError(f"give --{modes[0]} or --{modes[1]}, not both")
+            raise ConfigError(f"--{modes[0]} and --{modes[1]} are mutually exclusive")
         if call.strings("age-identity") and modes != ["verify"]:
             raise ConfigError("--age-identity is for --verify; a backup needs --age-recipient")
         if modes == ["list"]:
@@ -98,79 +130,89 @@ def backup(call: Call) -> None:
 
 
 def _verify(call: Call) -> None:
-    """Read a whole store back; this needs no cluster."""
-    if call.text("second-store"):
+    """Verify a whole store. This needs no cluster."""
+    if call.text("secondary-store"):
         raise ConfigError("--verify reads one store: run it with each as --store")
     store = open_store(call.text("store"))
     unpacker = Unpacker(map(Path, call.strings("age-identity")))
-    with _workplace(call) as place:
-        found = verify_store(store, unpacker, place.folder, say)
+    with _work_dir(call) as work_dir:
+        found = verify_store(store, unpacker, work_dir.folder, report_progress)
     catalog = found.catalog
-    problems = [*found.damage, *(f"{one.folder}: {one.reason}" for one in catalog.unusable)]
+    problems = [*found.damage, *(f"{entry.folder}: {entry.reason}" for entry in catalog.unusable)]
     problems += [
-        f"{one.folder}: its segments have a gap after revision {one.newest}"
-        for one in catalog.backups
-        if one.stranded
+        f"{backup.folder}: its segments have a gap after revision {backup.newest}"
+        for backup in catalog.backups
+        if backup.stranded
     ]
-    problems += [] if catalog.backups else ["there is no whole backup"]
+    problems += [] if catalog.backups else ["no complete backup"]
     text = catalog_text(catalog)
     if found.not_decrypted:
         text += f"\n\n{len(found.not_decrypted)} backups are encrypted, and only their checksums"
-        text += " were checked; give --age-identity"
+        text += " were verified; pass --age-identity"
     document = {"problems": problems, "not_decrypted": found.not_decrypted}
     show_result(call, catalog_document(catalog) | document, text)
     if problems:
-        raise OperationError("\n".join(["the store is not intact:", *problems]))
+        raise OperationError("\n".join(["the store failed verification:", *problems]))
 
 
-async def _preview(operation: Operation, stores: list[Store], plan: Plan | None = None) -> None:
-    """Tell what the next full backup would do; `plan` is that of a service."""
+async def _preview(
+    operation: Operation, stores: list[Store], plan: ServiceOptions | None = None
+) -> None:
+    """Print what the next full backup would do. `plan` is given for the service."""
     now = datetime.fromtimestamp(unix_ms() / 1000, UTC)
-    view = await look(operation.client)
+    view = await fetch_cluster_status(operation.client)
     chosen = choose_members(view)[0]
     async with aclosing(operation.client.maintenance.snapshot(chosen.endpoint)) as parts:
-        await anext(parts)  # the member refuses a user who may take no backup
+        await anext(parts)  # fails if the user is not permitted to take a snapshot
     member = chosen.label
-    lines = [f"would take a backup from {member}, which is near revision {view.revision}"]
-    going = {}
+    lines = [f"would take a backup from {member}, at about revision {view.revision}"]
+    expired = {}
     for store in stores:
-        going[store.url] = await apart(_would_remove, store, view, _retention(operation.call), now)
+        expired[store.url] = await to_daemon_thread(
+            _would_remove, store, view, _retention(operation.call), now
+        )
         lines.append(f"would store it in {store.url}")
-        lines += [f"would remove {folder} from {store.url}" for folder in going[store.url]]
-    document = {"member": member, "revision": view.revision, "would_remove": going}
+        lines += [f"would remove {folder} from {store.url}" for folder in expired[store.url]]
+    document = {"member": member, "revision": view.revision, "would_remove": expired}
     if plan is not None:
         document["next_full"] = due = f"{plan.schedule.next(now):%Y-%m-%dT%H:%M:%SZ}"
-        lines.append(f"would store changes every {plan.pace.period_s:g} s")
+        lines.append(f"would store an incremental segment every {plan.incremental.interval_s:g} s")
         lines.append(f"would take the next full backup at {due}")
     operation.result(document, "\n".join(lines))
 
 
 def _would_remove(store: Store, view: ClusterView, rules: Retention, now: datetime) -> list[str]:
-    """The most that retention removes after the next backup: less if that starts a lineage."""
+    """Return the most that retention removes after the next backup; a new lineage removes less."""
     names = store.names()
-    lineages = lineages_of(read_catalog(store, names).backups)
-    own = [one for one in lineages if one.last.cluster_id == f"{view.id:x}"]
+    lineages = group_lineages(read_catalog(store, names).backups)
+    own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
     if own and own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
         folder = new_folder(names, unix_ms())
         coming = replace(own[-1].last, folder=folder, revision=view.revision, segments=())
         own[-1] = Lineage([*own[-1].backups, coming])
-    return [] if is_corrupt(view) else [name for one in own for name in surplus_of(one, rules, now)]
+    return (
+        []
+        if is_corrupt(view)
+        else [name for lineage in own for name in expired_in_lineage(lineage, rules, now)]
+    )
 
 
 async def _once(operation: Operation) -> None:
     call = operation.call
-    stores, packer = _parts(call, may_be_down=bool(call.text("second-store")))
+    stores, packer = _open_stores(call, may_be_down=bool(call.text("secondary-store")))
     if operation.dry_run:
         await _preview(operation, stores)
         return
-    with _workplace(call) as place:
+    with _work_dir(call) as work_dir:
         try:
-            taken = await take_backup(operation.client, stores, packer, place.folder, operation.say)
+            taken = await take_backup(
+                operation.client, stores, packer, work_dir.folder, operation.report_progress
+            )
         except OSError as error:
-            raise OperationError(f"{error.filename or place.folder}: {error.strerror}") from None
+            raise OperationError(f"{error.filename or work_dir.folder}: {error.strerror}") from None
         found, failures = taken.backup, []
-        steps = [apart(level, stores, place.folder, set())]
-        steps += [_prune(operation, one, found, place.folder) for one in taken.stores]
+        steps = [to_daemon_thread(sync_stores, stores, work_dir.folder, set())]
+        steps += [_prune(operation, store, found, work_dir.folder) for store in taken.stores]
         for step in steps:
             try:
                 await step
@@ -185,65 +227,72 @@ async def _once(operation: Operation) -> None:
 async def _prune(operation: Operation, store: Store, newest: Backup, folder: Path) -> None:
     """Apply retention, unless a service holds the store's lock."""
     retention = _retention(operation.call)
-    claim = Claim(store, folder, say)
+    claim = StoreLock(store, folder, report_progress)
     try:
         if retention != Retention():
             await claim.renew()
-        await prune(operation.client, store, retention, newest, {newest.folder}, say)
+        await apply_retention(
+            operation.client, store, retention, newest, {newest.folder}, report_progress
+        )
     except RefusedError as error:
-        say(f"nothing is removed: {error.reason}, and applies its own retention")
+        report_progress(f"retention skipped: {error.reason}, and applies its own retention")
     finally:
         await claim.release()
 
 
 async def _serve(operation: Operation) -> None:
     call = operation.call
-    stores, packer = _parts(call, may_be_down=not operation.dry_run)
-    period_s = call.number("changes-period") / SECOND_NS
-    pace = Pace(
-        period_s=period_s,
-        size_bytes_max=call.number("changes-size-bytes"),
-        prove_s=call.number("prove-interval") / SECOND_NS,
+    stores, packer = _open_stores(call, may_be_down=not operation.dry_run)
+    period_s = call.number("incremental-interval") / SECOND_NS
+    incremental = IncrementalOptions(
+        interval_s=period_s,
+        size_bytes_max=call.number("incremental-max-bytes"),
+        verify_interval_s=call.number("verify-interval") / SECOND_NS,
     )
-    if min(pace.period_s, pace.size_bytes_max) <= 0:
-        raise ConfigError("--changes-period and --changes-size-bytes must be above 0")
-    if pace.prove_s < 0:
-        raise ConfigError("--prove-interval must not be below 0")
-    plan = Plan(schedule=Schedule(call.text("schedule")), pace=pace, retention=_retention(call))
+    if min(incremental.interval_s, incremental.size_bytes_max) <= 0:
+        raise ConfigError("--incremental-interval and --incremental-max-bytes must be positive")
+    if incremental.verify_interval_s < 0:
+        raise ConfigError("--verify-interval must not be negative")
+    plan = ServiceOptions(
+        schedule=Schedule(call.text("schedule")),
+        incremental=incremental,
+        retention=_retention(call),
+    )
     if operation.dry_run:
         await _preview(operation, stores, plan)
         return
-    figures = Figures(
-        healthy_s_max=max(HEALTHY_PERIODS * period_s, HEALTHY_S_MIN), log=operation.say
+    metrics = ServiceMetrics(
+        healthy_s_max=max(HEALTHY_PERIODS * period_s, HEALTHY_S_MIN), log=operation.report_progress
     )
-    with _workplace(call) as place, status_page(call.text("listen-status-url"), figures):
-        async with interrupt_event() as ending:
-            service = Service(operation.client, stores, packer, plan, place.folder, figures)
-            await service.run(ending)
-    if figures.last_error:
-        raise OperationError(f"not everything is stored: {figures.last_error}")
-    operation.result(figures.document(), f"stored up to revision {figures.covered_revision}")
+    with _work_dir(call) as work_dir, status_page(call.text("listen-status-url"), metrics):
+        async with interrupt_event() as stop_event:
+            service = Service(operation.client, stores, packer, plan, work_dir.folder, metrics)
+            await service.run(stop_event)
+    if metrics.last_error:
+        raise OperationError(f"the backup is incomplete: {metrics.last_error}")
+    operation.result(metrics.document(), f"stored up to revision {metrics.covered_revision}")
 
 
-def _parts(call: Call, *, may_be_down: bool) -> tuple[list[Store], Packer]:
-    """What the flags name; all of it is checked before anything is done."""
+def _open_stores(call: Call, *, may_be_down: bool) -> tuple[list[Store], Packer]:
+    """Validate the flags before any work starts, and return the stores and the packer."""
     _retention(call)
-    urls = filter(None, (call.text("store"), call.text("second-store")))
+    urls = filter(None, (call.text("store"), call.text("secondary-store")))
     stores = [open_store(url, may_be_down=may_be_down) for url in urls]
     places = {
-        os.path.realpath(one.url) if "://" not in one.url else one.url.rstrip("/") for one in stores
+        os.path.realpath(store.url) if "://" not in store.url else store.url.rstrip("/")
+        for store in stores
     }
     if len(places) < len(stores):
-        raise ConfigError("--second-store is the same as --store")
+        raise ConfigError("--secondary-store is the same as --store")
     return stores, Packer(call.strings("age-recipient"))
 
 
 def _retention(call: Call) -> Retention:
     if call.number("keep") < 0:
-        raise ConfigError("--keep must not be below 0")
-    return Retention(call.number("keep"), call.on("thin"))
+        raise ConfigError("--keep must not be negative")
+    return Retention(call.number("keep"), call.on("tiered-retention"))
 
 
-def _workplace(call: Call) -> Workplace:
+def _work_dir(call: Call) -> WorkDir:
     folder = call.text("work-dir")
-    return Workplace(Path(folder) if folder else None)
+    return WorkDir(Path(folder) if folder else None)

@@ -1,4 +1,4 @@
-"""`kvorum defrag`: the flags, variables and rules of etcd-defrag, so that its CronJobs work.
+"""`kvorum defrag`, with etcd-defrag's flags, variables and rules so that its CronJobs work.
 
 Source: the README of ahrtr/etcd-defrag.
 """
@@ -20,9 +20,9 @@ from kvorum.cli.kvorum.runner import (
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, FlagError
-from kvorum.cli.shared.program import version
 from kvorum.errors import ConfigError
-from kvorum.ops.defrag import Report, Turn, Wishes, defragment
+from kvorum.ops.defrag import DefragOptions, MemberResult, Report, defragment
+from kvorum.ops.legacy import with_legacy_fields
 from kvorum.rules.defrag import Rule
 
 VARIABLES_PREFIX = "ETCD_DEFRAG_"
@@ -42,7 +42,7 @@ _TIMEOUT = Flag(
     name="command-timeout",
     kind=DURATION,
     default=30 * NS,
-    text="how long one member may take  [default: 30s]",
+    text="timeout per member  [default: 30s]",
 )
 
 _TEXT = """\
@@ -52,68 +52,66 @@ First the cluster is compacted to its current revision, as etcd-defrag does. Tha
 history: watches, `kvorum keys rollback` and incremental backups cannot read older revisions any \
 more. --keep-revisions keeps some of it, --compaction=false all.
 
---defrag-rule says which members are worth it:
+--defrag-rule selects the members:
 
   kvorum defrag --cluster --defrag-rule='dbQuotaUsage > 0.7 || dbSizeFree > 500*1024*1024'
 
-A rule knows dbSize, dbSizeInUse, dbSizeFree, dbQuota (in bytes) and dbQuotaUsage (up to 1), and \
-has the operators + - * / % == != < > <= >= && || ! ( ).
+A rule can use dbSize, dbSizeInUse, dbSizeFree, dbQuota (in bytes) and dbQuotaUsage (up to 1), and \
+the operators + - * / % == != < > <= >= && || ! ( ).
 
-Each flag has a variable, as etcd-defrag has it: ETCD_DEFRAG_MOVE_LEADER=true is --move-leader.
+Each flag has an environment variable: ETCD_DEFRAG_MOVE_LEADER=true is --move-leader.
 """
 
 
 def _all_connection_flags(run: Callable[[Call], None]) -> Callable[[Call], None]:
-    """Decorator: every flag that etcd-defrag has for reaching a cluster."""
+    """Add all of etcd-defrag's connection flags to a command."""
     owner: Any = connection_flags(run)
-    owner.flags = [_TIMEOUT if one.name == _TIMEOUT.name else one for one in owner.flags]
-    owner.flags += [one for one in ETCDCTL.flags if one.name in _MORE_CONNECTION_FLAGS]
+    owner.flags = [_TIMEOUT if flag.name == _TIMEOUT.name else flag for flag in owner.flags]
+    owner.flags += [flag for flag in ETCDCTL.flags if flag.name in _MORE_CONNECTION_FLAGS]
     return run
 
 
-@command("defrag", "", "Defragment members by rule, one after the other, the leader last", _TEXT)
-@flag("cluster", BOOL, False, "every member of the cluster, not only --endpoints")
-@flag("defrag-rule", STRING, "", "defragment a member only if this is true of it")
+@command("defrag", "", "Defragment members one at a time, by rule, the leader last", _TEXT)
+@flag("cluster", BOOL, False, "defragment all members, not only --endpoints")
+@flag("defrag-rule", STRING, "", "defragment a member only if this expression is true")
 @flag("compaction", BOOL, True, "compact first, which discards history  [default: on]")
-@flag("keep-revisions", INT64, 0, "compact only up to so many revisions behind the current one")
-@flag("continue-on-error", BOOL, True, "go on with the next if a member fails  [default: on]")
+@flag("keep-revisions", INT64, 0, "number of recent revisions that the compaction keeps")
+@flag("continue-on-error", BOOL, True, "continue with the next member if one fails  [default: on]")
 @flag(
     "etcd-storage-quota-bytes",
     INT64,
     0,
-    "quota of the members  [default: what they tell; before 3.6, 2 GiB]",
+    "the members' backend quota  [default: as reported; 2 GiB before 3.6]",
 )
-@flag("exclude-localhost", BOOL, False, "leave out what is reached by a localhost address only")
-@flag("move-leader", BOOL, False, "have another member lead before the leader's turn")
-@flag("wait-between-defrags", DURATION, 0, "wait after a member, and after the leader was moved")
+@flag("exclude-localhost", BOOL, False, "skip members that have only loopback endpoints")
+@flag("move-leader", BOOL, False, "transfer leadership before defragmenting the leader")
+@flag(
+    "wait-between-defrags", DURATION, 0, "pause after each member, and after a leadership transfer"
+)
 @flag(
     "skip-healthcheck-cluster-endpoints",
     BOOL,
     False,
-    "look only whether --endpoints are well, not the whole cluster",
+    "check the health of --endpoints only, not of the whole cluster",
 )
-@flag("auto-disalarm", BOOL, False, "take the alarm NOSPACE back when no database is full any more")
+@flag("auto-disalarm", BOOL, False, "disarm the NOSPACE alarm afterwards if enough space was freed")
 @flag(
     "disalarm-threshold",
     FLOAT,
     0.9,
-    "for that all must be below this part of their quota  [default: 0.9]",
+    "quota usage that all members must be below for that  [default: 0.9]",
 )
-@flag("version", BOOL, False, "print the version")
 @dry_run_flag
 @_all_connection_flags
 def defrag(call: Call) -> None:
-    if call.on("version"):
-        version.run(call)
-        return
     if call.words:
-        raise CommandError(Outcome.WRONG_USE, f"{call.words[0]!r} is no flag of defrag")
+        raise CommandError(Outcome.WRONG_USE, f"unexpected argument {call.words[0]!r}")
     _read_variables(call)
     run_operation(call, _defrag)
 
 
 def _read_variables(call: Call) -> None:
-    """Complete the flags by `ETCD_DEFRAG_*`; a flag goes before its variable."""
+    """Apply the `ETCD_DEFRAG_*` variables; a flag takes precedence over its variable."""
     flag_set = call.flag_set
     for name in flag_set.flags.keys() - flag_set.changed:
         variable = VARIABLES_PREFIX + name.upper().replace("-", "_")
@@ -125,22 +123,24 @@ def _read_variables(call: Call) -> None:
 
 
 async def _defrag(operation: Operation) -> None:
-    report = await defragment(operation.client, _wishes(operation), operation.say)
+    report = await defragment(
+        operation.client, _defrag_options(operation), operation.report_progress
+    )
     operation.result(_document_of(report), _text_of(report))
     if report.failed:
         raise CommandError(Outcome.FAILED, None)
 
 
-def _wishes(operation: Operation) -> Wishes:
+def _defrag_options(operation: Operation) -> DefragOptions:
     call = operation.call
-    below = float(call.flag_set.values["disalarm-threshold"])
-    if not 0 < below < 1:
-        raise ConfigError("--disalarm-threshold must be between 0 and 1, as 0.9")
+    threshold = float(call.flag_set.values["disalarm-threshold"])
+    if not 0 < threshold < 1:
+        raise ConfigError("--disalarm-threshold must be between 0 and 1, e.g. 0.9")
     if call.number("wait-between-defrags") < 0:
         raise ConfigError("--wait-between-defrags must not be negative")
     if call.number("keep-revisions") < 0:
         raise ConfigError("--keep-revisions must not be negative")
-    return Wishes(
+    return DefragOptions(
         rule=Rule(call.text("defrag-rule")),
         cluster=call.on("cluster"),
         compaction=call.on("compaction"),
@@ -153,37 +153,39 @@ def _wishes(operation: Operation) -> Wishes:
         wait_s=call.number("wait-between-defrags") / NS,
         check_cluster=not call.on("skip-healthcheck-cluster-endpoints"),
         disarm=call.on("auto-disalarm"),
-        disarm_below=below,
+        disarm_below=threshold,
         timeout_s=call.number("command-timeout") / NS,
     )
 
 
 def _document_of(report: Report) -> dict[str, object]:
-    return {
-        "members": [_turn_document(turn) for turn in report.turns],
+    document = {
+        "members": [_result_document(result) for result in report.results],
         "alarms_disarmed": report.disarmed,
-        "alarms_left": report.alarms_left,
+        "alarms_remaining": report.alarms_left,
     }
+    return with_legacy_fields(document, alarms_remaining="alarms_left")
 
 
-def _turn_document(turn: Turn) -> dict[str, object]:
-    return {
-        "id": f"{turn.member.id:x}",
-        "name": turn.member.name,
-        "endpoint": turn.member.endpoint,
-        "outcome": turn.outcome,
-        "reason": turn.reason,
-        "before_bytes": turn.before_bytes,
-        "after_bytes": turn.after_bytes,
-        "took_s": round(turn.took_s, 3),
+def _result_document(result: MemberResult) -> dict[str, object]:
+    document = {
+        "id": f"{result.member.id:x}",
+        "name": result.member.name,
+        "endpoint": result.member.endpoint,
+        "outcome": result.outcome,
+        "reason": result.reason,
+        "before_bytes": result.before_bytes,
+        "after_bytes": result.after_bytes,
+        "duration_s": round(result.took_s, 3),
     }
+    return with_legacy_fields(document, duration_s="took_s")
 
 
 def _text_of(report: Report) -> str:
     words = {"done": "defragmented", "due": "would be defragmented"}
     counts = {
-        outcome: [turn.member.label for turn in report.turns if turn.outcome == outcome]
+        outcome: [result.member.label for result in report.results if result.outcome == outcome]
         for outcome in ("done", "due", "skipped", "failed")
     }
-    told = [f"{words.get(one, one)}: {', '.join(names)}" for one, names in counts.items() if names]
-    return "; ".join(told) or "no member was meant"
+    parts = [f"{words.get(one, one)}: {', '.join(names)}" for one, names in counts.items() if names]
+    return "; ".join(parts) or "no member was selected"

@@ -1,8 +1,8 @@
-"""`kvorum doctor`: one report on a cluster, each finding with its cure."""
+"""`kvorum doctor`: a table of health checks, the remediations and an overall verdict."""
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections import Counter
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
@@ -10,19 +10,21 @@ from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
     connection_flags,
+    report_progress,
     run_operation,
-    say,
     show_result,
 )
+from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH
 from kvorum.client import TlsOptions
 from kvorum.errors import ConfigError
 from kvorum.ops.doctor.bundle import write_bundle
-from kvorum.ops.doctor.checks import Finding, Weight, certificate_finding, judge, worst_first
-from kvorum.ops.doctor.directory import examine
-from kvorum.ops.doctor.evidence import Evidence, gather
+from kvorum.ops.doctor.checks import certificate_finding, run_checks
+from kvorum.ops.doctor.directory import check_data_dir
+from kvorum.ops.doctor.evidence import Evidence, collect_evidence
+from kvorum.ops.doctor.findings import Check, Finding, Severity, overall_verdict, worst_first
 from kvorum.tls.pem import read_chain
 
 NS = 1_000_000_000
@@ -31,10 +33,10 @@ NS = 1_000_000_000
 @command(
     "doctor",
     "",
-    "Find out what is wrong with a cluster, and what helps",
+    "Check the health of a cluster and suggest remediations",
     """\
-Looks at members, quorum, alarms, versions, space, disks, network, hot keys, slow clients, clocks
-and certificates, and compares the data of the members. Nothing is changed.
+Checks members, quorum, alarms, versions, quota, disk latency, network, hot keys, slow watchers,
+clock skew and certificates, and compares the members' data. It changes nothing.
 The exit code is 1 when there is a problem.
 
   kvorum doctor --endpoints=10.0.0.1:2379
@@ -44,24 +46,33 @@ The exit code is 1 when there is a problem.
 """,
     words_count=0,
 )
-@flag("bundle", PATH, "", "write what was found to this file (.tar.gz); no key or value is in it")
+@flag("bundle", PATH, "", "write a support bundle (.tar.gz), which contains no keys or values")
 @flag(
-    "compare-data", BOOL, True, "have each voting member read all its data for that  [default: on]"
+    "compare-data",
+    BOOL,
+    True,
+    "compare the voting members' hashes; each reads all its data  [default: on]",
 )
-@flag("compare-timeout", DURATION, 60 * NS, "how long that may take  [default: 1m]")
-@flag("busy-time", DURATION, NS // 2, "look for hot keys so long; 0: do not  [default: 500ms]")
-@flag("data-dir", PATH, "", "look at the files of a stopped member instead of a cluster")
-@flag("wal-dir", PATH, "", "with --data-dir: where the log is, if it is not inside")
-@flag("all", BOOL, False, "show also what is well")
+@flag("compare-timeout", DURATION, 60 * NS, "timeout for that comparison  [default: 1m]")
+@flag(
+    "sample-time",
+    DURATION,
+    NS // 2,
+    "how long to sample requests for hot keys; 0: skip  [default: 500ms]",
+    aliases=("busy-time",),
+)
+@flag("data-dir", PATH, "", "check the data directory of a stopped member instead of a cluster")
+@flag("wal-dir", PATH, "", "with --data-dir: the WAL directory, if it is elsewhere")
+@flag("all", BOOL, False, "also print the details of the checks that passed")
 @connection_flags
 def doctor(call: Call) -> None:
     data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
-    if call.number("busy-time") < 0:
-        raise CommandError(Outcome.WRONG_USE, "--busy-time must not be below 0")
+    if call.number("sample-time") < 0:
+        raise CommandError(Outcome.WRONG_USE, "--sample-time must not be negative")
     if data_dir:
         with offline():
-            found = examine(Path(data_dir), Path(wal_dir) if wal_dir else None)
-            _report(call, worst_first(found), None)
+            findings = check_data_dir(Path(data_dir), Path(wal_dir) if wal_dir else None)
+            _report(call, worst_first(findings), None)
     elif wal_dir:
         raise CommandError(Outcome.WRONG_USE, "--wal-dir needs --data-dir")
     else:
@@ -70,14 +81,14 @@ def doctor(call: Call) -> None:
 
 async def _doctor(operation: Operation) -> None:
     call = operation.call
-    evidence = await gather(
+    evidence = await collect_evidence(
         operation.client,
         _tls(call),
         hashes=call.on("compare-data"),
         hash_s_max=call.number("compare-timeout") / NS,
-        busy_s=call.number("busy-time") / NS,
+        busy_s=call.number("sample-time") / NS,
     )
-    findings = [*judge(evidence), *map(_own_certificate, filter(None, _own_files(call)))]
+    findings = [*run_checks(evidence), *map(_own_certificate, filter(None, _own_files(call)))]
     _report(call, findings, evidence)
 
 
@@ -87,25 +98,46 @@ def _report(call: Call, findings: list[Finding], evidence: Evidence | None) -> N
         try:
             write_bundle(path, evidence, findings)
         except OSError as error:
-            raise ConfigError(f"{path} cannot be written: {error.strerror}") from None
-        say(f"written: {path}")
-    counts = {weight.value: 0 for weight in Weight}
-    for one in findings:
-        counts[one.weight] += 1
-    shown = [one for one in findings if call.on("all") or one.weight is not Weight.WELL]
-    last = ", ".join(counted(count, weight) for weight, count in counts.items() if count)
-    show_result(
-        call,
-        {"counts": counts, "findings": [asdict(one) for one in findings]},
-        "\n".join([*map(_text_of, shown), last]),
-    )
-    if counts[Weight.PROBLEM]:
+            raise ConfigError(f"cannot write {path}: {error.strerror}") from None
+        report_progress(f"wrote {path}")
+    counts = Counter(finding.severity for finding in findings)
+    document = {
+        "verdict": overall_verdict(findings),
+        "summary": {severity.value: counts[severity] for severity in Severity},
+        "findings": [finding.to_json() for finding in findings],
+        "counts": {severity.legacy_name: counts[severity] for severity in Severity},
+    }
+    show_result(call, document, format_report(findings, show_passed=call.on("all")))
+    if counts[Severity.PROBLEM]:
         raise CommandError(Outcome.FAILED, None)
 
 
-def _text_of(one: Finding) -> str:
-    text = f"{one.weight.upper():8} {one.subject}: {one.text}"
-    return f"{text}\n{'':8} {one.cure}" if one.cure else text
+def format_report(findings: list[Finding], *, show_passed: bool = False) -> str:
+    """Return the table of all checks, the details of those that did not pass, and the verdict."""
+    ordered = sorted(findings, key=lambda row: (list(Check).index(row.check), row.target))
+    table = format_table(
+        ("CHECK", "TARGET", "VALUE", "VERDICT"),
+        [(row.check.title, row.target, row.value, row.severity.upper()) for row in ordered],
+    )
+    details = [
+        _format_details(finding)
+        for finding in worst_first(findings)
+        if show_passed or finding.severity is not Severity.OK
+    ]
+    counts = Counter(finding.severity for finding in findings)
+    totals = [
+        _pluralize(counts[severity], severity)
+        for severity in (Severity.PROBLEM, Severity.WARNING, Severity.NOTE)
+        if counts[severity]
+    ]
+    totals.append(f"{_pluralize(counts[Severity.OK], 'check')} passed")
+    verdict = f"Verdict: {overall_verdict(findings)} ({', '.join(totals)})"
+    return "\n\n".join(filter(None, [table, "\n".join(details), verdict]))
+
+
+def _format_details(finding: Finding) -> str:
+    text = f"{finding.severity.upper():8} {finding.check.subject}: {finding.text}"
+    return f"{text}\n{'':8} Remediation: {finding.remediation}" if finding.remediation else text
 
 
 def _tls(call: Call) -> TlsOptions | None:
@@ -120,11 +152,10 @@ def _own_files(call: Call) -> list[str]:
 
 
 def _own_certificate(path: str) -> Finding:
-    """Ours, or the CA's: the first in the file to end."""
+    """Check the certificate in a --cert or --cacert file that expires first."""
     until = min(cert.valid_until for cert in read_chain(path, any_label=True))
-    return certificate_finding(path, until)
+    return certificate_finding(Path(path).name, path, until)
 
 
-def counted(count: int, weight: str) -> str:
-    """`1 warning`, `2 warnings`, `14 well`."""
-    return f"{count} {weight}" + ("s" if count > 1 and weight != Weight.WELL else "")
+def _pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"

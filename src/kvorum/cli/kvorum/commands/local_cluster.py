@@ -1,4 +1,4 @@
-"""`kvorum local-cluster`: a cluster on this machine, in the foreground; and what is done to it."""
+"""`kvorum local-cluster`: run a development cluster in the foreground, and control its members."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
 from kvorum.cli.kvorum.runner import show
+from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
@@ -22,39 +23,50 @@ from kvorum.golang.text import read_digits
 if TYPE_CHECKING:
     from kvorum.ops.local.cluster import LocalCluster
 
-DEFAULT_FOLDER = ".kvorum"
+DEFAULT_DIR = ".kvorum"
 POLL_S = 0.2
 LOG_LINES = 20
 PORT_MAX = 65_535
 _STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 _TRY = (
-    "kill 2       # kill -9; the others go on",
+    "kill 2       # kill -9; the others keep serving",
     "restart 2    # with its data",
-    "replace 2    # with a new member, as if its disk were lost",
+    "replace 2    # with a new member, as after a disk failure",
 )
 _TRY_ONE = (
-    "kill 1       # kill -9; no other member goes on",
+    "kill 1       # kill -9; the cluster goes down",
     "restart 1    # with its data",
 )
 
 _TEXT = """\
-Without an ACTION the cluster is started and runs until Ctrl-C; its data stays, and the next start
-goes on with it. What stands behind -- is given to every member, as `etcd` takes it.
+Without an ACTION, the cluster starts and runs until Ctrl-C. Its data is kept for the next start.
+Arguments after -- are passed to every member as `etcd` flags.
 
-Meanwhile, in another terminal: status; kill N (kill -9); stop N; stop (all of them); restart N;
-replace N (a new member with empty data in place of one that is lost); logs N.
+Actions, from another terminal: status; kill N (kill -9); stop N; stop (all members); restart N;
+replace N (a new, empty member takes the place of member N); logs N.
 
-To begin anew, stop the cluster and remove its folder.
+To start from scratch, stop the cluster and remove its directory.
 """
 
 
-@command("local-cluster", "[ACTION [N]]", "Run a cluster of a few members on this machine", _TEXT)
+@command(
+    "local-cluster",
+    "Run a development cluster on this machine",
+    "Run a cluster of a few members on this machine",
+    _TEXT,
+)
 @flag("size", INT64, 3, "number of members: 1, 3, 5 or 7  [default: 3]")
-@flag("folder", PATH, DEFAULT_FOLDER, "where its data and logs are  [default: .kvorum]")
-@flag("client-ports", STRINGS, [], "a port for each member  [default: 2379,22379,32379,…]")
-@flag("peer-ports", STRINGS, [], "likewise, for members among each other  [default: one higher]")
-@flag("tls", BOOL, False, "with TLS: only who has a certificate gets in")
+@flag(
+    "dir",
+    PATH,
+    DEFAULT_DIR,
+    "directory for data and server logs  [default: .kvorum]",
+    aliases=("folder",),
+)
+@flag("client-ports", STRINGS, [], "one client port per member  [default: 2379,22379,32379,…]")
+@flag("peer-ports", STRINGS, [], "one peer port per member  [default: client port + 1]")
+@flag("tls", BOOL, False, "use mTLS: clients and peers need a certificate")
 def local_cluster(call: Call) -> None:
     from kvorum.ops.local.member import LocalClusterError  # noqa: PLC0415 - help needs none of it
 
@@ -81,7 +93,7 @@ def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
     if rest:
         raise bad_args("start starts all members; `restart N` starts one of a running cluster")
     cluster = LocalCluster(
-        Path(call.text("folder")),
+        Path(call.text("dir")),
         size=call.number("size"),
         client_ports=_ports(call, "client-ports"),
         peer_ports=_ports(call, "peer-ports"),
@@ -92,7 +104,7 @@ def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
         try:
             with cluster:
                 show(_welcome(call, cluster))
-                # Also when all have been killed: somebody may be about to start them again.
+                # Keep running even if all members were killed: they may be restarted.
                 while True:
                     cluster.forget_ended()
                     time.sleep(POLL_S)
@@ -102,10 +114,10 @@ def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
 
 @contextmanager
 def _interruptible() -> Iterator[None]:
-    """Have Ctrl-C, SIGTERM and the end of the terminal raise KeyboardInterrupt, once.
+    """Raise KeyboardInterrupt on the first SIGINT, SIGTERM or SIGHUP.
 
-    Said outright, for a shell that starts us in the background has SIGINT ignored. Under `nohup`
-    the cluster outlives the terminal.
+    The SIGINT handler is set explicitly, because a shell starts background jobs with SIGINT
+    ignored. Under `nohup` the cluster outlives the terminal.
     """
     before = {number: signal.getsignal(number) for number in _STOPPING}
     for number, handler in before.items():
@@ -119,7 +131,7 @@ def _interruptible() -> Iterator[None]:
 
 
 def _interrupt(_: int, __: FrameType | None) -> NoReturn:
-    # A second signal (`make` passes on what the terminal has sent) must not break off the stopping.
+    # A second signal (`make` forwards the terminal's) must not interrupt the shutdown.
     for number in _STOPPING:
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
@@ -127,20 +139,21 @@ def _interrupt(_: int, __: FrameType | None) -> NoReturn:
 
 def _welcome(call: Call, cluster: LocalCluster) -> str:
     endpoints = ",".join(cluster.endpoints)
-    folder = call.text("folder")
+    folder = call.text("dir")
     again = "kvorum local-cluster"
-    if folder != DEFAULT_FOLDER:
-        again += f" --folder={folder}"
+    if folder != DEFAULT_DIR:
+        again += f" --dir={folder}"
     running = cluster.running()
     lines = [f"Kvorum is ready: {len(running)} members (data and logs: {folder})."]
-    lines += [f"  {one.name}  {one.client_url}  (pid {one.pid()})" for one in running]
+    rows = [(member.name, member.client_url, member.pid()) for member in running]
+    lines += [f"  {row}" for row in format_table(("NAME", "CLIENT URL", "PID"), rows).splitlines()]
     for one in cluster.removed:
         lines.append(f"{one.name} was removed from the cluster. For a new member in its place:")
         lines.append(f"  {again} replace {one.name.removeprefix('m')}")
     lines += ["", "In another terminal:", ""]
     programs = Path(sys.executable).parent
     if shutil.which("kvorum") != str(programs / "kvorum"):
-        # As after `make up`: nobody has activated the virtual environment.
+        # For example after `make up`, which does not activate the virtual environment.
         lines.append(f"  export PATH={shlex.quote(str(programs))}:$PATH")
     variables = cluster.client_variables
     files = [
@@ -172,12 +185,12 @@ def _ports(call: Call, name: str) -> list[int]:
 def _opened(call: Call) -> LocalCluster:
     from kvorum.ops.local.cluster import LocalCluster  # noqa: PLC0415
 
-    return LocalCluster.opened(Path(call.text("folder")))
+    return LocalCluster.opened(Path(call.text("dir")))
 
 
 def _number(words: list[str]) -> int:
     if len(words) != 1 or not words[0].removeprefix("m").isdecimal():
-        raise bad_args("say which member: a number, from 1 on")
+        raise bad_args("expected a member number, starting at 1")
     return read_digits(words[0].removeprefix("m"))
 
 
@@ -202,7 +215,7 @@ def _restart(cluster: LocalCluster, words: list[str]) -> None:
     number = _number(words)
     cluster.restart(number)
     member = cluster.member(number)
-    show(f"{member.name} serves again on {member.client_url} (pid {member.pid()})\n")
+    show(f"{member.name} is serving again on {member.client_url} (pid {member.pid()})\n")
 
 
 def _replace(cluster: LocalCluster, words: list[str]) -> None:
@@ -210,8 +223,8 @@ def _replace(cluster: LocalCluster, words: list[str]) -> None:
     commands = cluster.replace(number)
     member = cluster.member(number)
     show(
-        f"{member.name} is a new member now and serves on {member.client_url}. By hand that is:\n"
-        + "".join(f"  {text}\n" for text in commands)
+        f"{member.name} was replaced and is serving on {member.client_url}. The equivalent "
+        "commands:\n" + "".join(f"  {text}\n" for text in commands)
     )
 
 
@@ -223,17 +236,19 @@ def _logs(cluster: LocalCluster, words: list[str]) -> None:
 def _status(cluster: LocalCluster, words: list[str]) -> None:
     if words:
         raise bad_args("status takes no member")
-    for member, told in zip(cluster.members, cluster.statuses(), strict=True):
+    rows = []
+    for member, status in zip(cluster.members, cluster.statuses(), strict=True):
         pid = member.pid()
-        parts = [member.name, member.client_url, "stopped" if pid is None else f"pid {pid}"]
-        if told is not None:
-            role = "leader" if told.leader == told.header.member_id else "follower"
-            role = "learner" if told.isLearner else role
-            parts += [f"{told.header.member_id:x}", told.version, role]
-            parts += [f"term {told.raftTerm}", f"index {told.raftIndex}"]
-        elif pid is not None:
-            parts.append("does not answer")
-        show("  ".join(parts) + "\n")
+        state = "stopped" if pid is None else "unreachable" if status is None else "running"
+        details: tuple[object, ...] = ("-",) * 5
+        if status is not None:
+            member_id = status.header.member_id
+            role = "leader" if status.leader == member_id else "follower"
+            role = "learner" if status.isLearner else role
+            details = (f"{member_id:x}", status.version, role, status.raftTerm, status.raftIndex)
+        rows.append((member.name, member.client_url, state, pid or "-", *details))
+    header = ("NAME", "CLIENT URL", "STATUS", "PID", "ID", "VERSION", "ROLE", "TERM", "INDEX")
+    show(format_table(header, rows) + "\n")
 
 
 _ACTIONS: dict[str, Callable[[LocalCluster, list[str]], None]] = {

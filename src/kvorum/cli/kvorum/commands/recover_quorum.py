@@ -1,10 +1,10 @@
-"""`kvorum recover-quorum`: one survivor becomes a cluster, when a majority is lost."""
+"""`kvorum recover-quorum`: turn one surviving member into a new cluster after quorum loss."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
 from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
@@ -14,14 +14,14 @@ from kvorum.cli.kvorum.runner import (
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRINGS
 from kvorum.errors import ConfigError
-from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
 from kvorum.ops.recovery.quorum import (
-    check_all_gone,
     check_format,
-    make_alone,
-    newest,
+    check_others_stopped,
+    force_new_cluster,
+    most_recent,
     read_survivors,
 )
 
@@ -29,14 +29,13 @@ from kvorum.ops.recovery.quorum import (
 @command(
     "recover-quorum",
     "",
-    "Go on with the newest survivor, when a majority of the members is lost for good",
+    "Recover from permanent quorum loss with the most up-to-date survivor",
     """\
-Without --data-dir the members that still run are asked, and the next steps are told. Nothing is
-changed.
+Without --data-dir it queries the running members and prints the next steps. It changes nothing.
 
-With --data-dir, on the machine of the survivor, its data directory becomes that of a cluster with
-this one member. The member must be stopped; a copy of the directory stays. Given several
-directories, the newest is taken. Then start the member as always, and let others join it.
+With --data-dir, on the survivor's machine, it turns that data directory into a single-member
+cluster and keeps a copy of the original. The member must be stopped. Of several directories, the
+most up-to-date one is used. Then start the member as usual, and add the others again.
 
   kvorum recover-quorum --endpoints=http://10.0.0.1:2379,http://10.0.0.2:2379
   kvorum recover-quorum --data-dir=/var/lib/etcd
@@ -45,51 +44,59 @@ directories, the newest is taken. Then start the member as always, and let other
 )
 @connection_flags
 @dry_run_flag
-@flag("data-dir", STRINGS, [], "data directories of stopped survivors, with commas between")
+@flag("data-dir", STRINGS, [], "data directories of stopped survivors, comma-separated")
 @flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
 def recover_quorum(call: Call) -> None:
-    run_operation(call, _recover if call.strings("data-dir") else _tell)
+    run_operation(call, _recover if call.strings("data-dir") else _print_steps)
 
 
-async def _tell(operation: Operation) -> None:
-    """Say who is left, and what to do."""
+async def _print_steps(operation: Operation) -> None:
+    """Print the surviving members and the recovery steps."""
     if operation.call.strings("wal-dir"):
         raise ConfigError("--wal-dir needs --data-dir")
-    view = await look(operation.client)
+    view = await fetch_cluster_status(operation.client)
     view.require_one_cluster()
     if view.has_quorum:
         operation.refuse(
-            "the cluster has a majority, and loses nothing by going on",
-            "replace who is gone: `kvorum member replace OLD --name=NEW --peer-url=URL`",
+            "the cluster has quorum and needs no recovery",
+            "replace the lost members: `kvorum member replace OLD --name=NEW --peer-url=URL`",
         )
-    survivors = [one for one in view.members if one.status is not None]
+    survivors = [member for member in view.members if member.status is not None]
     best = most_advanced(view)
     steps = [
-        "If enough of the others can be started again, do that: then nothing is lost.",
-        f"Else stop {', '.join(one.label for one in survivors)}.",
+        "If enough members can be restarted to regain quorum, do that: no data is lost.",
+        f"Otherwise stop {', '.join(one.label for one in survivors)}.",
         f"On the machine of {best.label}: kvorum recover-quorum --data-dir=DIR",
-        f"Start {best.label} as always.",
-        "Let the others join, with empty data directories: kvorum member add NAME --peer-url=URL",
+        f"Start {best.label} as usual.",
+        "Add the others again, with empty data directories: kvorum member add NAME --peer-url=URL",
     ]
-    told = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, start=1))
-    document = {"newest": best.label, "next": steps, **document_of(view)}
-    operation.result(document, f"{text_of(view)}\n\n{best.label} has the newest data.\n{told}")
+    numbered = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, start=1))
+    document = {"newest": best.label, "next": steps, **cluster_document(view)}
+    operation.result(
+        document, f"{format_cluster(view)}\n\n{best.label} has the newest data.\n{numbered}"
+    )
 
 
 def most_advanced(view: ClusterView) -> MemberView:
-    """Return the member with the highest commit index; of equals, a voter.
+    """Return the member with the highest commit index, preferring a voter on a tie.
 
-    Its term says nothing about its log: a member that is cut off raises it with each campaign.
+    The term says nothing about the Raft log: a partitioned member raises it with each campaign.
 
     Raises:
-        OperationError: no member tells its status.
+        OperationError: no member reports its status.
     """
     ranks = {
-        one.id: (one.status.raftIndex, not one.is_learner) for one in view.members if one.status
+        member.id: (member.status.raftIndex, not member.is_learner)
+        for member in view.members
+        if member.status
     }
     if not ranks:
-        raise OperationError("no member tells its status; compare with --data-dir and --dry-run")
-    return max((one for one in view.members if one.id in ranks), key=lambda one: ranks[one.id])
+        raise OperationError(
+            "no member reports its status; compare them with --data-dir and --dry-run"
+        )
+    return max(
+        (member for member in view.members if member.id in ranks), key=lambda one: ranks[one.id]
+    )
 
 
 def _paths(call: Call, name: str) -> list[Path]:
@@ -99,24 +106,24 @@ def _paths(call: Call, name: str) -> list[Path]:
 async def _recover(operation: Operation) -> None:
     call = operation.call
     survivors = read_survivors(_paths(call, "data-dir"), _paths(call, "wal-dir"))
-    best = newest(survivors)
-    operation.say(
-        f"{best.data_dir} goes up to entry {best.last_index} of term {best.last_term}"
-        + (", more than the others" if len(survivors) > 1 else "")
+    best = most_recent(survivors)
+    operation.report_progress(
+        f"{best.data_dir} ends at Raft index {best.last_index}, term {best.last_term}"
+        + (", the most recent" if len(survivors) > 1 else "")
     )
-    await check_all_gone(best)
+    await check_others_stopped(best)
     check_format(best)
     if operation.dry_run:
         operation.result(
             {"data_dir": str(best.data_dir)},
-            f"would make {best.data_dir} the directory of a cluster with one member",
+            f"would turn {best.data_dir} into a single-member cluster",
         )
         return
-    copy = await make_alone(best, operation.say)
-    joining = [add_command(one.name, one.peer_urls) for one in best.others]
+    copy = await force_new_cluster(best, operation.report_progress)
+    joining = [add_command(member.name, member.peer_urls) for member in best.others]
     lines = [
-        f"{best.data_dir} is a cluster of one member. What it was is in {copy}.",
-        "Start the member as always. Then let the others join, with empty data directories:",
+        f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
+        "Start the member as usual. Then add the others again, with empty data directories:",
         *(f"  {one}" for one in joining),
     ]
     operation.result(

@@ -51,7 +51,7 @@ def test_who_names_no_members_is_told_that_it_is_an_example(
     ):
         assert run(["deploy", name]) == 0
         told = capfd.readouterr().err
-        assert told.startswith("Note: this is an example. Say ")
+        assert told.startswith("Note: this is an example. Specify ")
         assert missing in told
     assert run(["deploy", "etcd.service", "m1=10.0.0.1"]) == 0
     assert capfd.readouterr().err == ""
@@ -174,24 +174,24 @@ def test_a_file_is_written_once_and_replaced_only_if_asked_for(
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        (["etcd.service", "m1"], "say NAME=ADDRESS"),
-        (["etcd.service", "m1=http://10.0.0.1"], "say NAME=ADDRESS"),
+        (["etcd.service", "m1"], "expected NAME=ADDRESS"),
+        (["etcd.service", "m1=http://10.0.0.1"], "expected NAME=ADDRESS"),
         (["etcd.service", "m1=10.0.0.1", "--name=m2"], "--name must be one of m1"),
-        (["etcd.service", "--file=/tmp"], "say who the members are"),
+        (["etcd.service", "--file=/tmp"], "specify the initial members"),
         (["etcd.service", "--output=xml"], "--output must be one of"),
-        (["kvorum-backup.service", "--file=/tmp"], "say where the members are"),
+        (["kvorum-backup.service", "--file=/tmp"], "specify the members' client URLs"),
         (["kvorum-backup.yaml", "--schedule=* * *"], "five fields"),
         (["kvorum-defrag.yaml", "--defrag-rule=dbSize >"], "rule"),
-        (["kvorum-defrag.yaml", "dbSize"], "stand behind --"),
+        (["kvorum-defrag.yaml", "dbSize"], "go after --"),
         (["etcd.service", "--", "--max-wal=3"], "not defined: -max-wal"),
         (["etcd.yaml", "--", "--election-timeout=5"], "election-timeout"),
         (["kvorum-backup.yaml", "--", "--kep=3"], "unknown flag: --kep"),
-        (["alerts.yaml", "--file=/no/such/file"], "there is no folder /no/such"),
+        (["alerts.yaml", "--file=/no/such/file"], "no such directory: /no/such"),
         (["kvorum-backup.yaml", "--schedule=0 0 L * *"], "Kubernetes does not support 'L'"),
         (["kvorum-backup.yaml", "--store=backups"], "--store needs an absolute path"),
         (["etcd.service", "--", "--wal-dir", "wal"], "--wal-dir needs an absolute path"),
         (["etcd.service", "--data-dir=/var/lib/a:b"], "cannot name the path"),
-        (["etcd.service", "--user=etcd\nUser=root"], "is no user name"),
+        (["etcd.service", "--user=etcd\nUser=root"], "is not a valid user name"),
         (["kvorum-defrag.timer", "--on-calendar=daily\nUnit=other.service"], "one line"),
         (["nothing.yaml"], "unknown command"),
     ],

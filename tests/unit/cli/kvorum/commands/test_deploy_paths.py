@@ -78,7 +78,7 @@ def test_unit_with_random_paths_is_read_back_by_systemd_or_refused(
     [
         ("etcd.service", "--data-dir=/var/tmp/etcd"),
         ("etcd.service", "--certificates=/tmp/pki"),
-        ("kvorum-backup.service", "--", "--second-store", "file:///var/tmp/backups"),
+        ("kvorum-backup.service", "--", "--secondary-store", "file:///var/tmp/backups"),
     ],
     ids=" ".join,
 )
@@ -99,7 +99,7 @@ def test_pod_with_random_paths_mounts_them_and_passes_them_on(
         for words in (
             ("etcd.yaml", f"--data-dir={first}", "--", "--wal-dir", second),
             ("etcd.yaml", "--", f"--trusted-ca-file={first}", "--wal-dir", second),
-            ("kvorum-backup.yaml", f"--store=file://{first}", "--", "--second-store", second),
+            ("kvorum-backup.yaml", f"--store=file://{first}", "--", "--secondary-store", second),
         ):
             pod = pod_of(printed(capfd, *words))
             assert mounts_of(pod) >= {first, second}, seed
@@ -118,7 +118,7 @@ def test_pod_with_tls_takes_flags(capfd: pytest.CaptureFixture[str]) -> None:
 def test_cron_job_cannot_hang_for_ever_and_reaches_a_remote_second_store(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    words = ["--schedule=30 3 * * 7", "--", "--second-store=s3://backups/etcd"]
+    words = ["--schedule=30 3 * * 7", "--", "--secondary-store=s3://backups/etcd"]
     text = printed(capfd, "kvorum-backup.yaml", *words)
     spec, pod = yaml.safe_load(text)["spec"], pod_of(text)
     assert spec["schedule"] == "30 3 * * 0"

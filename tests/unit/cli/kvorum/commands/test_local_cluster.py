@@ -56,17 +56,17 @@ def test_an_unknown_action_is_refused(capfd: pytest.CaptureFixture[str]) -> None
 def test_a_folder_without_a_cluster_is_told(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    assert "holds no cluster; start one first" in refused(capfd, "status", f"--folder={tmp_path}")
+    assert "holds no cluster; start one first" in refused(capfd, "status", f"--dir={tmp_path}")
 
 
 def test_a_member_that_is_none_is_refused(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     three(tmp_path)
-    at = f"--folder={tmp_path}"
+    at = f"--dir={tmp_path}"
     assert "there is no member 4: they are 1 to 3" in refused(capfd, "kill", "4", at)
-    assert "say which member" in refused(capfd, "kill", at)
-    assert "m1 does not run" in refused(capfd, "kill", "m1", at)
+    assert "expected a member number" in refused(capfd, "kill", at)
+    assert "m1 is not running" in refused(capfd, "kill", "m1", at)
 
 
 @pytest.mark.parametrize("size", [0, 2, 4, 9])
@@ -78,7 +78,7 @@ def test_a_size_that_gains_nothing_is_refused(tmp_path: Path, size: int) -> None
 def test_ports_must_be_different_and_enough(tmp_path: Path) -> None:
     one = free_port()
     for given in ([one, one, one], ports(2)):
-        with pytest.raises(LocalClusterError, match="3 members need 3 different ports"):
+        with pytest.raises(LocalClusterError, match="3 members need 3 distinct client ports"):
             LocalCluster(tmp_path, client_ports=given)
     assert list(tmp_path.iterdir()) == []
 
@@ -90,14 +90,14 @@ def test_a_cluster_keeps_its_size_and_its_ports(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match="holds a cluster of 3 members"):
         LocalCluster(tmp_path, size=5)
     kept = ",".join(str(member.client_port) for member in first.members)
-    with pytest.raises(LocalClusterError, match=f"the client ports {kept}, and keeps them"):
+    with pytest.raises(LocalClusterError, match=f"the client ports {kept}, which cannot change"):
         LocalCluster(tmp_path, client_ports=ports(3))
-    with pytest.raises(LocalClusterError, match=r"the peer ports .* keeps them"):
+    with pytest.raises(LocalClusterError, match=r"the peer ports .* cannot change"):
         LocalCluster(tmp_path, peer_ports=ports(3))
 
 
 def test_client_ports_that_leave_no_room_for_peer_ports_are_told(tmp_path: Path) -> None:
-    with pytest.raises(LocalClusterError, match=r"port 14380 is wanted twice: .* --peer-ports"):
+    with pytest.raises(LocalClusterError, match=r"port 14380 is needed twice: .* --peer-ports"):
         LocalCluster(tmp_path, client_ports=[14379, 14380, 14381])
 
 
@@ -105,7 +105,7 @@ def test_the_error_of_a_wrong_flag_is_told_without_the_usage(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     client, peer = ports(2)
-    flags = ["--size=1", f"--folder={tmp_path}", f"--client-ports={client}", f"--peer-ports={peer}"]
+    flags = ["--size=1", f"--dir={tmp_path}", f"--client-ports={client}", f"--peer-ports={peer}"]
     told = refused(capfd, *flags, "--", "--nix=1")
     assert told.endswith("m1.log:\n  flag provided but not defined: -nix\n")
 
@@ -144,5 +144,5 @@ def test_actions_are_given_the_flags_of_the_members(tmp_path: Path) -> None:
 def test_start_with_a_number_says_what_does_that(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    assert "`restart N` starts one" in refused(capfd, "start", "2", f"--folder={tmp_path}")
+    assert "`restart N` starts one" in refused(capfd, "start", "2", f"--dir={tmp_path}")
     assert list(tmp_path.iterdir()) == []

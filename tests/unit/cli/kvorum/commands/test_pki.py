@@ -88,13 +88,13 @@ def test_only_the_owner_reads_keys(pki: Commands, folder: Path) -> None:
 
 def test_the_pairs_of_a_kubeadm_node_have_its_names(pki: Commands, tmp_path: Path) -> None:
     folder = tmp_path / "kubernetes" / "pki" / "etcd"
-    pki("init", f"--folder={folder}")
-    pki("issue", "kubeadm", "node1=10.0.0.1", f"--folder={folder}")
+    pki("init", f"--dir={folder}")
+    pki("issue", "kubeadm", "node1=10.0.0.1", f"--dir={folder}")
     beside = ("ca", "server", "peer", "healthcheck-client")
     assert {path.name for path in folder.glob("*.crt")} == {f"{name}.crt" for name in beside}
     (above,) = pki.certs("show", str(folder.parent / "apiserver-etcd-client.crt"))
     assert (above["common_name"], above["problems"]) == ("kube-apiserver-etcd-client", [])
-    assert len(pki.certs("renew", f"--folder={folder}")) == 4  # the one above as well
+    assert len(pki.certs("renew", f"--dir={folder}")) == 4  # the one above as well
 
 
 def test_the_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
@@ -108,7 +108,7 @@ def test_nothing_is_replaced_unless_that_is_asked_for(pki: Commands, folder: Pat
     pki("issue", "server", "m1")
     before = {path: path.read_bytes() for path in folder.iterdir()}
     assert "ca.crt exists already" in pki("init", code=1)
-    assert "m1.crt exists already" in pki("issue", "server", "m0", "m1", code=1)
+    assert "m1.crt already exists" in pki("issue", "server", "m0", "m1", code=1)
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
     pki("issue", "server", "m1", "--overwrite")
     assert (folder / "m1.key").read_bytes() != before[folder / "m1.key"]
@@ -190,14 +190,14 @@ def test_what_is_wrong_with_a_certificate_is_told(pki: Commands, tmp_path: Path)
         (made.client, "others may read "),
         (made.peer, "is the key of another certificate"),
         (made.other.server, "signed by another CA that is called 'etcd-ca' too"),
-        (nameless, "it names no host"),
+        (nameless, "it has no subjectAltName"),
     ):
         (cert,) = pki.certs("show", str(pair.cert), ca, code=1)
         assert len(cert["problems"]) == 1
         assert reason in cert["problems"][0]
     assert pki.certs("show", str(made.server.cert), ca)[0]["problems"] == []
     soon = pki("show", str(made.server.cert), ca, "--days-left=400", code=1)
-    assert "PROBLEM    it ends in 365 days" in soon
+    assert "PROBLEM    it expires in 365 days" in soon
 
 
 @contextmanager
@@ -233,7 +233,7 @@ def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) ->
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}")
         assert (cert["common_name"], cert["problems"]) == ("server", [])
         told = pki("show", url, f"--cacert={made.other.ca}", code=1)
-        assert "a client refuses it: it was signed by another CA that is called 'etcd-ca'" in told
+        assert "clients reject it: it was signed by another CA that is called 'etcd-ca'" in told
     with served(made.pair("elsewhere", hosts=["10.0.0.1"])) as url:
         assert "valid for 10.0.0.1, not 127.0.0.1" in pki(
             "show", url, f"--cacert={made.ca}", code=1
@@ -247,15 +247,15 @@ def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        ("issue", "say for what"),
-        ("issue server", "say for what"),
-        ("issue apiserver a", "say for what"),
-        ("issue server ca", "cannot be the name of a certificate"),
-        ("issue server ../a", "cannot be the name of a certificate"),
-        ("rotate-ca", "say which step"),
-        ("rotate-ca finish pki/a.crt", "say which step"),
-        ("revoke", "say which"),
-        ("show", "say which"),
+        ("issue", "expected one of: server"),
+        ("issue server", "expected one of: server"),
+        ("issue apiserver a", "expected one of: server"),
+        ("issue server ca", "invalid certificate name"),
+        ("issue server ../a", "invalid certificate name"),
+        ("rotate-ca", "expected a step"),
+        ("rotate-ca finish pki/a.crt", "expected a step"),
+        ("revoke", "missing argument"),
+        ("show", "missing argument"),
         ("show http://127.0.0.1", "only https"),
         ("show https://127.0.0.1:99999", "only https"),
         ("show pki/ca.crt --output=xml", "--output must be one of text, json"),
@@ -278,14 +278,14 @@ def test_a_wrong_form_of_output_is_refused_before_anything_is_made(
 def test_a_certificate_does_not_command_the_terminal(pki: Commands, tmp_path: Path) -> None:
     made = Certificates(tmp_path / "made")
     evil = made.pair("evil", common_name="a\x1b[2J\nb")
-    assert "for        a\ufffd[2J\ufffdb (" in pki("show", str(evil.cert), f"--cacert={made.ca}")
+    assert "subject    a\ufffd[2J\ufffdb (" in pki("show", str(evil.cert), f"--cacert={made.ca}")
 
 
 def test_a_missing_file_is_named(pki: Commands) -> None:
     for flag in ("cacert", "cert"):
         told = pki("show", "https://127.0.0.1:1", f"--{flag}=nix.crt", code=1)
         assert "nix." in told
-    assert "`kvorum pki init --folder=pki` makes one" in pki("issue", "client", "a", code=1)
+    assert "create one with `kvorum pki init --dir=pki`" in pki("issue", "client", "a", code=1)
     assert pki("show", "pki/a.crt", code=1) == "Error: pki/a.crt: no such file or directory\n"
 
 

@@ -1,4 +1,4 @@
-"""What the commands of `kvorum deploy` share: they print a file, or write it where it belongs."""
+"""Flags and output shared by the `kvorum deploy` commands, which print or write a file."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
 IMAGE = image_name(DEFAULT_SERVER_VERSION)
 
-image_flag = flag("image", STRING, IMAGE, f"image with Kvorum in it  [default: {IMAGE}]")
+image_flag = flag("image", STRING, IMAGE, f"the Kvorum container image  [default: {IMAGE}]")
 
 
 def file_flags(owner: OwnerT) -> OwnerT:
-    """Decorator: where the file goes."""
+    """Add the flags that select the output."""
     for add in (
-        flag("file", PATH, "", "write it into this file or folder  [default: print it]"),
-        flag("overwrite", BOOL, False, "replace the file if it is there and different"),
+        flag("file", PATH, "", "write to this file or directory  [default: stdout]"),
+        flag("overwrite", BOOL, False, "replace an existing file with different content"),
         flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS),
     ):
         owner = add(owner)
@@ -36,10 +36,10 @@ def file_flags(owner: OwnerT) -> OwnerT:
 
 
 def unit_flags(owner: OwnerT) -> OwnerT:
-    """Decorator: what a unit of systemd runs, and as whom."""
+    """Add the flags of a systemd unit: the binaries' directory and the user."""
     for add in (
-        flag("bin", PATH, BIN, f"folder that Kvorum's programs are in  [default: {BIN}]"),
-        flag("user", STRING, USER, f"who runs it  [default: {USER}]"),
+        flag("bin", PATH, BIN, f"directory of Kvorum's executables  [default: {BIN}]"),
+        flag("user", STRING, USER, f"the user that runs the unit  [default: {USER}]"),
     ):
         owner = add(owner)
     return owner
@@ -47,7 +47,7 @@ def unit_flags(owner: OwnerT) -> OwnerT:
 
 @contextmanager
 def usage_errors() -> Iterator[None]:
-    """Report a ConfigError as wrong use of the command."""
+    """Report a ConfigError as a usage error."""
     try:
         yield
     except ConfigError as error:
@@ -55,46 +55,48 @@ def usage_errors() -> Iterator[None]:
 
 
 def check_absolute_paths(words: Sequence[str]) -> None:
-    """Refuse a relative path: a service or a container does not start in this directory."""
+    """Reject relative paths: a service or a container has a different working directory."""
     for path in flag_paths(words):
         if not path.path.startswith("/"):
             text = f"--{path.flag} needs an absolute path, not {path.path!r}"
             raise CommandError(Outcome.WRONG_USE, text)
 
 
-def hand_out(call: Call, name: str, text: str, *, following: str, example_of: str = "") -> None:
-    """Print a file, or write it.
+def emit_file(call: Call, name: str, text: str, *, following: str, example_of: str = "") -> None:
+    """Print a generated file, or write it to --file.
 
     Args:
-        call: has `file_flags`.
-        name: of the file, where only a folder is given.
-        text: of the file.
-        following: what to do with the file.
-        example_of: what the user has not said. The file then has examples, and is only printed.
+        call: an invocation with `file_flags`.
+        name: the file name, used if --file is a directory.
+        text: the content.
+        following: the next step to print.
+        example_of: the missing input. If set, the content is an example and can only be printed.
 
     Raises:
-        CommandError: it cannot be written; or another one is there.
+        CommandError: the file cannot be written, or exists with different content.
     """
     if call.text("output") not in FORMS:
         raise CommandError(Outcome.WRONG_USE, f"--output must be one of {', '.join(FORMS)}")
     if not call.text("file"):
         show_result(call, {"name": name, "text": text}, text)
         if example_of:
-            write_error(f"Note: this is an example. Say {example_of}\n")
+            write_error(f"Note: this is an example. Specify {example_of}\n")
         return
     if example_of:
-        raise CommandError(Outcome.WRONG_USE, f"say {example_of}; without it this is an example")
+        raise CommandError(
+            Outcome.WRONG_USE, f"specify {example_of}; without it this is an example"
+        )
     path = Path(call.text("file"))
     path = path / name if path.is_dir() else path
     if not path.parent.is_dir():
-        raise CommandError(Outcome.WRONG_USE, f"there is no folder {path.parent}")
+        raise CommandError(Outcome.WRONG_USE, f"no such directory: {path.parent}")
     with offline():
         if path.exists() and path.read_text() != text and not call.on("overwrite"):
             raise CommandError(
                 Outcome.REFUSED,
-                f"refused: {path} is there already, and different\n"
-                "Instead: compare them; --overwrite replaces it",
+                f"refused: {path} already exists with different content\nInstead: compare them; "
+                "--overwrite replaces it",
             )
         replace_file(path, text.encode())
     document = {"name": name, "text": text, "file": str(path), "next": following}
-    show_result(call, document, f"{path} is written.\nNext: {following}")
+    show_result(call, document, f"Wrote {path}.\nNext: {following}")

@@ -1,11 +1,11 @@
-"""`kvorum deploy kvorum-backup.service` and the others that run `kvorum backup` and `defrag`."""
+"""`kvorum deploy` for the units and CronJobs that run `kvorum backup` and `kvorum defrag`."""
 
 from __future__ import annotations
 
 from kvorum.cli.kvorum.commands.deploy.flags import (
     check_absolute_paths,
+    emit_file,
     file_flags,
-    hand_out,
     image_flag,
     unit_flags,
     usage_errors,
@@ -26,16 +26,18 @@ EVERY_SIX_HOURS, EVERY_NIGHT = "0 */6 * * *", "30 3 * * *"
 KEEP = 28
 RULE = "dbQuotaUsage > 0.7 || dbSizeFree > 500*1024*1024"
 
-_MORE = "What stands behind -- is added to the flags of `kvorum {}`.\n"
+_EXTRA_FLAGS_HELP = "Arguments after -- are passed to `kvorum {}`.\n"
 
 
-def _on_machine(owner: OwnerT) -> OwnerT:
-    """Decorator for units: how they reach the members."""
+def _unit_job_flags(owner: OwnerT) -> OwnerT:
+    """Add the connection flags of a systemd unit."""
     for add in (
-        flag("endpoints", STRING, MEMBERS, "client URLs of the members; http:// is without TLS"),
-        flag("cacert", PATH, "/etc/etcd/ca.crt", "their CA  [default: /etc/etcd/ca.crt]"),
-        flag("cert", PATH, "/etc/etcd/root.crt", "a client's  [default: /etc/etcd/root.crt]"),
-        flag("key", PATH, "/etc/etcd/root.key", "its key  [default: /etc/etcd/root.key]"),
+        flag("endpoints", STRING, MEMBERS, "the members' client URLs; http:// disables TLS"),
+        flag("cacert", PATH, "/etc/etcd/ca.crt", "CA certificate  [default: /etc/etcd/ca.crt]"),
+        flag(
+            "cert", PATH, "/etc/etcd/root.crt", "client certificate  [default: /etc/etcd/root.crt]"
+        ),
+        flag("key", PATH, "/etc/etcd/root.key", "client key  [default: /etc/etcd/root.key]"),
         unit_flags,
         file_flags,
     ):
@@ -43,15 +45,15 @@ def _on_machine(owner: OwnerT) -> OwnerT:
     return owner
 
 
-def _in_kubernetes(owner: OwnerT) -> OwnerT:
-    """Decorator for CronJobs: the defaults are the places that kubeadm has."""
+def _cron_job_flags(owner: OwnerT) -> OwnerT:
+    """Add the connection flags of a CronJob, with kubeadm's paths as defaults."""
     pki = "/etc/kubernetes/pki"
     client = f"{pki}/apiserver-etcd-client"
     for add in (
-        flag("endpoints", STRING, LOCALHOST, f"URLs of the members  [default: {LOCALHOST}]"),
-        flag("cacert", PATH, f"{pki}/etcd/ca.crt", "their CA  [default: kubeadm's]"),
-        flag("cert", PATH, f"{client}.crt", "certificate of a client  [default: kubeadm's]"),
-        flag("key", PATH, f"{client}.key", "its key  [default: kubeadm's]"),
+        flag("endpoints", STRING, LOCALHOST, f"the members' client URLs  [default: {LOCALHOST}]"),
+        flag("cacert", PATH, f"{pki}/etcd/ca.crt", "CA certificate  [default: kubeadm's]"),
+        flag("cert", PATH, f"{client}.crt", "client certificate  [default: kubeadm's]"),
+        flag("key", PATH, f"{client}.key", "client key  [default: kubeadm's]"),
         image_flag,
         file_flags,
     ):
@@ -59,104 +61,118 @@ def _in_kubernetes(owner: OwnerT) -> OwnerT:
     return owner
 
 
-_store_flag = flag("store", STRING, STORE, f"where to: a folder or a URL  [default: {STORE}]")
-_keep_flag = flag("keep", INT64, KEEP, f"so many full backups stay; 0: all  [default: {KEEP}]")
-_rule_flag = flag("defrag-rule", STRING, RULE, f'which members are worth it  [default: "{RULE}"]')
+_store_flag = flag(
+    "store", STRING, STORE, f"the backup store: a directory or a URL  [default: {STORE}]"
+)
+_keep_flag = flag("keep", INT64, KEEP, f"number of full backups to keep; 0: all  [default: {KEEP}]")
+_rule_flag = flag(
+    "defrag-rule", STRING, RULE, f'selects the members to defragment  [default: "{RULE}"]'
+)
 
 
 @command(
     f"{BACKUP}.service",
     "[-- BACKUP-FLAGS]",
-    "Back up all that changes, as a unit of systemd",
+    "A systemd unit for continuous backups",
     f"""\
-{_MORE.format("backup")}
+{_EXTRA_FLAGS_HELP.format("backup")}
   kvorum deploy kvorum-backup.service --endpoints=https://10.0.0.1:2379 --file=/etc/systemd/system
   kvorum deploy kvorum-backup.service --store=s3://backups/etcd -- --keep=28
 """,
 )
 @_store_flag
 @_keep_flag
-@flag("schedule", STRING, EVERY_SIX_HOURS, "full backups: cron, in UTC  [default: every 6 hours]")
-@_on_machine
+@flag(
+    "schedule",
+    STRING,
+    EVERY_SIX_HOURS,
+    "cron schedule of full backups, in UTC  [default: every 6 hours]",
+)
+@_unit_job_flags
 def backup_service(call: Call) -> None:
     with usage_errors():
         schedule = Schedule(call.text("schedule")).text
         text = _job(call, "backup").backup_service(
             call.text("store"), schedule, call.number("keep")
         )
-    _hand_out_unit(call, f"{BACKUP}.service", text)
+    _emit_unit(call, f"{BACKUP}.service", text)
 
 
 @command(
     f"{BACKUP}.yaml",
     "[-- BACKUP-FLAGS]",
-    "Take a full backup by a schedule, as a CronJob of Kubernetes",
+    "A Kubernetes CronJob for scheduled full backups",
     f"""\
-{_MORE.format("backup")}
-If --store is a URL, its keys come from the Secret kvorum-backup, as variables. A folder is on the
-node where the job runs.
+{_EXTRA_FLAGS_HELP.format("backup")}
+If --store is a URL, its credentials come from the Secret kvorum-backup, as environment variables. A
+directory is a hostPath on the node where the job runs.
 
   kvorum deploy kvorum-backup.yaml --store=s3://backups/etcd -- --keep=28
 """,
 )
 @_store_flag
 @_keep_flag
-@flag("schedule", STRING, EVERY_SIX_HOURS, "when: cron  [default: every 6 hours]")
-@_in_kubernetes
+@flag("schedule", STRING, EVERY_SIX_HOURS, "cron schedule  [default: every 6 hours]")
+@_cron_job_flags
 def backup_yaml(call: Call) -> None:
     text = _job(call, "backup").backup_cron_job(
         call.text("store"), _cron_job_schedule(call), call.number("keep")
     )
-    _hand_out_cron_job(call, f"{BACKUP}.yaml", text)
+    _emit_cron_job(call, f"{BACKUP}.yaml", text)
 
 
 @command(
     f"{DEFRAG}.service",
     "[-- DEFRAG-FLAGS]",
-    "Defragment the cluster, as a unit that kvorum-defrag.timer starts",
-    f"{_MORE.format('defrag')}\nHave it on one machine only.\n",
+    "A systemd unit that defragments the cluster, started by kvorum-defrag.timer",
+    f"{_EXTRA_FLAGS_HELP.format('defrag')}\nInstall it on one machine only.\n",
 )
 @_rule_flag
-@_on_machine
+@_unit_job_flags
 def defrag_service(call: Call) -> None:
     with usage_errors():
         text = _job(call, "defrag").defrag_service(_rule(call))
-    _hand_out_unit(call, f"{DEFRAG}.service", text, start=f"{DEFRAG}.timer")
+    _emit_unit(call, f"{DEFRAG}.service", text, start=f"{DEFRAG}.timer")
 
 
 @command(
     f"{DEFRAG}.timer",
     "",
-    "When kvorum-defrag.service starts",
+    "The systemd timer of kvorum-defrag.service",
     words_count=0,
 )
-@flag("on-calendar", STRING, "*-*-* 03:30:00", 'as systemd has it  [default: "*-*-* 03:30:00"]')
+@flag(
+    "on-calendar",
+    STRING,
+    "*-*-* 03:30:00",
+    'a systemd calendar expression  [default: "*-*-* 03:30:00"]',
+)
 @file_flags
 def defrag_timer(call: Call) -> None:
     with usage_errors():
-        text = timer("Defragmentation of the etcd cluster by a schedule", call.text("on-calendar"))
+        text = timer("Scheduled defragmentation of the etcd cluster", call.text("on-calendar"))
     following = f"systemctl daemon-reload && systemctl enable --now {DEFRAG}.timer"
-    hand_out(call, f"{DEFRAG}.timer", text, following=following)
+    emit_file(call, f"{DEFRAG}.timer", text, following=following)
 
 
 @command(
     f"{DEFRAG}.yaml",
     "[-- DEFRAG-FLAGS]",
-    "Defragment the cluster by a schedule, as a CronJob of Kubernetes",
-    _MORE.format("defrag"),
+    "A Kubernetes CronJob for scheduled defragmentation",
+    _EXTRA_FLAGS_HELP.format("defrag"),
 )
 @_rule_flag
-@flag("schedule", STRING, EVERY_NIGHT, "when: cron  [default: every night]")
-@_in_kubernetes
+@flag("schedule", STRING, EVERY_NIGHT, "cron schedule  [default: every night]")
+@_cron_job_flags
 def defrag_yaml(call: Call) -> None:
     text = _job(call, "defrag").defrag_cron_job(_rule(call), _cron_job_schedule(call))
-    _hand_out_cron_job(call, f"{DEFRAG}.yaml", text)
+    _emit_cron_job(call, f"{DEFRAG}.yaml", text)
 
 
 def _job(call: Call, command_name: str) -> Job:
     given = call.flag_set.values
     if call.own_words:
-        text = f"{call.own_words[0]!r}: flags for the program stand behind --"
+        text = f"unexpected argument {call.own_words[0]!r}: flags for the job go after --"
         raise CommandError(Outcome.WRONG_USE, text)
     if call.words_to_pass_on:
         try:
@@ -186,12 +202,12 @@ def _rule(call: Call) -> str:
     return call.text("defrag-rule")
 
 
-def _hand_out_unit(call: Call, name: str, text: str, start: str = "") -> None:
+def _emit_unit(call: Call, name: str, text: str, start: str = "") -> None:
     following = f"systemctl daemon-reload && systemctl enable --now {start or name}"
     is_example = "endpoints" not in call.flag_set.changed
-    example_of = "where the members are: --endpoints" if is_example else ""
-    hand_out(call, name, text, following=following, example_of=example_of)
+    example_of = "the members' client URLs: --endpoints" if is_example else ""
+    emit_file(call, name, text, following=following, example_of=example_of)
 
 
-def _hand_out_cron_job(call: Call, name: str, text: str) -> None:
-    hand_out(call, name, text, following=f"kubectl apply --filename={name}")
+def _emit_cron_job(call: Call, name: str, text: str) -> None:
+    emit_file(call, name, text, following=f"kubectl apply --filename={name}")

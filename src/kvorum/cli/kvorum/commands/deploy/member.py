@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from kvorum.cli.kvorum.commands.deploy.flags import (
     IMAGE,
     check_absolute_paths,
+    emit_file,
     file_flags,
-    hand_out,
     image_flag,
     unit_flags,
     usage_errors,
@@ -22,7 +22,7 @@ from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.containerfile import containerfile_text, image_name, version_of_image
-from kvorum.ops.deploy.member import Start, client_url_beside, tls_flags
+from kvorum.ops.deploy.member import MemberSpec, default_client_url, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
 
@@ -33,17 +33,17 @@ BASE = "python:3.13-slim"
 PEER_PORT = 2380
 
 _MEMBERS = """\
-Name all members that found the cluster, each as NAME=ADDRESS. The file is for the first of them, or
-for --name. What stands behind -- is added to the flags of `etcd`.
+List all initial members of the cluster, each as NAME=ADDRESS. The file is for the first of them, or
+for --name. Arguments after -- are passed to `etcd`.
 """
 
 
 def _member_flags(owner: OwnerT) -> OwnerT:
-    """Decorator: which member, and where it has its data."""
+    """Add the flags that select the member and its data directory."""
     for add in (
         flag("name", STRING, "", "the member that this file is for  [default: the first]"),
         flag("data-dir", PATH, DATA_DIR, f"its data directory  [default: {DATA_DIR}]"),
-        flag("insecure", BOOL, False, "http, without certificates: everybody gets in"),
+        flag("insecure", BOOL, False, "use plain HTTP, without TLS or client authentication"),
     ):
         owner = add(owner)
     return file_flags(owner)
@@ -52,7 +52,7 @@ def _member_flags(owner: OwnerT) -> OwnerT:
 @command(
     "etcd.service",
     "[NAME=ADDRESS...] [-- ETCD-FLAGS]",
-    "A member of a new cluster, as a unit of systemd",
+    "A systemd unit for a member of a new cluster",
     f"""\
 {_MEMBERS}
   kvorum deploy etcd.service m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --file=/etc/systemd/system
@@ -64,7 +64,7 @@ def _member_flags(owner: OwnerT) -> OwnerT:
     "certificates",
     PATH,
     CERTIFICATES,
-    f"folder with ca.crt, ca.crl, NAME.crt and NAME.key  [default: {CERTIFICATES}]",
+    f"directory with ca.crt, ca.crl, NAME.crt and NAME.key  [default: {CERTIFICATES}]",
 )
 @unit_flags
 def etcd_service(call: Call) -> None:
@@ -77,7 +77,7 @@ def etcd_service(call: Call) -> None:
             f"--peer-crl-file={folder}/ca.crl",
         ]
 
-    _hand_out_start(
+    _emit_member_file(
         call,
         "systemd",
         "etcd.service",
@@ -91,10 +91,10 @@ def etcd_service(call: Call) -> None:
 @command(
     "etcd.yaml",
     "[NAME=ADDRESS...] [-- ETCD-FLAGS]",
-    "A member of a new cluster, as the static Pod that kubeadm has",
+    "A kubeadm-style static Pod for a member of a new cluster",
     f"""\
 {_MEMBERS}
-Its certificates are those of kubeadm, in /etc/kubernetes/pki/etcd.
+It uses kubeadm's certificates in /etc/kubernetes/pki/etcd.
 
   kvorum deploy etcd.yaml n1=10.0.0.1 --image=registry.example/etcd:{DEFAULT_SERVER_VERSION}-0
 """,
@@ -113,7 +113,7 @@ def etcd_yaml(call: Call) -> None:
         write_error(
             f"Warning: `kubeadm upgrade` needs an image named REPOSITORY/etcd:{version}-0\n"
         )
-    _hand_out_start(
+    _emit_member_file(
         call,
         "pod",
         "etcd.yaml",
@@ -127,7 +127,7 @@ def etcd_yaml(call: Call) -> None:
 @command(
     "Containerfile",
     "",
-    "How an image with Kvorum in it is built",
+    "A Containerfile that builds a Kvorum image",
     f"""\
 Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated version as the tag:
 
@@ -135,13 +135,13 @@ Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated ver
 """,
     words_count=0,
 )
-@flag("base", STRING, BASE, f"image with Python 3.11 or newer  [default: {BASE}]")
-@flag("extras", STRING, "backup", "extras of the package, as backup-s3  [default: backup]")
+@flag("base", STRING, BASE, f"base image with Python 3.11 or newer  [default: {BASE}]")
+@flag("extras", STRING, "backup", "package extras to install, e.g. backup-s3  [default: backup]")
 @flag(
     "emulated-version",
     STRING,
     DEFAULT_SERVER_VERSION.short,
-    f"version of etcd that the image emulates  [default: {DEFAULT_SERVER_VERSION.short}]",
+    f"the etcd version that the image emulates  [default: {DEFAULT_SERVER_VERSION.short}]",
     choices=EMULATED_MINORS,
 )
 @file_flags
@@ -151,10 +151,10 @@ def containerfile(call: Call) -> None:
     following = (
         f"podman build --file=Containerfile --tag={image_name(version)} ., in a clone of Kvorum"
     )
-    hand_out(call, "Containerfile", text, following=following)
+    emit_file(call, "Containerfile", text, following=following)
 
 
-def _hand_out_start(
+def _emit_member_file(
     call: Call,
     form: str,
     file: str,
@@ -167,15 +167,15 @@ def _hand_out_start(
     following: str,
 ) -> None:
     scheme = "http" if call.on("insecure") else "https"
-    members = dict(_member(word, scheme) for word in call.own_words or EXAMPLE)
+    members = dict(_parse_member(word, scheme) for word in call.own_words or EXAMPLE)
     name = call.text("name") or next(iter(members))
     if name not in members:
         raise CommandError(Outcome.WRONG_USE, f"--name must be one of {', '.join(members)}")
     url = members[name]
-    start = Start(
+    start = MemberSpec(
         name=name,
         peer_urls=(url,),
-        client_urls=(client_url_beside(url),),
+        client_urls=(default_client_url(url),),
         initial_cluster=",".join(f"{name}={url}" for name, url in members.items()),
         initial_cluster_state="new",
         data_dir=call.text("data-dir"),
@@ -188,35 +188,35 @@ def _hand_out_start(
         image=image,
         is_36=is_36,
     )
-    words = start.pod_words() if form == "pod" else start.words()
+    words = start.pod_args() if form == "pod" else start.args()
     if call.words_to_pass_on:
         _check_flags(words[1:])
     check_absolute_paths(words)
     with usage_errors():
         text = start.text(form)
-    example_of = "" if call.own_words else "who the members are: NAME=ADDRESS..."
-    hand_out(call, file, text, following=following, example_of=example_of)
+    example_of = "" if call.own_words else "the initial members: NAME=ADDRESS..."
+    emit_file(call, file, text, following=following, example_of=example_of)
 
 
 def _check_flags(words: Sequence[str]) -> None:
-    """Refuse flags with which the member would not start."""
+    """Reject flags that the member would fail to start with."""
     from kvorum.cli.etcd.flags import Exit, parse_command_line  # noqa: PLC0415 - takes 0.1 s
     from kvorum.config.assemble import assemble  # noqa: PLC0415 - the same
 
     try:
         line = parse_command_line(words)
         if line.rest:
-            raise ConfigError(f"{line.rest[0]!r} is no flag of etcd")
+            raise ConfigError(f"{line.rest[0]!r} is not an etcd flag")
         assemble(line.given)
     except (ConfigError, Exit) as error:
         raise CommandError(Outcome.WRONG_USE, str(error).partition("\n")[0]) from None
 
 
-def _member(word: str, scheme: str) -> tuple[str, str]:
-    """Name and peer URL of `NAME=ADDRESS`."""
+def _parse_member(word: str, scheme: str) -> tuple[str, str]:
+    """Parse `NAME=ADDRESS` into the name and the peer URL."""
     name, _, address = word.partition("=")
     if not name or not address or {*address} & {*"/,="}:
-        raise CommandError(Outcome.WRONG_USE, f"{word!r}: say NAME=ADDRESS, as m1=10.0.0.1")
+        raise CommandError(Outcome.WRONG_USE, f"{word!r}: expected NAME=ADDRESS, e.g. m1=10.0.0.1")
     host = f"[{address}]" if ":" in address else address
     try:
         return name, check_urls([f"{scheme}://{host}:{PEER_PORT}"])[0]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvorum.cli.kvorum.commands.deploy.flags import file_flags, hand_out
+from kvorum.cli.kvorum.commands.deploy.flags import emit_file, file_flags
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.deploy.alerts import alerts_text
@@ -11,16 +11,19 @@ from kvorum.ops.deploy.dashboard import dashboard_text
 JOBS = ".*etcd.*"
 
 _job_flag = flag(
-    "job", STRING, JOBS, f'regular expression for the jobs that scrape members  [default: "{JOBS}"]'
+    "job",
+    STRING,
+    JOBS,
+    f'regular expression for the Prometheus jobs that scrape members  [default: "{JOBS}"]',
 )
 
 
 @command(
     "alerts.yaml",
     "",
-    "Alert rules for Prometheus",
+    "Prometheus alerting rules",
     """\
-They hold for members of Kvorum and of stock etcd. Each tells what helps.
+The rules cover Kvorum and stock etcd members. Each description gives a remediation.
 
   kvorum deploy alerts.yaml --file=/etc/prometheus
 """,
@@ -29,20 +32,20 @@ They hold for members of Kvorum and of stock etcd. Each tells what helps.
 @_job_flag
 @file_flags
 def alerts(call: Call) -> None:
-    following = "name it below rule_files in prometheus.yml, and have Prometheus reload"
-    hand_out(call, "alerts.yaml", alerts_text(call.text("job")), following=following)
+    following = "add it to rule_files in prometheus.yml and reload Prometheus"
+    emit_file(call, "alerts.yaml", alerts_text(call.text("job")), following=following)
 
 
 @command(
     "dashboard.json",
     "",
-    "A dashboard for Grafana",
-    "Import it in Grafana, and choose the cluster there.",
+    "A Grafana dashboard",
+    "Import it into Grafana and select the cluster there.",
     words_count=0,
 )
-@flag("title", STRING, "etcd", "its title  [default: etcd]")
+@flag("title", STRING, "etcd", "the dashboard's title  [default: etcd]")
 @_job_flag
 @file_flags
 def dashboard(call: Call) -> None:
     text = dashboard_text(call.text("title"), call.text("job"))
-    hand_out(call, "dashboard.json", text, following="import it in Grafana")
+    emit_file(call, "dashboard.json", text, following="import it in Grafana")

@@ -1,16 +1,17 @@
-"""`kvorum keys busy`: which keys are read and written most, and by whom."""
+"""`kvorum keys busy`: the hottest keys, prefixes and clients."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvorum.cli.kvorum.commands.keys.key_format import columns, shown
+from kvorum.cli.kvorum.commands.keys.key_format import columns, format_key
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
-from kvorum.ops.keys.busy import Found, find_busiest
+from kvorum.ops.keys.busy import RequestCounts, find_busiest
+from kvorum.ops.legacy import with_legacy_fields
 
 SECONDS_MAX = 60
 
@@ -18,15 +19,15 @@ SECONDS_MAX = 60
 @command(
     "busy",
     "[PREFIX]",
-    "Show which keys, folders and clients are busiest, by looking on for some seconds",
+    "Sample requests and show the hottest keys, prefixes and clients",
     """\
-Members of Kvorum tell what is read and written, and by whom; with users, only root may ask. With
-stock members in the cluster, only writes are seen. The numbers are estimates. Watches, and lists \
-in pieces, do not count.
+Kvorum members report reads and writes per key and per client; with authentication enabled, this
+needs the root role. If the cluster has stock etcd members, only writes are seen. The numbers are
+estimates. Watches and paginated lists are not counted.
 """,
 )
-@flag("seconds", INT64, 5, "look on for so long  [default: 5]")
-@flag("limit", INT64, 10, "show so many of each  [default: 10]")
+@flag("seconds", INT64, 5, "how long to sample  [default: 5]")
+@flag("limit", INT64, 10, "rows per table  [default: 10]")
 @connection_flags
 def busy(call: Call) -> None:
     run_operation(call, _busy)
@@ -40,31 +41,35 @@ async def _busy(operation: Operation) -> None:
     if limit < 1:
         raise ConfigError("--limit must be at least 1")
     if len(call.words) > 1:
-        raise ConfigError("give one prefix, or none for all keys")
+        raise ConfigError("expected at most one prefix")
     prefix = to_bytes(call.words[0]) if call.words else b""
-    operation.say(f"looking on for {seconds} s")
-    found = await find_busiest(operation.client, prefix, seconds)
-    if found.writes_only:
-        operation.say("stock members do not tell what is read, nor by whom: these are the writes")
-    parts = {"keys": found.keys, "folders": found.folders, "clients": found.clients}
+    operation.report_progress(f"sampling for {seconds} s")
+    busiest = await find_busiest(operation.client, prefix, seconds)
+    if busiest.writes_only:
+        operation.report_progress(
+            "stock etcd members do not report reads or clients: showing writes only"
+        )
+    parts = {"keys": busiest.keys, "prefixes": busiest.folders, "clients": busiest.clients}
     document = {
         name: [
-            {"name": shown(one.name), "reads": one.reads, "writes": one.writes}
+            {"name": format_key(one.name), "reads": one.reads, "writes": one.writes}
             for one in part[:limit]
         ]
         for name, part in parts.items()
     }
     tables = [_table(name, part[:limit], seconds) for name, part in parts.items() if part]
     operation.result(
-        {"seconds": seconds, "writes_only": found.writes_only, **document},
-        "\n\n".join(tables) or "nobody reads or writes these keys",
+        with_legacy_fields(
+            {"seconds": seconds, "writes_only": busiest.writes_only, **document}, prefixes="folders"
+        ),
+        "\n\n".join(tables) or "no reads or writes of these keys",
     )
 
 
-def _table(name: str, part: Sequence[Found], seconds: int) -> str:
+def _table(name: str, part: Sequence[RequestCounts], seconds: int) -> str:
     rows = [("READS/S", "WRITES/S", name.upper())]
     rows += [
-        (f"{one.reads / seconds:.1f}", f"{one.writes / seconds:.1f}", shown(one.name) or '""')
+        (f"{one.reads / seconds:.1f}", f"{one.writes / seconds:.1f}", format_key(one.name) or '""')
         for one in part
     ]
     return "\n".join(columns(rows))

@@ -1,4 +1,4 @@
-"""`kvorum keys top`, `tree`, `history` and `diff`: look into the keys, and change nothing."""
+"""`kvorum keys top`, `tree`, `history` and `diff`: read-only inspection of the keyspace."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from functools import partial
 
 from kvorum.cli.kvorum.commands.keys.key_format import (
     columns,
-    document_of,
-    line_changes,
-    only_word,
+    diff_lines,
+    format_key,
+    format_value,
+    key_document,
     prefix_of,
-    shortened,
-    shown,
+    single_argument,
 )
 from kvorum.cli.kvorum.commands.keys.object_format import (
-    ObjectText,
+    ObjectFormatter,
     connection_flags_with_yaml,
     kubernetes_flag,
     show_secrets_flag,
@@ -28,36 +28,39 @@ from kvorum.errors import CompactedError, ConfigError
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.text import format_size
 from kvorum.ops.errors import OperationError
-from kvorum.ops.keys.history import history_of
-from kvorum.ops.keys.kubernetes import object_folder
+from kvorum.ops.keys.history import read_history
+from kvorum.ops.keys.kubernetes import object_prefix
 from kvorum.ops.keys.reader import FIRST_REVISION, Difference, differences
-from kvorum.ops.keys.sizes import Folder, Usage, folder_of, tree_of, usage_by_folder
+from kvorum.ops.keys.sizes import PrefixNode, Usage, build_tree, key_prefix, usage_by_prefix
+from kvorum.ops.legacy import with_legacy_fields
 from kvorum.proto.kv_pb2 import KeyValue
 
 DIFFERENCES_MAX = 10_000
-"""So many keys are told of by `diff`."""
+"""The most keys that `diff` reports."""
 TREE_DEPTH_MAX = 200
-"""A tree is printed by recursion."""
+"""The tree is printed recursively."""
 
-separator_flag = flag("separator", STRING, "/", "what ends the name of a folder  [default: /]")
+separator_flag = flag(
+    "separator", STRING, "/", "the separator of key path components  [default: /]"
+)
 
 
 @command(
     "top",
     "[PREFIX]",
-    "Show which folders of keys take the most room, old revisions included",
+    "Show the prefixes that use the most space, including their history",
     """\
-Keys and values are counted, by folder. REVISIONS are writes that no compaction has taken away yet.
-Many of them mean that something writes often. --depth=0 shows single keys.
+Key and value sizes are summed per prefix. REVISIONS counts the writes that have not been compacted
+yet; a high number points to a frequent writer. --depth=0 shows single keys.
 
   kvorum keys top
   kvorum keys top /config/ --depth=3 --limit=20
   kvorum keys top --kubernetes               # by resource and namespace
 """,
 )
-@flag("depth", INT64, 2, "folders within folders that are told apart  [default: 2]")
-@flag("limit", INT64, 10, "show so many  [default: 10]")
-@flag("history", BOOL, True, "look at old revisions too  [default: on]")
+@flag("depth", INT64, 2, "number of path components to group by  [default: 2]")
+@flag("limit", INT64, 10, "number of rows  [default: 10]")
+@flag("history", BOOL, True, "include old revisions  [default: on]")
 @separator_flag
 @kubernetes_flag
 @connection_flags
@@ -70,23 +73,28 @@ async def _top(operation: Operation) -> None:
     found = await _usages(operation, history=call.on("history"))
     ranked = sorted(found.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
     chosen = ranked[: _at_least(call, "limit", 1)]
-    rows = [("KEYS", "SIZE", "REVISIONS", "THEIR SIZE", "FOLDER")]
-    rows += [(*_cells(usage), shown(name) if name else "(no folder)") for name, usage in chosen]
+    rows = [("KEYS", "SIZE", "REVISIONS", "HISTORY SIZE", "PREFIX")]
+    rows += [
+        (*_cells(usage), format_key(name) if name else "(no prefix)") for name, usage in chosen
+    ]
     document = {
-        "folders": [_usage_document(name, usage) for name, usage in chosen],
-        "left_out": len(ranked) - len(chosen),
+        "prefixes": [_usage_document(name, usage) for name, usage in chosen],
+        "omitted": len(ranked) - len(chosen),
     }
+    document = with_legacy_fields(document, prefixes="folders", omitted="left_out")
     if len(ranked) > len(chosen):
-        operation.say(f"{len(ranked) - len(chosen)} smaller ones are left out; see --limit")
+        operation.report_progress(
+            f"{len(ranked) - len(chosen)} smaller prefixes omitted; see --limit"
+        )
     operation.result(document, "\n".join(columns(rows)))
 
 
 @command(
     "tree",
     "[PREFIX]",
-    "Show the folders of keys as a tree, with the number and size of what is in them",
+    "Show the key prefixes as a tree, with key counts and sizes",
 )
-@flag("depth", INT64, 3, "folders within folders that are shown  [default: 3]")
+@flag("depth", INT64, 3, "number of path components to show  [default: 3]")
 @separator_flag
 @kubernetes_flag
 @connection_flags
@@ -98,14 +106,18 @@ async def _tree(operation: Operation) -> None:
     if _at_least(operation.call, "depth", 1) > TREE_DEPTH_MAX:
         raise ConfigError(f"--depth must be at most {TREE_DEPTH_MAX}")
     usages = await _usages(operation, history=False)
-    root = tree_of(usages.items(), to_bytes(operation.call.text("separator")))
-    rows = [("KEYS", "SIZE", "FOLDER"), (*_cells(root.usage)[:2], "(all)"), *_branches(root, 1)]
-    operation.result(_folder_document(root), "\n".join(columns(rows)))
+    root = build_tree(usages.items(), to_bytes(operation.call.text("separator")))
+    rows = [("KEYS", "SIZE", "PREFIX"), (*_cells(root.usage)[:2], "(all)"), *_branches(root, 1)]
+    # Two separate trees: repeating the children at every level would grow exponentially.
+    document = _tree_document(root, "prefix", "prefixes") | _tree_document(
+        root, "folder", "folders"
+    )
+    operation.result(document, "\n".join(columns(rows)))
 
 
-def _branches(folder: Folder, depth: int) -> Iterator[tuple[str, ...]]:
+def _branches(folder: PrefixNode, depth: int) -> Iterator[tuple[str, ...]]:
     for _, one in sorted(folder.folders.items()):
-        yield (*_cells(one.usage)[:2], "  " * depth + shown(one.name))
+        yield (*_cells(one.usage)[:2], "  " * depth + format_key(one.name))
         yield from _branches(one, depth + 1)
 
 
@@ -115,10 +127,10 @@ async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
     if call.on("kubernetes"):
         if separator != b"/":
             raise ConfigError("--separator cannot be combined with --kubernetes")
-        folder = partial(object_folder, depth=depth)
+        folder = partial(object_prefix, depth=depth)
     else:
-        folder = partial(folder_of, separator=separator, depth=depth)
-    return await usage_by_folder(operation.client, prefix_of(call), folder, history=history)
+        folder = partial(key_prefix, separator=separator, depth=depth)
+    return await usage_by_prefix(operation.client, prefix_of(call), folder, history=history)
 
 
 def _at_least(call: Call, name: str, least: int) -> int:
@@ -138,38 +150,42 @@ def _cells(usage: Usage) -> tuple[str, str, str, str]:
 
 
 def _usage_document(name: bytes, usage: Usage) -> dict[str, object]:
-    return {
-        "folder": shown(name) if name else "",
+    document = {
+        "prefix": format_key(name) if name else "",
         "keys": usage.keys,
         "bytes": usage.bytes,
         "revisions": usage.revisions,
         "revisions_bytes": usage.revisions_bytes,
     }
+    return with_legacy_fields(document, prefix="folder")
 
 
-def _folder_document(folder: Folder) -> dict[str, object]:
-    below = [_folder_document(one) for _, one in sorted(folder.folders.items())]
+def _tree_document(folder: PrefixNode, name_field: str, children_field: str) -> dict[str, object]:
+    below = [
+        _tree_document(child, name_field, children_field)
+        for _, child in sorted(folder.folders.items())
+    ]
     return {
-        "folder": shown(folder.name) if folder.name else "",
+        name_field: format_key(folder.name) if folder.name else "",
         "keys": folder.usage.keys,
         "bytes": folder.usage.bytes,
-        "folders": below,
+        children_field: below,
     }
 
 
 @command(
     "history",
     "KEY",
-    "Show the values that a key had, back to the last compaction",
+    "Show the values of a key since the last compaction",
     """\
-The newest is last. `etcdctl get KEY --rev=REVISION` prints a value in full.
---output=yaml prints the newest value that an object had, as `kubectl apply` takes it.
+The latest version is last. `etcdctl get KEY --rev=REVISION` prints a value in full.
+--output=yaml prints an object's latest value as a manifest for `kubectl apply`.
 
   kvorum keys history --kubernetes /registry/deployments/shop/web --to-revision=1200 --output=yaml
 """,
 )
-@flag("limit", INT64, 20, "show so many, the newest  [default: 20]")
-@flag("to-revision", INT64, 0, "leave out what came after this revision")
+@flag("limit", INT64, 20, "number of most recent versions to show  [default: 20]")
+@flag("to-revision", INT64, 0, "omit versions after this revision")
 @kubernetes_flag
 @show_secrets_flag
 @connection_flags_with_yaml
@@ -178,7 +194,7 @@ def history(call: Call) -> None:
 
 
 async def _history(operation: Operation) -> None:
-    key = only_word(operation.call, "which key: `kvorum keys history KEY`")
+    key = single_argument(operation.call, "`kvorum keys history KEY`")
     limit, until = (
         _at_least(operation.call, "limit", 1),
         _at_least(operation.call, "to-revision", 0),
@@ -186,50 +202,53 @@ async def _history(operation: Operation) -> None:
     if wants_yaml(operation.call):
         await _print_manifest(operation, key, until)
         return
-    found = await history_of(operation.client, key, limit, until)
+    found = await read_history(operation.client, key, limit, until)
     rows = [("REVISION", "VERSION", "LEASE", "VALUE")]
     rows += [
         (
-            str(one.mod_revision),
-            str(one.version or "-"),
-            f"{one.lease:x}" if one.lease else "-",
-            shortened(one.value) if one.version else "(deleted)",
+            str(kv.mod_revision),
+            str(kv.version or "-"),
+            f"{kv.lease:x}" if kv.lease else "-",
+            format_value(kv.value) if kv.version else "(deleted)",
         )
-        for one in found.versions
+        for kv in found.versions
     ]
     if found.left_out:
-        operation.say(f"{found.left_out} older ones are left out; see --limit")
+        operation.report_progress(f"{found.left_out} older versions omitted; see --limit")
     if found.oldest_revision > FIRST_REVISION:
-        operation.say(f"revisions before {found.oldest_revision} are gone: they were compacted")
-    objects = ObjectText(operation.call) if operation.call.on("kubernetes") else None
+        operation.report_progress(f"revisions before {found.oldest_revision} have been compacted")
+    objects = ObjectFormatter(operation.call) if operation.call.on("kubernetes") else None
     document = {
         "versions": [
-            (objects.document_of if objects else document_of)(one) for one in found.versions
+            (objects.document_of if objects else key_document)(kv) for kv in found.versions
         ],
-        "left_out": found.left_out,
+        "omitted": found.left_out,
         "oldest_revision": found.oldest_revision,
     }
+    document = with_legacy_fields(document, omitted="left_out")
     text = objects.history(found) if objects else "\n".join(columns(rows))
     if until and not found.versions:
-        text = f"there was no key {shown(key)} from revision {found.oldest_revision} to {until}"
+        text = (
+            f"there was no key {format_key(key)} from revision {found.oldest_revision} to {until}"
+        )
     elif not found.versions:
         since = found.oldest_revision
-        text = f"there was no key {shown(key)} since revision {since}"
+        text = f"there was no key {format_key(key)} since revision {since}"
         if since == FIRST_REVISION:
-            text = f"there has never been a key {shown(key)}"
+            text = f"there has never been a key {format_key(key)}"
     operation.result(document, text)
 
 
 async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
     if "limit" in operation.call.flag_set.changed and operation.call.number("limit") != 1:
         raise ConfigError("--output=yaml prints one value: choose it with --to-revision")
-    found = await history_of(operation.client, key, 2, until)  # the last may be its deletion
-    values = [one for one in found.versions if one.version]
+    found = await read_history(operation.client, key, 2, until)  # the last may be its deletion
+    values = [kv for kv in found.versions if kv.version]
     if not values:
         raise OperationError(
-            f"no value of {shown(key)} is known since revision {found.oldest_revision}"
+            f"no value of {format_key(key)} is known since revision {found.oldest_revision}"
         )
-    operation.result({}, ObjectText(operation.call).manifests(values[-1:]))
+    operation.result({}, ObjectFormatter(operation.call).manifests(values[-1:]))
 
 
 @command(
@@ -237,15 +256,15 @@ async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
     "PREFIX",
     "Show how keys differ between two revisions",
     """\
-`+` is a key that came, `-` one that went, `~` one that has changed. Values of several lines are
-compared line by line. --output=yaml prints the objects that have changed or gone as they were at
---from-revision, for `kubectl apply`.
+`+` marks an added key, `-` a deleted one, `~` a changed one. Multi-line values are compared line by
+line. --output=yaml prints the changed and deleted objects as they were at --from-revision, for
+`kubectl apply`.
 
   kvorum keys diff /config/ --from-revision=1200
 """,
 )
-@flag("from-revision", INT64, 0, "how the keys were then", required=True)
-@flag("to-revision", INT64, 0, "how they were then  [default: how they are now]")
+@flag("from-revision", INT64, 0, "the revision to compare from", required=True)
+@flag("to-revision", INT64, 0, "the revision to compare to  [default: the current one]")
 @kubernetes_flag
 @show_secrets_flag
 @connection_flags_with_yaml
@@ -262,44 +281,47 @@ async def _diff(operation: Operation) -> None:
     try:
         async for one in differences(client, keys, before, after):
             if len(found) == DIFFERENCES_MAX:
-                raise ConfigError(f"more than {DIFFERENCES_MAX} keys differ: take a longer prefix")
+                raise ConfigError(f"more than {DIFFERENCES_MAX} keys differ: use a longer prefix")
             found.append(one)
     except CompactedError:
         raise ConfigError(
-            f"revision {min(before, after)} is compacted away; "
-            "`kvorum keys history KEY` tells how far back one can look"
+            f"revision {min(before, after)} has been compacted; `kvorum keys history KEY` shows "
+            "the oldest available revision"
         ) from None
     if as_manifests:
         values = [one.before for one in found if one.before is not None]
-        operation.result({}, ObjectText(call).manifests(values))
+        operation.result({}, ObjectFormatter(call).manifests(values))
         return
-    tell, show = document_of, text_of
+    to_json, show = key_document, format_difference
     if call.on("kubernetes"):
-        objects = ObjectText(call)
-        tell, show = objects.document_of, objects.difference
+        objects = ObjectFormatter(call)
+        to_json, show = objects.document_of, objects.difference
     document = {
         "from_revision": before,
         "to_revision": after,
-        "keys": [{"before": tell(one.before), "after": tell(one.after)} for one in found],
+        "keys": [{"before": to_json(one.before), "after": to_json(one.after)} for one in found],
     }
     operation.result(document, "\n".join(map(show, found)) or "no difference")
 
 
-def text_of(one: Difference) -> str:
-    """A key that is not the same any more, for a person."""
+def format_difference(one: Difference) -> str:
+    """Format an added, deleted or changed key."""
     if one.before is None:
         assert one.after is not None
-        return f"+ {shown(one.key)}  {shortened(one.after.value)}"
+        return f"+ {format_key(one.key)}  {format_value(one.after.value)}"
     if one.after is None:
-        return f"- {shown(one.key)}  {shortened(one.before.value)}"
+        return f"- {format_key(one.key)}  {format_value(one.before.value)}"
     lines = _lines(one.before, one.after)
     if lines:
-        return "\n".join([f"~ {shown(one.key)}", *(f"    {line}" for line in lines)])
-    return f"~ {shown(one.key)}  {shortened(one.before.value)} -> {shortened(one.after.value)}"
+        return "\n".join([f"~ {format_key(one.key)}", *(f"    {line}" for line in lines)])
+    return (
+        f"~ {format_key(one.key)}  {format_value(one.before.value)} -> "
+        f"{format_value(one.after.value)}"
+    )
 
 
 def _lines(before: KeyValue, after: KeyValue) -> list[str]:
     try:
-        return line_changes(before.value.decode(), after.value.decode())
+        return diff_lines(before.value.decode(), after.value.decode())
     except UnicodeDecodeError:
         return []

@@ -1,4 +1,4 @@
-"""Keys and values as `kvorum keys` prints them: for people, and for programs."""
+"""Text and JSON formatting of keys and values for `kvorum keys`."""
 
 from __future__ import annotations
 
@@ -16,37 +16,37 @@ from kvorum.proto.ranges import prefix_range
 SHOWN_CHARS = 60
 
 
-def only_word(call: Call, what: str) -> bytes:
-    """The argument of a command that needs just one."""
+def single_argument(call: Call, what: str) -> bytes:
+    """Return the single required argument; `what` is the usage to show without one."""
     if len(call.words) != 1 or not call.words[0]:
-        raise ConfigError(f"say {what}")
+        raise ConfigError(f"expected one key: {what}")
     return to_bytes(call.words[0])
 
 
 def prefix_of(call: Call) -> Range:
-    """The keys that begin with the argument; without one, all."""
+    """Return the range of the prefix argument, or all keys without one."""
     if len(call.words) > 1:
-        raise ConfigError("give one prefix, or none for all keys")
+        raise ConfigError("expected at most one prefix")
     return prefix_range(to_bytes(call.words[0]) if call.words else b"")
 
 
-def shown(text: bytes) -> str:
-    """Bytes for a person: as they are, if they can be printed, or else quoted."""
+def format_key(text: bytes) -> str:
+    """Return bytes as they are if printable, otherwise quoted."""
     quoted = quote(text)
     plain = quoted[1:-1]
     return plain if to_bytes(plain) == text and plain == plain.strip() and plain else quoted
 
 
-def shortened(value: bytes) -> str:
-    """The beginning of a value, quoted."""
+def format_value(value: bytes) -> str:
+    """Return a value quoted and truncated."""
     text = quote(value[: 4 * SHOWN_CHARS])
     if len(value) <= 4 * SHOWN_CHARS and len(text) <= SHOWN_CHARS:
         return text
     return f"{text[:SHOWN_CHARS]}… ({len(value)} bytes)"
 
 
-def document_of(one: KeyValue | None) -> dict[str, object] | None:
-    """A key for a program, as `etcdctl --write-out=json` has it: keys and values in Base64."""
+def key_document(one: KeyValue | None) -> dict[str, object] | None:
+    """Return a key's JSON form, with Base64 as in `etcdctl --write-out=json`."""
     if one is None:
         return None
     return {
@@ -59,8 +59,8 @@ def document_of(one: KeyValue | None) -> dict[str, object] | None:
     }
 
 
-def line_changes(old: str, new: str) -> list[str]:
-    """The lines that differ, if both are texts and one has several lines."""
+def diff_lines(old: str, new: str) -> list[str]:
+    """Return a line diff if both values are text and one has several lines."""
     before, after = old.splitlines(), new.splitlines()
     if max(len(before), len(after)) < 2 or not all(map(str.isprintable, [*before, *after])):
         return []
@@ -68,7 +68,7 @@ def line_changes(old: str, new: str) -> list[str]:
 
 
 def columns(rows: Sequence[tuple[str, ...]]) -> Iterator[str]:
-    """Rows of a table: numbers to the right, the last column as it is."""
+    """Yield table rows: right-aligned, except for the last column."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         cells = [f"{cell:>{width}}" for cell, width in zip(row, widths, strict=True)]

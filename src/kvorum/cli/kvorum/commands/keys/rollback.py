@@ -1,13 +1,18 @@
-"""`kvorum keys rollback` and `undelete`: bring back what keys were."""
+"""`kvorum keys rollback` and `undelete`: restore earlier values from the MVCC history."""
 
 from __future__ import annotations
 
 import os
 
-from kvorum.cli.kvorum.commands.keys.inspect import text_of
-from kvorum.cli.kvorum.commands.keys.key_format import document_of, only_word, prefix_of, shown
+from kvorum.cli.kvorum.commands.keys.inspect import format_difference
+from kvorum.cli.kvorum.commands.keys.key_format import (
+    format_key,
+    key_document,
+    prefix_of,
+    single_argument,
+)
 from kvorum.cli.kvorum.commands.keys.object_format import (
-    ObjectText,
+    ObjectFormatter,
     kubernetes_flag,
     show_secrets_flag,
 )
@@ -21,17 +26,18 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
-from kvorum.ops.cluster_status import look
+from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.kubernetes import parse_object
-from kvorum.ops.keys.kubernetes_restore import make_lasting
+from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
 from kvorum.ops.keys.rollback import (
     OPS_MAX,
     Plan,
-    carry_out,
-    counts_of,
+    apply_plan,
+    count_changes,
     plan_rollback,
     plan_undelete,
 )
+from kvorum.ops.legacy import with_legacy_fields
 from kvorum.proto.ranges import prefix_range
 from kvorum.proto.versions import Version
 
@@ -39,22 +45,22 @@ without_lease_flag = flag(
     "without-lease",
     BOOL,
     False,
-    "bring back keys whose lease has ended too; they stay until somebody deletes them",
+    "also restore keys whose lease has expired; they get no lease",
 )
 
 
 @command(
     "rollback",
     "PREFIX",
-    "Make all keys with a prefix what they were at a revision",
+    "Roll back all keys with a prefix to an earlier revision",
     """\
-One transaction does it, or nothing if somebody writes to these keys at the same time. It is a new
-revision, so it can be taken back in the same way. --dry-run shows what would change.
+The rollback is one atomic transaction, which fails if the keys are written concurrently. It creates
+a new revision, so it can be rolled back in turn. --dry-run shows what would change.
 
   kvorum keys rollback /config/ --to-revision=1200 --dry-run
 """,
 )
-@flag("to-revision", INT64, 0, "when they were well", required=True)
+@flag("to-revision", INT64, 0, "the revision to roll back to", required=True)
 @flag("from-revision", INT64, 0, "undo only the changes up to this revision  [default: all]")
 @without_lease_flag
 @kubernetes_flag
@@ -68,7 +74,7 @@ def rollback(call: Call) -> None:
 async def _rollback(operation: Operation) -> None:
     call = operation.call
     if len(call.words) != 1:
-        raise ConfigError('say which keys: `kvorum keys rollback PREFIX`; "" stands for all')
+        raise ConfigError('missing argument: `kvorum keys rollback PREFIX`; "" selects all keys')
     revision = call.number("to-revision")
     if revision < 1:
         raise ConfigError("--to-revision must be at least 1")
@@ -89,13 +95,13 @@ async def _rollback(operation: Operation) -> None:
 @command(
     "undelete",
     "KEY",
-    "Bring back a deleted key with its last value",
+    "Restore a deleted key with its last value",
     """\
-One transaction does it, or nothing. What exists is not touched. With --kubernetes an object comes
-back as it was before its deletion began, with its namespace, and without owners that are gone.
+The restore is one atomic transaction. Existing keys are not touched. With --kubernetes an object is
+restored as it was before its deletion began, with its namespace, and without deleted owners.
 """,
 )
-@flag("prefix", BOOL, False, "all deleted keys that begin with KEY")
+@flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
 @without_lease_flag
 @kubernetes_flag
 @show_secrets_flag
@@ -107,7 +113,7 @@ def undelete(call: Call) -> None:
 
 async def _undelete(operation: Operation) -> None:
     call = operation.call
-    key = only_word(call, "which key: `kvorum keys undelete KEY`")
+    key = single_argument(call, "`kvorum keys undelete KEY`")
     keys = prefix_range(key) if call.on("prefix") else (key, b"")
     await _require_one_cluster(operation)
     plan = await plan_undelete(operation.client, keys, without_lease=call.on("without-lease"))
@@ -116,30 +122,36 @@ async def _undelete(operation: Operation) -> None:
 
 async def _require_one_cluster(operation: Operation) -> None:
     if len(operation.client.endpoints) > 1:
-        (await look(operation.client)).require_one_cluster()
+        (await fetch_cluster_status(operation.client)).require_one_cluster()
 
 
 async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> None:
-    """Show the plan, carry it out, tell how to take it back."""
-    call, tell, show = operation.call, document_of, text_of
+    """Print the plan, apply it, and print the command that undoes it."""
+    call, to_json, show = operation.call, key_document, format_difference
     if call.on("kubernetes"):
-        objects = ObjectText(call)
-        tell, show = objects.document_of, objects.difference
-        plan = await make_lasting(operation.client, plan)
-    elif any(one.after is not None and parse_object(one.after.value) for one in plan.changes):
-        operation.say("note: Kubernetes may delete these objects again; see --kubernetes")
+        objects = ObjectFormatter(call)
+        to_json, show = objects.document_of, objects.difference
+        plan = await adjust_for_kubernetes(operation.client, plan)
+    elif any(
+        change.after is not None and parse_object(change.after.value) for change in plan.changes
+    ):
+        operation.report_progress(
+            "note: Kubernetes may delete these objects again; see --kubernetes"
+        )
     for change in plan.changes:
-        operation.say(show(change))
+        operation.report_progress(show(change))
     for note in plan.notes:
-        operation.say(f"note: {note}")
-    for one in plan.left_out:
-        operation.say(f"left out: {shown(one.key)}: its lease has ended; see --without-lease")
+        operation.report_progress(f"note: {note}")
+    for kv in plan.left_out:
+        operation.report_progress(
+            f"skipped: {format_key(kv.key)}: its lease has expired; see --without-lease"
+        )
     if plan.changes and (guard_range or len(plan.changes) > OPS_MAX):
         # etcd 3.2 ignores the end of a compared range, and has no nested transactions.
-        instead = f"give --from-revision, or a longer prefix: up to {OPS_MAX} keys work"
-        view = await look(operation.client)
+        instead = f"pass --from-revision, or a longer prefix: up to {OPS_MAX} keys are supported"
+        view = await fetch_cluster_status(operation.client)
         view.require_version("a transaction that guards a prefix", Version(3, 3), instead)
-    counts = counts_of(plan.changes)
+    counts = count_changes(plan.changes)
     text = ", ".join(f"{count} {what}" for what, count in counts.items())
     revision = 0
     if not plan.changes:
@@ -147,19 +159,22 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     elif operation.dry_run:
         text = f"would be: {text}"
     else:
-        revision = await carry_out(operation.client, plan, guard_range=guard_range)
-        # A restored namespace lies outside of the keys that were asked for.
-        changed = [to_bytes(call.words[0]), *(one.key for one in plan.changes)]
+        revision = await apply_plan(operation.client, plan, guard_range=guard_range)
+        # A restored namespace lies outside the requested range.
+        changed = [to_bytes(call.words[0]), *(change.key for change in plan.changes)]
         key = os.fsdecode(os.path.commonprefix(changed))  # noqa: RUF071 - keys, not paths
         flags = (f"--to-revision={revision - 1}", f"--from-revision={revision}")
         words = (*flags, "--", key) if key.startswith("-") else (key, *flags)
-        again = operation.command_line("keys", "rollback", *words)
-        text = f"{text}, in revision {revision}. To take it back: {again}"
+        undo_command = operation.command_line("keys", "rollback", *words)
+        text = f"{text}, in revision {revision}. To undo: {undo_command}"
     document = {
         **counts,
         "revision": revision,
-        "changes": [{"before": tell(one.before), "after": tell(one.after)} for one in plan.changes],
-        "left_out": [tell(one) for one in plan.left_out],
+        "changes": [
+            {"before": to_json(change.before), "after": to_json(change.after)}
+            for change in plan.changes
+        ],
+        "skipped": [to_json(kv) for kv in plan.left_out],
         "notes": list(plan.notes),
     }
-    operation.result(document, text)
+    operation.result(with_legacy_fields(document, skipped="left_out"), text)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
 from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
@@ -20,12 +20,12 @@ from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.ops.cluster_status import ClusterView, look
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import command_line_of, flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
-from kvorum.ops.deploy.member import FORMS, Start, client_url_beside, inherited_flags
+from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url, inherited_flags
 from kvorum.ops.deploy.systemd import BIN
-from kvorum.ops.members.execute import Changer
+from kvorum.ops.members.execute import PlanExecutor
 from kvorum.ops.members.plan import (
     NewMember,
     Step,
@@ -43,35 +43,40 @@ JOIN_NS = 1_800 * NS
 STOCK_IMAGE = "registry.k8s.io/etcd"
 _EMULATED = "emulated-version"
 
-_AGAIN = """\
-If it is broken off at any point, give the same command again: it goes on where it was.
+_RESUME_HELP = """\
+To resume after an interruption, run the same command again.
 """
 
-_START = """\
-The command prints how to start the new member, and waits until somebody has done so. Its data
-directory must be empty. What stands behind -- is added to the flags of `etcd`, as those for TLS.
+_START_HELP = """\
+The command prints how to start the new member and waits until it has started. Its data directory
+must be empty. Arguments after --, such as TLS flags, are added to its `etcd` flags.
 """
 
 
 def _start_flags(owner: OwnerT) -> OwnerT:
-    """Decorator: how the new member is to be started."""
+    """Add the flags that describe how the new member is started."""
     for add in (
-        flag("start", STRING, FORMS[0], "print its start as: command, systemd, pod", choices=FORMS),
-        flag("bin", PATH, BIN, f"folder of `etcd`, for a unit of systemd  [default: {BIN}]"),
+        flag("start", STRING, FORMS[0], "how to start it: command, systemd, pod", choices=FORMS),
+        flag("bin", PATH, BIN, f"directory of `etcd`, for a systemd unit  [default: {BIN}]"),
         flag("data-dir", PATH, "/var/lib/etcd", "its data directory  [default: /var/lib/etcd]"),
-        flag("image", STRING, "", "image of the Pod  [default: Kvorum's or stock, as the cluster]"),
-        flag("wait", DURATION, JOIN_NS, "how long it may take to catch up  [default: 30m]"),
+        flag(
+            "image",
+            STRING,
+            "",
+            "the Pod's image  [default: Kvorum's or stock etcd's, to match the cluster]",
+        ),
+        flag("wait", DURATION, JOIN_NS, "timeout for it to catch up  [default: 30m]"),
     ):
         owner = add(owner)
     return owner
 
 
 def _url_flags(owner: OwnerT) -> OwnerT:
-    """Decorator: where the one new member is."""
+    """Add the flags with the new member's URLs."""
     for add in (
-        flag("peer-url", STRINGS, [], "where the other members reach it", required=True),
-        flag("client-url", STRINGS, [], "where clients reach it  [default: same host, port 2379]"),
-        flag("start-file", PATH, "", "write its start into this file too"),
+        flag("peer-url", STRINGS, [], "its peer URLs", required=True),
+        flag("client-url", STRINGS, [], "its client URLs  [default: same host, port 2379]"),
+        flag("start-file", PATH, "", "also write the command, unit or Pod manifest to this file"),
     ):
         owner = add(owner)
     return owner
@@ -80,10 +85,10 @@ def _url_flags(owner: OwnerT) -> OwnerT:
 @command(
     "add",
     "NAME",
-    "Add a member: as a learner, which votes as soon as it has caught up",
+    "Add a member as a learner, and promote it once it has caught up",
     f"""\
-{_START}
-{_AGAIN}
+{_START_HELP}
+{_RESUME_HELP}
   kvorum member add m4 --peer-url=http://10.0.0.4:2380
 """,
 )
@@ -92,7 +97,7 @@ def _url_flags(owner: OwnerT) -> OwnerT:
 @_url_flags
 @_start_flags
 def add(call: Call) -> None:
-    (name,) = _words(call, "say how the new member is called: `kvorum member add NAME`")
+    (name,) = _words(call, "expected the new member's name: `kvorum member add NAME`")
     new = _new_member(name, call.strings("peer-url"))
     _change(call, lambda view: plan_add(view, new))
 
@@ -100,10 +105,10 @@ def add(call: Call) -> None:
 @command(
     "remove",
     "MEMBER",
-    "Remove a member; the others must have a majority without it",
+    "Remove a member, if the others keep quorum without it",
     """\
-MEMBER is a name, an id or a URL. If the member leads, another one takes over first. Its process
-ends by itself; its data directory is of no more use.
+MEMBER is a name, an ID or a URL. If it is the leader, leadership is transferred first. Its process
+exits on its own, and its data directory cannot be reused.
 
   kvorum member remove m4
 """,
@@ -111,20 +116,20 @@ ends by itself; its data directory is of no more use.
 @connection_flags
 @dry_run_flag
 def remove(call: Call) -> None:
-    (old,) = _words(call, "say which: `kvorum member remove MEMBER`")
+    (old,) = _words(call, "expected one member: `kvorum member remove MEMBER`")
     _change(call, lambda view: plan_remove(view, old))
 
 
 @command(
     "replace",
     "OLD",
-    "Replace a member that failed, or that shall go",
+    "Replace a failed or running member",
     f"""\
-OLD is a name, an id or a URL. A member that is gone is removed first; one that runs stays until the
-new one votes. The new one may have the same name and the same URL, if the old one is gone.
+OLD is a name, an ID or a URL. An unreachable member is removed first; a running one stays until the
+new one is promoted. The new member may reuse the name and URL of an unreachable one.
 
-{_START}
-{_AGAIN}
+{_START_HELP}
+{_RESUME_HELP}
   kvorum member replace m3 --name=m4 --peer-url=http://10.0.0.4:2380
 """,
 )
@@ -134,7 +139,7 @@ new one votes. The new one may have the same name and the same URL, if the old o
 @_url_flags
 @_start_flags
 def replace(call: Call) -> None:
-    (old,) = _words(call, "say which: `kvorum member replace OLD`")
+    (old,) = _words(call, "expected one member: `kvorum member replace OLD`")
     new = _new_member(call.text("name"), call.strings("peer-url"))
     _change(call, lambda view: plan_replace(view, old, new, was_removed=was_removed(view, old)))
 
@@ -142,13 +147,13 @@ def replace(call: Call) -> None:
 @command(
     "scale",
     "SIZE [MEMBER...]",
-    "Make a cluster larger or smaller",
+    "Scale a cluster up or down",
     f"""\
-To make it larger, name each new member: NAME=PEER-URL. They join one after the other. To make it
-smaller, name who leaves; without names those that are gone leave first, and the leader last.
+To scale up, list each new member as NAME=PEER-URL; they join one at a time. To scale down, name the
+members to remove; by default unreachable members go first and the leader last.
 
-{_START}
-{_AGAIN}
+{_START_HELP}
+{_RESUME_HELP}
   kvorum member scale 5 m4=http://10.0.0.4:2380 m5=http://10.0.0.5:2380
   kvorum member scale 3
 """,
@@ -159,7 +164,9 @@ smaller, name who leaves; without names those that are gone leave first, and the
 def scale(call: Call) -> None:
     size, *members = call.own_words or [""]
     if not (size.isascii() and size.isdecimal() and len(size) < 4):
-        raise CommandError(Outcome.WRONG_USE, "say how many members: `kvorum member scale SIZE`")
+        raise CommandError(
+            Outcome.WRONG_USE, "expected the number of members: `kvorum member scale SIZE`"
+        )
     new, leaving = [], []
     for word in members:
         name, is_new, url = word.partition("=")
@@ -170,14 +177,17 @@ def scale(call: Call) -> None:
     if new and leaving:
         raise CommandError(
             Outcome.WRONG_USE,
-            "members come or leave, not both at once; `kvorum member replace` exchanges one",
+            "cannot add and remove members at once; use `kvorum member replace`",
         )
 
     def plan(view: ClusterView) -> list[Step]:
         left = [word for word in leaving if view.named(word) or not was_removed(view, word)]
-        # Without names the plan would choose who leaves.
+        # Without names the plan would choose other members to remove.
         if leaving and not left and len(view.voters) != int(size):
-            raise ConfigError(f"{', '.join(leaving)} left already; {len(view.voters)} members vote")
+            raise ConfigError(
+                f"{', '.join(leaving)} already removed; the cluster has {len(view.voters)} voting "
+                "members"
+            )
         return plan_scale(view, int(size), new, left)
 
     _change(call, plan)
@@ -186,68 +196,77 @@ def scale(call: Call) -> None:
 def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
     start_file = Path(call.flag_set.values.get("start-file") or "/")
     if not start_file.parent.is_dir():
-        raise CommandError(Outcome.WRONG_USE, f"there is no folder {start_file.parent}")
+        raise CommandError(Outcome.WRONG_USE, f"no such directory: {start_file.parent}")
 
     async def work(operation: Operation) -> None:
-        view = await look(operation.client)
+        view = await fetch_cluster_status(operation.client)
         steps = plan(view)
         view.require_version("kvorum member")
         if any(isinstance(step.target, NewMember) for step in steps):
             view.require_version("adding a learner", LEARNER.since, "use `etcdctl member add`")
         texts = [step.text for step in steps]
         if operation.dry_run:
-            told = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
-            operation.result({"steps": texts}, told)
+            preview = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
+            operation.result({"steps": texts}, preview)
             return
         if not steps:
-            operation.say("There is nothing left to do.")
+            operation.report_progress("There is nothing left to do.")
         starts: dict[str, str] = {}
         command_lines = [
-            command_line_of(await operation.http_get(one.endpoint, "/debug/vars"))
-            for one in view.healthy
+            command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))
+            for member in view.healthy
             if any(isinstance(step.target, NewMember) for step in steps)
         ]
 
         for step in steps:
-            if isinstance(step.target, NewMember):  # wrong flags must not leave a change half done
-                _start_of(call, view, step.target, "", command_lines).text(call.text("start"))
+            # Invalid flags must not leave a change half done
+            if isinstance(step.target, NewMember):
+                _member_spec(call, view, step.target, "", command_lines).text(call.text("start"))
 
-        def begin(new: NewMember, initial_cluster: str) -> None:
-            start = _start_of(call, view, new, initial_cluster, command_lines)
+        def on_start_needed(new: NewMember, initial_cluster: str) -> None:
+            start = _member_spec(call, view, new, initial_cluster, command_lines)
             form = call.text("start")
             text = start.text(form)
             starts[new.name] = text
-            operation.say(f"Start {new.name}, with an empty data directory:\n\n{text}")
+            operation.report_progress(f"Start {new.name}, with an empty data directory:\n\n{text}")
             if start_file.name:
                 replace_file(start_file, text.encode())
-                operation.say(f"This is in {start_file} too.")
+                operation.report_progress(f"Also written to {start_file}.")
             if _EMULATED not in flags_of(start.extra_flags):
                 version = min(_versions(view)).short
-                operation.say(f"If it is a member of Kvorum, add --{_EMULATED}={version}.")
+                operation.report_progress(f"If it is a Kvorum member, add --{_EMULATED}={version}.")
             if form == "pod" and not call.text("image"):
-                operation.say(f"If its node cannot get {start.image}, name another with --image.")
+                operation.report_progress(
+                    f"If its node cannot pull {start.image}, pass another with --image."
+                )
             if start.lacks_certificates(form):
-                operation.say(
-                    "It speaks TLS: add the flags for certificates that the other members have "
+                operation.report_progress(
+                    "It uses TLS: add the certificate flags that the other members have "
                     "(--cert-file, --peer-cert-file and so on)."
                 )
 
         join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS
-        changer = Changer(operation.client, begin, operation.say, join_s_max)
-        view = await changer.take(steps)
-        operation.result({"steps": texts, "starts": starts, **document_of(view)}, text_of(view))
-        if view.check_well():
+        changer = PlanExecutor(
+            operation.client, on_start_needed, operation.report_progress, join_s_max
+        )
+        view = await changer.execute(steps)
+        operation.result(
+            {"steps": texts, "starts": starts, **cluster_document(view)}, format_cluster(view)
+        )
+        if view.find_problems():
             raise CommandError(Outcome.FAILED, None)
 
     run_operation(call, work)
 
 
 def _versions(view: ClusterView) -> list[Version]:
-    return [parse_version(one.status.version) for one in view.members if one.status is not None]
+    return [
+        parse_version(member.status.version) for member in view.members if member.status is not None
+    ]
 
 
 def _starts_kvorum(call: Call, command_lines: Sequence[Sequence[str]]) -> bool:
-    """Whether the new member is known to be Kvorum; stock etcd refuses Kvorum's own flags."""
+    """Return whether the new member is known to be Kvorum; stock etcd rejects Kvorum's flags."""
     if call.text("start") == "pod" and not call.text("image"):
         return any(map(is_kvorum, command_lines))
     if call.text("start") == "systemd" and call.text("bin") == BIN:
@@ -255,13 +274,13 @@ def _starts_kvorum(call: Call, command_lines: Sequence[Sequence[str]]) -> bool:
     return all(map(is_kvorum, command_lines))
 
 
-def _start_of(
+def _member_spec(
     call: Call,
     view: ClusterView,
     new: NewMember,
     initial_cluster: str,
     command_lines: Sequence[Sequence[str]],
-) -> Start:
+) -> MemberSpec:
     versions = _versions(view)
     inherited = inherited_flags(command_lines)
     version, image = max(versions), f"{STOCK_IMAGE}:{max(versions)}-0"
@@ -271,10 +290,10 @@ def _start_of(
     given = flags_of(call.words_to_pass_on)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
     client_urls = call.flag_set.values.get("client-url")
-    return Start(
+    return MemberSpec(
         name=new.name,
         peer_urls=new.peer_urls,
-        client_urls=tuple(client_urls or map(client_url_beside, new.peer_urls)),
+        client_urls=tuple(client_urls or map(default_client_url, new.peer_urls)),
         initial_cluster=initial_cluster,
         data_dir=call.text("data-dir"),
         extra_flags=(*flags, *call.words_to_pass_on),
@@ -292,8 +311,8 @@ def _words(call: Call, usage: str) -> Sequence[str]:
 
 
 def _new_member(name: str, urls: Sequence[str]) -> NewMember:
-    if not name or {*name} & {*"=,"}:  # `--initial-cluster` has these between names and URLs
-        raise CommandError(Outcome.WRONG_USE, f"{name!r} cannot be the name of a member")
+    if not name or {*name} & {*"=,"}:  # the separators of `--initial-cluster`
+        raise CommandError(Outcome.WRONG_USE, f"invalid member name {name!r}")
     for url in urls:
         if "://" not in url:
             text = f"peer URL of {name}: write http:// or https:// before {url}"

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
+from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.exits import CommandError
-from kvorum.cli.shared.stdio import escape
-from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 
 
 @command(
     "list",
     "",
-    "Show the members as they are now, and what is wrong with the cluster",
-    "Every member is asked. The exit code is 1 when something is wrong.",
+    "List the members with their live status, and any problems",
+    "Every member is queried. The exit code is 1 if the cluster is unhealthy.",
     words_count=0,
 )
 @connection_flags
@@ -22,60 +22,68 @@ def list_members(call: Call) -> None:
 
 
 async def _list(operation: Operation) -> None:
-    view = await look(operation.client)
-    problems = view.check_well()
-    operation.result(document_of(view), text_of(view))
+    view = await fetch_cluster_status(operation.client)
+    problems = view.find_problems()
+    operation.result(cluster_document(view), format_cluster(view))
     if problems:
         raise CommandError(Outcome.FAILED, None)
 
 
-def document_of(view: ClusterView) -> dict[str, object]:
-    """A cluster for programs. Ids are hexadecimal, as etcdctl prints them."""
+def cluster_document(view: ClusterView) -> dict[str, object]:
+    """Return the cluster's JSON form. IDs are hexadecimal, as etcdctl prints them."""
     return {
         "cluster_id": f"{view.id:x}",
         "leader": f"{view.leader_id:x}" if view.leader_id else "",
         "revision": view.revision,
         "members": [
             {
-                "id": f"{one.id:x}",
-                "name": one.name,
-                "role": role_of(view, one),
-                "version": one.status.version if one.status else "",
-                "db_size_bytes": one.status.dbSize if one.status else 0,
-                "peer_urls": one.peer_urls,
-                "client_urls": one.client_urls,
-                "error": one.error,
+                "id": f"{member.id:x}",
+                "name": member.name,
+                "status": status_of(member),
+                # Release 0.1.0 had no status, and reported it in the role.
+                "role": role_of(view, member) or ("gone" if member.name else "new"),
+                "version": member.status.version if member.status else "",
+                "db_size_bytes": member.status.dbSize if member.status else 0,
+                "peer_urls": member.peer_urls,
+                "client_urls": member.client_urls,
+                "error": member.error,
             }
-            for one in view.members
+            for member in view.members
         ],
-        "problems": view.check_well(),
+        "problems": view.find_problems(),
     }
 
 
-def text_of(view: ClusterView) -> str:
-    """A cluster for a person: a line a member, then what is wrong."""
+def format_cluster(view: ClusterView) -> str:
+    """Return a table of the members, followed by the cluster's problems."""
     rows = [
         (
-            f"{one.id:x}",
-            escape(one.name, keep="") or "(not started)",
-            role_of(view, one),
-            one.status.version if one.status else "-",
-            ",".join(one.peer_urls),
-            ",".join(one.client_urls) or "-",
+            f"{member.id:x}",
+            member.name or "-",
+            status_of(member),
+            role_of(view, member) or "-",
+            member.status.version if member.status else "-",
+            ",".join(member.peer_urls),
+            ",".join(member.client_urls) or "-",
         )
-        for one in view.members
+        for member in view.members
     ]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [
-        "  ".join(f"{cell:{width}}" for cell, width in zip(row, widths, strict=True)).rstrip()
-        for row in rows
-    ]
-    return "\n".join([*lines, *(f"PROBLEM: {problem}" for problem in view.check_well())])
+    header = ("ID", "NAME", "STATUS", "ROLE", "VERSION", "PEER URLS", "CLIENT URLS")
+    return "\n".join(
+        [format_table(header, rows), *(f"PROBLEM: {problem}" for problem in view.find_problems())]
+    )
+
+
+def status_of(member: MemberView) -> str:
+    if member.status is not None:
+        return "started"
+    return "unreachable" if member.name else "unstarted"
 
 
 def role_of(view: ClusterView, member: MemberView) -> str:
+    """Return the member's Raft role, or an empty string if it did not respond."""
     if member.status is None:
-        return "gone" if member.name else "new"
+        return ""
     if member.id == view.leader_id:
         return "leader"
     return "learner" if member.is_learner else "follower"

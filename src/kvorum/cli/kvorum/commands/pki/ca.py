@@ -7,12 +7,12 @@ from pathlib import Path
 
 from kvorum.cli.kvorum.commands.pki.flags import (
     days_left,
-    errors_told,
-    folder_flag,
-    opened,
+    dir_flag,
+    inspect_file,
+    open_authority,
     output_flag,
-    seen,
     show_files,
+    translate_errors,
 )
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import bad_args
@@ -22,31 +22,32 @@ from kvorum.tls.pem import key_path_of
 from kvorum.tls.rotation import Rotation
 
 CA_DAYS = 3650
+NOTHING_DUE = "No certificate is due for renewal."
 
-_ca_days_flag = flag("days", INT64, CA_DAYS, f"how long the CA is valid  [default: {CA_DAYS}]")
+_ca_days_flag = flag("days", INT64, CA_DAYS, f"validity of the CA in days  [default: {CA_DAYS}]")
 
 
 @command(
     "init",
     "",
-    "Make a CA: who has a certificate of it gets in",
+    "Create a certificate authority (CA)",
     """\
-Everybody needs ca.crt. Nobody but you needs ca.key: who has it can let anybody in. ca.crl is the
-list of revoked certificates, empty at first; members that are started with --client-crl-file and
---peer-crl-file follow it.
+Every member and client needs ca.crt. Keep ca.key private and off the members: it can sign a
+certificate for any user. ca.crl is the certificate revocation list, initially empty; members
+enforce it with --client-crl-file and --peer-crl-file.
 
   kvorum pki init
-  kvorum pki init --folder=/etc/kubernetes/pki/etcd
+  kvorum pki init --dir=/etc/kubernetes/pki/etcd
 """,
     words_count=0,
 )
-@folder_flag
-@flag("common-name", STRING, "etcd-ca", "what the CA is called  [default: etcd-ca]")
+@dir_flag
+@flag("common-name", STRING, "etcd-ca", "the CA's common name  [default: etcd-ca]")
 @_ca_days_flag
 @output_flag
 def init(call: Call) -> None:
-    folder = Path(call.text("folder"))
-    with errors_told(call):
+    folder = Path(call.text("dir"))
+    with translate_errors(call):
         authority = Authority.create(
             folder, common_name=call.text("common-name"), days=call.number("days")
         )
@@ -54,63 +55,67 @@ def init(call: Call) -> None:
         show_files(
             call,
             [authority.cert_path],
-            f"Next: kvorum pki issue server NAME=ADDRESS --folder={folder}",
+            f"Next: kvorum pki issue server NAME=ADDRESS --dir={folder}",
         )
 
 
 @command(
     "renew",
     "[FILE...]",
-    "Renew certificates: the same names, valid from now on",
+    "Renew certificates, keeping their names",
     """\
-Without a FILE, all of the folder are renewed. A running member takes a renewed certificate for its
-next connection.
+Without a FILE, all certificates in --dir are renewed. A running member uses a renewed certificate
+for new connections, without a restart.
 
-  kvorum pki renew --days-left=30    # for a daily job: only what ends within 30 days
+  kvorum pki renew --days-left=30    # for a daily job: only what expires within 30 days
   kvorum pki renew pki/m1.crt --new-key
 """,
 )
-@folder_flag
-@flag("days", INT64, 0, "how long they are valid  [default: as long as before]")
-@flag("days-left", INT64, None, "renew only those that have fewer days left")
-@flag("new-key", BOOL, False, "make a new key too, in the place of the old one")
+@dir_flag
+@flag("days", INT64, 0, "validity in days  [default: the same as before]")
+@flag("days-left", INT64, None, "renew only certificates that expire in fewer days than this")
+@flag("new-key", BOOL, False, "also replace the private key")
 @output_flag
 def renew(call: Call) -> None:
-    with errors_told(call):
-        authority = opened(call)
+    with translate_errors(call):
+        authority = open_authority(call)
         paths = list(map(Path, call.words)) or authority.issued()
         if "days-left" in call.flag_set.changed:
-            paths = [one for one in paths if days_left(seen(one)[0]) < call.number("days-left")]
+            paths = [
+                path
+                for path in paths
+                if days_left(inspect_file(path)[0]) < call.number("days-left")
+            ]
         for path in paths:
-            authority.renewable(path)  # all or none
+            authority.renewable(path)  # validate all before renewing any
         for path in paths:
             authority.renew(
                 path,
                 key=key_path_of(path) if call.on("new-key") else None,
                 days=call.number("days") or None,
             )
-        show_files(call, paths, "Next: copy what was renewed to its place." if paths else "")
+        show_files(call, paths, "Next: deploy the renewed files." if paths else NOTHING_DUE)
 
 
 @command(
     "revoke",
     "FILE...",
-    "Take certificates back: nobody gets in with them any more",
+    "Revoke certificates",
     """\
-They are added to ca.crl in the folder of the CA. Copy it to every member; those that were started
-with --client-crl-file and --peer-crl-file follow it.
+They are added to ca.crl in the CA's directory. Copy it to every member; members enforce it with
+--client-crl-file and --peer-crl-file.
 
   kvorum pki revoke pki/laptop.crt
 """,
 )
-@folder_flag
+@dir_flag
 @output_flag
 def revoke(call: Call) -> None:
     if not call.words:
-        raise bad_args("say which: `kvorum pki revoke FILE`")
+        raise bad_args("missing argument: `kvorum pki revoke FILE`")
     paths = list(map(Path, call.words))
-    with errors_told(call):
-        authority = opened(call)
+    with translate_errors(call):
+        authority = open_authority(call)
         authority.revoke(paths)
         show_files(call, paths, f"Next: copy {authority.crl_path} to every member.")
 
@@ -118,30 +123,30 @@ def revoke(call: Call) -> None:
 @command(
     "rotate-ca",
     "trust|renew|finish [FILE...]",
-    "Replace the CA while everything runs",
+    "Rotate the CA without downtime",
     """\
-Three steps, in this order. After each, copy what it has changed to where it is used, and go on only
-when that is done everywhere. A step that was broken off can be repeated.
+Run the three steps in order. After each, deploy the changed files everywhere before you continue.
+An interrupted step can be repeated.
 
-  kvorum pki rotate-ca trust     # a new CA is made, ca.crt trusts both
-  kvorum pki rotate-ca renew     # all certificates are signed by the new one
-  kvorum pki rotate-ca finish    # ca.crt trusts the new one alone
+  kvorum pki rotate-ca trust     # create a new CA; ca.crt contains both
+  kvorum pki rotate-ca renew     # re-sign all certificates with the new CA
+  kvorum pki rotate-ca finish    # remove the old CA from ca.crt
 
-`renew` signs the certificates of the folder. Name those that are elsewhere as FILEs.
+`renew` re-signs the certificates in --dir. Pass any others as FILEs.
 """,
 )
-@folder_flag
+@dir_flag
 @_ca_days_flag
 @output_flag
 def rotate_ca(call: Call) -> None:
     step, *files = call.words or [""]
     if step not in {"trust", "renew", "finish"} or (files and step != "renew"):
-        raise bad_args("say which step: trust, renew (and perhaps FILEs), or finish")
-    with errors_told(call):
-        authority = opened(call)
+        raise bad_args("expected a step: trust, renew [FILE...] or finish")
+    with translate_errors(call):
+        authority = open_authority(call)
         rotation = Rotation(authority.folder)
         ca = authority.cert_path
-        again = shlex.join(["kvorum", "pki", "rotate-ca", f"--folder={authority.folder}"])
+        again = shlex.join(["kvorum", "pki", "rotate-ca", f"--dir={authority.folder}"])
         match step:
             case "trust":
                 rotation.trust(days=call.number("days"))
@@ -153,7 +158,7 @@ def rotate_ca(call: Call) -> None:
                 show_files(
                     call,
                     renewed,
-                    f"Next: copy the certificates to their places; then {again} finish",
+                    f"Next: deploy the renewed certificates; then {again} finish",
                 )
             case "finish":
                 rotation.finish()

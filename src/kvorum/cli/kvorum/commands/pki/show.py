@@ -1,4 +1,4 @@
-"""`kvorum pki show`: what certificates say, in files and of servers."""
+"""`kvorum pki show`: inspect certificates in files and on servers."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from urllib.parse import urlsplit
 
 from kvorum.cli.kvorum.commands.pki.flags import (
     days_left,
-    errors_told,
+    inspect_file,
     output_flag,
-    seen,
     show_certificates,
+    translate_errors,
 )
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
@@ -31,45 +31,49 @@ CLIENT_PORT = 2379
 @command(
     "show",
     "FILE|URL...",
-    "Tell who has a certificate, until when, for which hosts, and what is wrong with it",
+    "Show a certificate's subject, hosts, expiry and problems",
     """\
-The exit code is 1 when something is wrong: a certificate will not be accepted, or its key is
-another's or can be read by others.
+The exit code is 1 if there is a problem: a certificate would be rejected, or its key does not match
+or is readable by other users.
 
   kvorum pki show pki/*.crt
   kvorum pki show https://10.0.0.1:2379 --cacert=pki/ca.crt
-  kvorum pki show pki/*.crt --days-left=30 --output=json    # for a check that gives an alarm
+  kvorum pki show pki/*.crt --days-left=30 --output=json    # for a monitoring check
 """,
 )
 @flag(
-    "cacert", PATH, "", "the CAs to trust  [default: ca.crt beside a FILE; the system's for URLs]"
+    "cacert", PATH, "", "the CAs to trust  [default: ca.crt next to a FILE; the system's for URLs]"
 )
-@flag("cert", PATH, "", "a certificate to show to a URL that wants one")
-@flag("key", PATH, "", "its key  [default: the .key beside it]")
-@flag("days-left", INT64, 0, "it is wrong too that a certificate has fewer days left")
+@flag("cert", PATH, "", "client certificate, for a URL that requires one")
+@flag("key", PATH, "", "its key  [default: the .key file next to it]")
+@flag("days-left", INT64, 0, "report a problem if a certificate expires in fewer days than this")
 @output_flag
 def show(call: Call) -> None:
     if not call.words:
-        raise bad_args("say which: `kvorum pki show FILE` or `kvorum pki show https://HOST:PORT`")
+        raise bad_args(
+            "missing argument: `kvorum pki show FILE` or `kvorum pki show https://HOST:PORT`"
+        )
     ca = Path(call.text("cacert")) if call.text("cacert") else None
     certs: list[Certificate] = []
-    with errors_told(call):
+    with translate_errors(call):
         for word in call.words:
-            certs += [_served(word, call)] if "://" in word else seen(Path(word), ca)
-    certs = [_with_days(cert, call.number("days-left")) for cert in certs]
+            certs += (
+                [_fetch_certificate(word, call)] if "://" in word else inspect_file(Path(word), ca)
+            )
+    certs = [_check_expiry(cert, call.number("days-left")) for cert in certs]
     show_certificates(call, certs)
     if any(cert.problems for cert in certs):
         raise CommandError(Exit.ERROR, None)
 
 
-def _with_days(cert: Certificate, wanted: int) -> Certificate:
-    if not 0 <= days_left(cert) < wanted:
+def _check_expiry(cert: Certificate, min_days: int) -> Certificate:
+    if not 0 <= days_left(cert) < min_days:
         return cert
-    return cert.with_problems([f"it ends in {days_left(cert)} days"])
+    return cert.with_problems([f"it expires in {days_left(cert)} days"])
 
 
-def _served(url: str, call: Call) -> Certificate:
-    """The certificate of a server, and what a client says to it."""
+def _fetch_certificate(url: str, call: Call) -> Certificate:
+    """Fetch a server's certificate and verify it as a client would."""
     parts = urlsplit(url)
     try:
         port = parts.port or CLIENT_PORT
@@ -82,7 +86,7 @@ def _served(url: str, call: Call) -> Certificate:
     if cert:
         key = key or str(key_path_of(Path(cert)))
     trust, _ = load_trust(call.text("cacert"))
-    # The handshake takes any certificate, so that a bad one can be shown too.
+    # Accept any certificate in the handshake, so that an invalid one can be shown too.
     info = TlsInfo(cert_file=cert, key_file=key if cert else "", is_self_signed=True)
     session = TlsClient(info, NO_LOG).session(host)
     try:
@@ -92,14 +96,14 @@ def _served(url: str, call: Call) -> Certificate:
             raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None
         raise CommandError(
             Exit.ERROR,
-            f"{host}:{port} refuses the handshake ({error}); "
-            "if it wants a client certificate, give --cert and --key",
+            f"{host}:{port} rejected the TLS handshake ({error}); if it requires a client "
+            "certificate, pass --cert and --key",
         ) from None
     chain = session.peer_chain()
-    found = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], None)
+    served = inspect(url, [parse_cert(chain[0], f"{host}:{port}")], None)
     try:
         Verifier(trust, SERVER_AUTH).verify(chain, is_resumed=False)[0].check_host(host)
     except PermissionError as error:
-        if str(error) not in found.problems:
-            return found.with_problems([f"a client refuses it: {error}"])
-    return found
+        if str(error) not in served.problems:
+            return served.with_problems([f"clients reject it: {error}"])
+    return served

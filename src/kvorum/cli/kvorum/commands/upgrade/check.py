@@ -1,4 +1,4 @@
-"""`kvorum upgrade check`: what would break when a cluster moves to another version."""
+"""`kvorum upgrade check`: the preflight checks of an upgrade or downgrade."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_o
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
-from kvorum.ops.cluster_status import ClusterView, look
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import command_line_of
 from kvorum.ops.upgrade.preflight import (
     Finding,
     check_upgrade,
     check_v2_data,
-    members_to_move,
+    members_to_upgrade,
     next_version,
 )
 from kvorum.proto.versions import Version, parse_version
 
-to_flag = flag("to", STRING, "", "the version to go to, such as 3.6  [default: the next one]")
+to_flag = flag("to", STRING, "", "the target version, e.g. 3.6  [default: the next minor version]")
 
 
 @command(
     "check",
     "",
-    "Tell what would break when the cluster moves to the next version",
+    "Check whether the cluster is ready for an upgrade",
     """\
-It looks at members, versions, flags and version 2 data, and changes nothing. The exit code is 1
-when something is in the way.
+It checks members, versions, flags and v2 data, and changes nothing. The exit code is 1 if a finding
+blocks the upgrade.
 
   kvorum upgrade check --to=3.6
 """,
@@ -39,21 +39,21 @@ def check(call: Call) -> None:
 
 
 async def _check(operation: Operation) -> None:
-    view = await look(operation.client)
-    target, findings = await findings_of(operation, view)
-    moving = members_to_move(view, target)
-    blocked = any(one.blocks for one in findings)
-    lines = [f"To {target.short}, one after the other: {', '.join(one.label for one in moving)}"]
-    if not moving:
+    view = await fetch_cluster_status(operation.client)
+    target, findings = await run_preflight(operation, view)
+    pending = members_to_upgrade(view, target)
+    blocked = any(finding.blocks for finding in findings)
+    lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
+    if not pending:
         lines = [f"All members run {target.short}."]
-    lines += [one.text for one in findings]
-    if moving and not blocked:
-        lines.append("Nothing is in the way. `kvorum upgrade run` leads through it.")
+    lines += [finding.text for finding in findings]
+    if pending and not blocked:
+        lines.append("No blockers. `kvorum upgrade run` performs the upgrade.")
     operation.result(
         {
             "to": target.short,
-            "members": [one.label for one in moving],
-            "findings": [vars(one) for one in findings],
+            "members": [member.label for member in pending],
+            "findings": [finding.to_json() for finding in findings],
         },
         "\n".join(lines),
     )
@@ -61,16 +61,16 @@ async def _check(operation: Operation) -> None:
         raise CommandError(Outcome.FAILED, None)
 
 
-async def findings_of(operation: Operation, view: ClusterView) -> tuple[Version, list[Finding]]:
-    """The version that --to names, and what stands between the cluster and it."""
+async def run_preflight(operation: Operation, view: ClusterView) -> tuple[Version, list[Finding]]:
+    """Return the target version of --to and the preflight findings for it."""
     given = operation.call.text("to")
     target = parse_version(given).cluster if given else next_version(view)
     command_lines = {}
-    for one in view.members:
-        if one.endpoint:
-            told = await operation.http_get(one.endpoint, "/debug/vars")
-            command_lines[one.id] = command_line_of(told)
-    found = check_upgrade(
+    for member in view.members:
+        if member.endpoint:
+            debug_vars = await operation.http_get(member.endpoint, "/debug/vars")
+            command_lines[member.id] = command_line_of(debug_vars)
+    findings = check_upgrade(
         view, target, command_lines, has_credentials=bool(operation.call.text("user"))
     )
-    return target, found + check_v2_data(view, target, command_lines)
+    return target, findings + check_v2_data(view, target, command_lines)

@@ -1,4 +1,4 @@
-"""`kvorum migrate`: moves a running cluster from stock etcd to Kvorum, or back."""
+"""`kvorum migrate`: rolling migration of a running cluster from stock etcd to Kvorum, or back."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from shutil import which
 
-from kvorum.cli.kvorum.commands.member.list import document_of, text_of
+from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member, directories_of
 from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
@@ -15,7 +15,7 @@ from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.interrupts import cleaning_up
 from kvorum.cli.shared.pflag import STRING
 from kvorum.errors import Code, WireError, status_of
-from kvorum.ops.cluster_status import ClusterView, MemberView, look
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.command_line import command_line_of
 from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
@@ -26,35 +26,35 @@ from kvorum.ops.upgrade.migration import (
     verify_data,
 )
 from kvorum.ops.upgrade.preflight import Finding
-from kvorum.ops.upgrade.process_lookup import process_of
-from kvorum.ops.upgrade.replace_binary import Swap
+from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.ops.upgrade.replace_binary import BinarySwap
 from kvorum.ops.upgrade.rolling import RollingRestart, Target, pending_members
 
 
 @command(
     "migrate",
     "",
-    "Move a running cluster from stock etcd to Kvorum, or back, one member at a time",
+    "Migrate a running cluster from stock etcd to Kvorum or back, one member at a time",
     """\
 The cluster keeps its version and its data. The command checks flags, certificates, v2 data and disk
-space, takes a backup, and then replaces the program of each member, the leader last. After each it
+space, takes a backup, and then replaces the binary of each member, the leader last. After each it
 waits until the cluster is healthy, and compares the members' data.
 
-With --here it restarts the processes, systemd units and static Pods of this machine, and rolls a
-member back if it fails. With --with a command does it, and finds the member's name in $MEMBER and
-the version in $VERSION. Otherwise you are told which member to restart.
+--local restarts the processes, systemd units and static Pods of this machine, and rolls a member
+back if it fails. --restart-command runs a shell command instead, with the member's name in $MEMBER
+and the version in $VERSION. Without either, it prints which member to restart.
 
-To resume, run the same command again. To roll back a healthy cluster, give the other --to.
+To resume, run the same command again. To roll back a healthy cluster, pass the other --to.
 
   kvorum migrate --dry-run
-  kvorum migrate --here
-  kvorum migrate --to=etcd --here --program=/usr/bin/etcd
+  kvorum migrate --local
+  kvorum migrate --to=etcd --local --binary=/usr/bin/etcd
 """,
     words_count=0,
 )
 @connection_flags
 @dry_run_flag
-@flag("to", STRING, KVORUM, "what the members are to run: kvorum, etcd", choices=tuple(NAMES))
+@flag("to", STRING, KVORUM, "the implementation to migrate to: kvorum, etcd", choices=tuple(NAMES))
 @rolling.rolling_flags
 def migrate(call: Call) -> None:
     with cleaning_up():
@@ -64,63 +64,69 @@ def migrate(call: Call) -> None:
 async def _migrate(operation: Operation) -> None:
     call, client, to = operation.call, operation.client, operation.call.text("to")
     rolling.check_flags(call)
-    view = await look(client)
+    view = await fetch_cluster_status(client)
     view.require_one_cluster()
     target = Target(view.require_version("kvorum migrate"), to)
-    await client.auth.user_list()  # with authentication, only root can tell what a member runs
+    # With authentication enabled, only root can detect a member's implementation
+    await client.auth.user_list()
     pending = await pending_members(client, view, target)
     findings = await _preflight(operation, view, pending, target)
-    for one in findings:
-        operation.say(one.text)
-    if any(one.blocks for one in findings):
-        operation.refuse(f"the cluster cannot move to {target} now", "see what BLOCKS above")
-    here = rolling.plan_here(call, view, pending, target)
+    for finding in findings:
+        operation.report_progress(finding.text)
+    if any(finding.blocks for finding in findings):
+        operation.refuse(
+            f"the cluster cannot be migrated to {target} now",
+            "resolve the findings marked BLOCKS above",
+        )
+    local = rolling.plan_local(call, view, pending, target)
     await verify_data(client, view)
     if operation.dry_run:
-        rolling.show_plan(operation, to, pending, here)
+        rolling.show_plan(operation, to, pending, local)
         return
     if pending:
         await rolling.back_up(operation, pending, to)
-    exchange = partial(_exchange, operation, view, target)
+    restart_member = partial(_restart_member, operation, view, target)
     verify = partial(verify_data, client)
-    restart = RollingRestart(client, target, exchange, operation.say, rolling.wait_s(call), verify)
+    restart = RollingRestart(
+        client, target, restart_member, operation.report_progress, rolling.wait_s(call), verify
+    )
     view = await restart.run()
-    document = {"to": to, "moved": [one.label for one in pending], **document_of(view)}
-    operation.result(document, f"All members run {target}.\n{text_of(view)}")
+    document = {"to": to, "moved": [member.label for member in pending], **cluster_document(view)}
+    operation.result(document, f"All members run {target}.\n{format_cluster(view)}")
 
 
 async def _preflight(
     operation: Operation, view: ClusterView, pending: Sequence[MemberView], target: Target
 ) -> list[Finding]:
     findings = list(check_cluster(view))
-    program = which(operation.call.text("program")) or ""
-    for member in (one for one in pending if one.status is not None):
+    program = which(operation.call.text("binary")) or ""
+    for member in (member for member in pending if member.status is not None):
         words = command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))
-        process = process_of(view.id, member.id)
+        process = find_process(view.id, member.id)
         findings += check_member(member, target, words, process, program)
         if target.implementation == KVORUM and process is None:
             findings += check_v2_keys(await operation.http_get(member.endpoint, "/v2/keys/"))
     return list(dict.fromkeys(findings))
 
 
-async def _exchange(
+async def _restart_member(
     operation: Operation, view: ClusterView, target: Target, member: MemberView
-) -> Swap | None:
-    swap = rolling.swap_of(operation.call, view, member, target)
+) -> BinarySwap | None:
+    swap = rolling.prepare_swap(operation.call, view, member, target)
     if target.implementation == STOCK:
         await _export_on_shutdown(operation, member)
-    elif swap and (found := directories_of(process_of(view.id, member.id))):
-        swap = replace(swap, repair=partial(export_when_stopped, found, swap.back))
+    elif swap and (found := directories_of(find_process(view.id, member.id))):
+        swap = replace(swap, repair=partial(export_when_stopped, found, swap.roll_back))
     if swap:
-        operation.say(f"  it runs here: this command will {swap.text}")
-        swap.forth()
-    elif given := operation.call.text("with"):
+        operation.report_progress(f"  local member: will {swap.text}")
+        swap.apply()
+    elif given := operation.call.text("restart-command"):
         await rolling.run_command(given, member, target)
     elif target.implementation == KVORUM:
         added = f"--emulated-version={target.version.short}"
-        operation.say(f"  start Kvorum's etcd with the same flags and {added}")
+        operation.report_progress(f"  start Kvorum's etcd with the same flags and {added}")
     else:
-        operation.say(
+        operation.report_progress(
             "  stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
             " the same flags, without --emulated-version"
         )

@@ -1,4 +1,4 @@
-"""Whether the target of `kvorum migrate` would start with a member's configuration."""
+"""Checks that the target of `kvorum migrate` would start with a member's configuration."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
 from kvorum.embed.tls import tls_refusal
 from kvorum.errors import KvorumError
-from kvorum.logs.logger import Level, Logger
+from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.upgrade.migration import Directories, check_room
-from kvorum.ops.upgrade.preflight import V2_DATA_CURE, Finding
+from kvorum.ops.upgrade.migration import Directories, check_disk_space
+from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import COMMAND_S_MAX, OWN_FLAGS, arguments_for
 from kvorum.ops.upgrade.rolling import Target
@@ -29,7 +29,6 @@ from kvorum.option import Section
 from kvorum.proto.versions import Version
 from kvorum.server.options import V2_KEEP_ASIDE
 
-_QUIET: Final = Logger(lambda _: None, Level.ERROR)
 CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
 
 _CONFIG_FILE: Final = "config-file"
@@ -43,16 +42,16 @@ _KVORUM_ONLY: Final = {
 def check_member(
     member: MemberView, target: Target, words: Sequence[str], process: Process | None, program: str
 ) -> Iterator[Finding]:
-    """Yield what keeps a member from running `target`.
+    """Yield the findings that keep a member from running `target`.
 
     Args:
-        member: one that answers.
-        target: with an implementation.
-        words: its command line as it reports it; empty: it does not.
-        process: if it runs on this machine.
-        program: the new stock program, if it is on this machine.
+        member: a reachable member.
+        target: the version and the implementation to migrate to.
+        words: the command line that the member reports; empty if it reports none.
+        process: its process, if it runs on this machine.
+        program: the new stock etcd binary, if it is on this machine.
     """
-    words = process.words() if process else words
+    words = process.args() if process else words
     arguments = arguments_for(words, target.implementation, target.version)
     try:
         if target.implementation == KVORUM:
@@ -60,19 +59,19 @@ def check_member(
         else:
             _check_for_stock(arguments, process, program)
     except (KvorumError, OSError) as error:
-        advice = "Change that, and restart the member as it is"
+        advice = "Change that setting and restart the member with its current binary"
         yield Finding(
-            member.label, f"{target} does not fit its configuration: {error}".rstrip("."), advice
+            member.label, f"{target} rejects its configuration: {error}".rstrip("."), advice
         )
         return
     directories = directories_of(process)
     if process and target.implementation == KVORUM:
         yield from _check_v2_data(process, arguments)
     if directories or not process:
-        yield from check_room(member, directories)
+        yield from check_disk_space(member, directories)
     else:
         problem = "its data directory is not visible outside its container"
-        advice = "Check that it has room for a second database; a rollback cannot export it"
+        advice = "Check that there is disk space for a second database; a rollback cannot export it"
         yield Finding(member.label, problem, advice, blocks=False)
 
 
@@ -95,14 +94,16 @@ def directories_of(process: Process | None) -> Directories | None:
 def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
     if process is None:
         if _CONFIG_FILE not in flags_of(arguments):
-            _check_client_auth(_load([*arguments, *_stand_ins(arguments)], {}), arguments, {})
+            _check_client_auth(
+                _load([*arguments, *_placeholder_flags(arguments)], {}), arguments, {}
+            )
         return
     variables = process.variables()
     if path := flags_of(arguments).get(_CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
-        arguments = [*arguments, f"--{_CONFIG_FILE}={_inside(process, path)}"]
+        arguments = [*arguments, f"--{_CONFIG_FILE}={_host_path(process, path)}"]
     with chdir(process.folder / "cwd"):
         config = _load(arguments, variables)
-        if refusal := tls_refusal(replace(config, **_files_inside(process, config))):
+        if refusal := tls_refusal(replace(config, **_host_files(process, config))):
             raise KvorumError(refusal)
     _check_client_auth(config, arguments, variables)
 
@@ -110,14 +111,15 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
 def _check_client_auth(
     config: Config, arguments: Sequence[str], variables: Mapping[str, str]
 ) -> None:
-    """Refuse a configuration that admits anonymous TLS clients now, and would not with Kvorum."""
+    """Reject a configuration that admits anonymous TLS clients now, but would not with Kvorum."""
     if config.version >= CA_REQUIRES_CERTIFICATE_SINCE:
         return
     for side, ca_file, is_required in (
         ("", config.trusted_ca_file, config.client_cert_auth),
         ("peer-", config.peer_trusted_ca_file, config.peer_client_cert_auth),
     ):
-        variable = f"ETCD_{side.upper().replace('-', '_')}CA_FILE"  # that old flag does require it
+        # The legacy flag does require one
+        variable = f"ETCD_{side.upper().replace('-', '_')}CA_FILE"
         is_old_flag = flags_of(arguments).get(f"{side}ca-file") or variables.get(variable)
         if ca_file and not (is_required or is_old_flag):
             raise KvorumError(
@@ -126,8 +128,8 @@ def _check_client_auth(
             )
 
 
-def _stand_ins(arguments: Sequence[str]) -> list[str]:
-    """A member elsewhere may have this required flag in a variable."""
+def _placeholder_flags(arguments: Sequence[str]) -> list[str]:
+    """Return a placeholder for a required flag that a remote member may set in its environment."""
     flags = flags_of(arguments)
     if "listen-client-urls" in flags and "advertise-client-urls" not in flags:
         return ["--advertise-client-urls=http://localhost:2379"]
@@ -136,20 +138,20 @@ def _stand_ins(arguments: Sequence[str]) -> list[str]:
 
 def _load(arguments: Sequence[str], variables: Mapping[str, str]) -> Config:
     try:
-        return load(arguments, dict(variables), _QUIET)
+        return load(arguments, dict(variables), NO_LOG)
     except Exit as refusal:
         raise KvorumError(refusal.stderr.partition("\n")[0]) from None
 
 
-def _inside(process: Process, path: str) -> str:
-    """Return a path to the file that the process knows by `path`."""
+def _host_path(process: Process, path: str) -> str:
+    """Translate a path in the process's mount namespace to one that is valid here."""
     root = process.folder / "root"
     return path if not path.startswith("/") or root.samefile("/") else f"{root}{path}"
 
 
-def _files_inside(process: Process, config: Config) -> dict[str, Any]:
+def _host_files(process: Process, config: Config) -> dict[str, Any]:
     names = (field.name for field in fields(config) if field.name.endswith("_file"))
-    return {name: _inside(process, path) for name in names if (path := getattr(config, name))}
+    return {name: _host_path(process, path) for name in names if (path := getattr(config, name))}
 
 
 def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Finding]:
@@ -162,18 +164,18 @@ def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Findi
     ):
         if data := read_v2_data(database.parent, segment.parent):
             problem = f"the cluster has v2 data, which Kvorum does not serve: {data.summary()}"
-            yield Finding("", problem, V2_DATA_CURE, blocks=V2_KEEP_ASIDE not in permits)
+            yield Finding("", problem, V2_DATA_REMEDIATION, blocks=V2_KEEP_ASIDE not in permits)
         return
 
 
 def _check_for_stock(arguments: list[str], process: Process | None, program: str) -> None:
     if own := sorted(flags_of(arguments).keys() & _KVORUM_ONLY):
-        raise KvorumError(f"it does not have {', '.join(f'--{name}' for name in own)}")
+        raise KvorumError(f"unknown flags {', '.join(f'--{name}' for name in own)}")
     if process is None:
         return
     for database in process.written("/snap/db"):
         check_no_marker(database.parent, "This member lacks it, so replace it instead")
-    if program:  # it parses all flags before it prints its version
+    if program:  # etcd parses all flags before it prints its version
         done = subprocess.run(
             [program, *arguments, "--version"],
             env={},

@@ -1,0 +1,103 @@
+"""The result of one doctor check, and its JSON form."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from enum import Enum, StrEnum
+from typing import Final
+
+CLUSTER: Final = "cluster"
+"""The target of a check that concerns no single member."""
+
+
+class Severity(StrEnum):
+    """The verdict of one check, in ascending order."""
+
+    OK = "ok"
+    NOTE = "note"
+    WARNING = "warning"
+    PROBLEM = "problem"
+
+    @property
+    def legacy_name(self) -> str:
+        """The value that release 0.1.0 printed in `weight` and `counts`."""
+        return "well" if self is Severity.OK else self.value
+
+
+class Check(Enum):
+    """Every check with its subject and its title, in the order of the report."""
+
+    ENDPOINTS = "endpoints", "endpoints"
+    FILES = "files", "file integrity"
+    MEMBER = "members", "member status"
+    LEADER = "quorum", "leader"
+    QUORUM = "quorum", "quorum"
+    CLUSTER_SIZE = "quorum", "cluster size"
+    ALARMS = "alarms", "alarms"
+    HASH = "data", "data hash"
+    VERSION = "versions", "version"
+    KNOWN_BUGS = "versions", "known bugs"
+    UPGRADE = "upgrade", "upgrade readiness"
+    QUOTA = "space", "quota usage"
+    FRAGMENTATION = "space", "fragmentation"
+    GROWTH = "space", "time to quota"
+    DISK_SPACE = "space", "free disk space"
+    METRICS = "disk", "metrics endpoint"
+    WAL_FSYNC = "disk", "WAL fsync p99"
+    BACKEND_COMMIT = "disk", "backend commit p99"
+    ROUND_TRIP = "network", "client round trip"
+    LINEARIZABLE_READ = "network", "linearizable read"
+    LEADER_CHANGES = "network", "leader changes"
+    HOT_KEYS = "hot keys", "hot keys"
+    SLOW_WATCHERS = "slow clients", "slow watchers"
+    CLOCK = "clock", "clock skew"
+    CERTIFICATE = "certificates", "certificate expiry"
+    PEER_CERTIFICATE = "certificates", "peer certificate expiry"
+
+    def __init__(self, subject: str, title: str) -> None:
+        self.subject, self.title = subject, title
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check on one target."""
+
+    severity: Severity
+    check: Check
+    target: str
+    """A member, a file or `CLUSTER`."""
+    value: str
+    """The measurement, short enough for a table cell."""
+    text: str
+    """The result as a sentence that can be read without the other fields."""
+    remediation: str = ""
+
+    def to_json(self) -> dict[str, str]:
+        """Return the public JSON form. `weight` and `cure` are the names of release 0.1.0."""
+        return {
+            "check": self.check.title,
+            "target": self.target,
+            "value": self.value,
+            "severity": self.severity.value,
+            "subject": self.check.subject,
+            "text": self.text,
+            "remediation": self.remediation,
+            "weight": self.severity.legacy_name,
+            "cure": self.remediation,
+        }
+
+
+Findings = Iterator[Finding]
+
+
+def worst_first(findings: Iterable[Finding]) -> list[Finding]:
+    return sorted(findings, key=lambda finding: -list(Severity).index(finding.severity))
+
+
+def overall_verdict(findings: Iterable[Finding]) -> str:
+    """Return `unhealthy` if there is a problem, `degraded` if a warning, else `healthy`."""
+    severities = {finding.severity for finding in findings}
+    if Severity.PROBLEM in severities:
+        return "unhealthy"
+    return "degraded" if Severity.WARNING in severities else "healthy"

@@ -1,0 +1,186 @@
+"""Former flag names, and the field names of what `kvorum` prints and stores."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from kvorum import __version__
+from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
+from kvorum.cli.kvorum.backup_listing import backup_document
+from kvorum.cli.kvorum.commands.doctor import format_report
+from kvorum.cli.kvorum.commands.pki.flags import certificate_document
+from kvorum.cli.kvorum.program import run
+from kvorum.cli.kvorum.root import ROOT
+from kvorum.cli.shared.cobra import Call, Group, find, flag_set_of
+from kvorum.cli.shared.completion import candidates
+from kvorum.cli.shared.pflag import STRING, Flag, FlagSet
+from kvorum.cli.shared.settings import load_settings
+from kvorum.ops.backup.catalog import Backup
+from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.doctor.findings import Check, Finding, Severity
+from kvorum.ops.local.member import LocalMember
+from kvorum.ops.upgrade import preflight
+from kvorum.tls.inspection import Certificate
+
+FORMER_FLAGS = [
+    ("backup", "changes-period=1s", "incremental-interval=1s"),
+    ("backup", "changes-size-bytes=7", "incremental-max-bytes=7"),
+    ("backup", "prove-interval=1s", "verify-interval=1s"),
+    ("backup", "second-store=b", "secondary-store=b"),
+    ("backup", "thin", "tiered-retention"),
+    ("doctor", "busy-time=1s", "sample-time=1s"),
+    ("local-cluster", "folder=d", "dir=d"),
+    ("pki issue", "folder=d", "dir=d"),
+    ("restore", "every-member", "all-members"),
+    ("upgrade run", "here", "local"),
+    ("upgrade run", "program=p", "binary=p"),
+    ("upgrade run", "with=c", "restart-command=c"),
+]
+
+BACKUP = Backup(
+    folder="f",
+    file="full.db.zst",
+    cluster_id="1",
+    member="m1",
+    revision=2,
+    compact_revision=-1,
+    time_ms=0,
+    size_bytes=3,
+    sha256="00",
+    hash_kv=4,
+)
+
+
+@pytest.mark.parametrize(("command", "former", "current"), FORMER_FLAGS)
+def test_flag_alias_is_accepted_and_hidden(
+    capfd: pytest.CaptureFixture[str], command: str, former: str, current: str
+) -> None:
+    old, new = (flag_set_of(find(ROOT, command.split()).command, ()) for _ in range(2))
+    old.parse([f"--{former}"])
+    new.parse([f"--{current}"])
+    assert (old.values, old.changed) == (new.values, {current.partition("=")[0]})
+    assert run([*command.split(), "--help"]) == 0
+    shown = capfd.readouterr().out.split()
+    offered = [name for name, _ in candidates(ROOT, f"kvorum {command} --").rows]
+    for names in (shown, offered):
+        assert f"--{current.partition('=')[0]}" in names
+        assert f"--{former.partition('=')[0]}" not in names
+
+
+def test_flag_alias_has_a_variable_that_the_current_one_overrides(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def value() -> str:
+        root = Group("etcdctl", "", {})
+        root.flags = [*ETCDCTL.flags, Flag(name="new", kind=STRING, default="", aliases=("old",))]
+        flag_set = FlagSet(root.flags)
+        load_settings(Call(flag_set, root))
+        return str(flag_set.values["new"])
+
+    monkeypatch.setenv("ETCDCTL_OLD", "former")
+    assert value() == "former"
+    monkeypatch.setenv("ETCDCTL_NEW", "current")
+    assert value() == "current"
+
+
+@pytest.mark.parametrize("line", ["--version", "version", "defrag --version"])
+def test_version_is_printed(capfd: pytest.CaptureFixture[str], line: str) -> None:
+    assert run(line.split()) == 0
+    assert capfd.readouterr().out.startswith(f"kvorum version: {__version__}\n")
+
+
+def test_pki_renew_with_nothing_due_says_so(
+    capfd: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    assert run(["pki", "init", f"--dir={tmp_path}"]) == 0
+    assert run(["pki", "issue", "client", "root", f"--dir={tmp_path}"]) == 0
+    capfd.readouterr()
+    assert run(["pki", "renew", "--days-left=30", f"--dir={tmp_path}"]) == 0
+    assert capfd.readouterr().out == "No certificate is due for renewal.\n"
+
+
+def test_doctor_report_has_checks_remediations_and_verdict() -> None:
+    findings = [
+        Finding(Severity.WARNING, Check.WAL_FSYNC, "m1", "<= 64 ms", "m1 is slow", "Use an SSD."),
+        Finding(Severity.OK, Check.LEADER, "cluster", "m1", "the leader is m1"),
+    ]
+    assert format_report(findings).splitlines() == [
+        "CHECK          TARGET   VALUE     VERDICT",
+        "leader         cluster  m1        OK",
+        "WAL fsync p99  m1       <= 64 ms  WARNING",
+        "",
+        "WARNING  disk: m1 is slow",
+        "         Remediation: Use an SSD.",
+        "",
+        "Verdict: degraded (1 warning, 1 check passed)",
+    ]
+    assert "OK       quorum: the leader is m1" in format_report(findings, show_passed=True)
+
+
+def test_finding_fields_include_the_former_names_and_values() -> None:
+    assert Finding(Severity.OK, Check.QUOTA, "m1", "1%", "text", "fix").to_json() == {
+        **{"check": "quota usage", "target": "m1", "value": "1%", "severity": "ok"},
+        **{"subject": "space", "text": "text", "remediation": "fix"},
+        **{"weight": "well", "cure": "fix"},
+    }
+    assert preflight.Finding("m1", "text", "fix").to_json() == {
+        **{"member": "m1", "problem": "text", "remediation": "fix", "blocks": True},
+        **{"where": "m1", "cure": "fix"},
+    }
+
+
+def test_manifest_fields_are_stable() -> None:
+    assert " ".join(json.loads(BACKUP.manifest())) == (
+        "folder file cluster_id member revision compact_revision time_ms size_bytes sha256 hash_kv "
+        "format lineage server_version implementation member_count initial_cluster "
+        "cross_checked_with raft_offset witnesses gap time"
+    )
+    assert {"segments": 0, "pieces": 0}.items() <= backup_document(BACKUP).items()
+
+
+def test_backup_metrics_include_the_former_names() -> None:
+    metrics = ServiceMetrics(0, segments_total=1, segments_size_bytes_total=2, verified_revision=3)
+    document = metrics.document()
+    assert " ".join(document) == (
+        "covered_revision lag_seconds full_revision full_time_seconds full_due_time_seconds "
+        "full_size_bytes full_backups_total segments_total segments_size_bytes_total "
+        "verified_revision failures_total gaps_total stores_differ healthy next_full lineage "
+        "last_error seconds_behind pieces_total pieces_size_bytes_total proved_revision"
+    )
+    assert document["seconds_behind"] == document["lag_seconds"]
+    assert {
+        *("kvorum_backup_segments_total 1", "kvorum_backup_pieces_total 1"),
+        *("kvorum_backup_segments_size_bytes_total 2", "kvorum_backup_pieces_size_bytes_total 2"),
+        *("kvorum_backup_verified_revision 3", "kvorum_backup_proved_revision 3"),
+    } <= set(metrics.to_prometheus().splitlines())
+
+
+def test_local_member_fields_are_stable(tmp_path: Path) -> None:
+    member = LocalMember(tmp_path, "m1", 1, 2, "m1=url", "existing", ("--flag",), is_secured=True)
+    record = json.loads(json.dumps(member.record()))
+    assert " ".join(record) == (
+        "name client_port peer_port initial_cluster initial_cluster_state extra_flags is_secured"
+    )
+    assert LocalMember.from_record(tmp_path, record) == member
+
+
+def test_certificate_fields_are_stable() -> None:
+    now = datetime.now(UTC)
+    certificate = Certificate(
+        source="f",
+        common_name="c",
+        names=(),
+        usages=(),
+        issuer="ca",
+        serial="1",
+        valid_from=now,
+        valid_until=now,
+        problems=(),
+    )
+    assert " ".join(certificate_document(certificate)) == (
+        "source common_name names usages issuer serial valid_from valid_until problems days_left"
+    )
