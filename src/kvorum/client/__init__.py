@@ -1,13 +1,13 @@
-"""A client of etcd: asyncio, over gRPC, for Kvorum's members and for stock etcd's.
+"""An asyncio gRPC client for the etcd v3 API. Works with Kvorum and with stock etcd.
 
     from kvorum.client import Client
 
     async with Client(["127.0.0.1:2379"]) as client:
         await client.kv.put(b"greeting", b"hello")
 
-Requests and responses are the protobuf messages of `kvorum.proto.rpc_pb2`. Errors are those of
-`kvorum.errors`, and for what happens between client and member those of `kvorum.client.errors`.
-Importing this does not import grpc; the first call does.
+Requests and responses are the protobuf messages in `kvorum.proto.rpc_pb2`. Server errors are raised
+as the classes in `kvorum.errors`, and transport errors as those in `kvorum.client.errors`. `grpc`
+is imported on the first call, not with this package.
 """
 
 from kvorum.client.calls.endpoint import Endpoint, parse_endpoint

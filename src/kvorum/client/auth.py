@@ -1,4 +1,4 @@
-"""Authentication, users and roles."""
+"""The Auth API: users, roles and permissions (RBAC)."""
 
 from __future__ import annotations
 
@@ -9,36 +9,39 @@ from kvorum.proto.auth_pb2 import Permission, UserAddOptions
 
 
 class Auth(Service):
-    """The calls about who may do what. Most need the role `root` while authentication is on.
+    """Auth operations, available as `Client.auth`.
 
-    Who the client itself is, is said when it is made: `Client(user=..., password=...)`.
+    Most require the `root` role while authentication is enabled. The client's own credentials are
+    set with `Client(user=..., password=...)`.
     """
 
     __slots__ = ()
 
     async def enable(self, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthEnableResponse:
-        """Let nobody do anything from now on without a user who may do it.
+        """Enable authentication.
 
         Raises:
-            RootUserNotExistError, RootRoleNotGrantedError: nobody could turn it off again.
+            RootUserNotExistError: There is no `root` user.
+            RootRoleNotGrantedError: The `root` user lacks the `root` role.
         """
         return await self._call(methods.AUTH_ENABLE, rpc.AuthEnableRequest(), timeout_s)
 
     async def disable(self, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthDisableResponse:
-        """Let everybody do everything. Users and roles stay."""
+        """Disable authentication. Users and roles are kept."""
         return await self._call(methods.AUTH_DISABLE, rpc.AuthDisableRequest(), timeout_s)
 
     async def status(self, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthStatusResponse:
-        """Whether authentication is on, from members of 3.5 on."""
+        """Return whether authentication is enabled. Requires etcd 3.5 or later."""
         return await self._call(methods.AUTH_STATUS, rpc.AuthStatusRequest(), timeout_s)
 
     async def user_add(
         self, name: str, password: str | None, *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthUserAddResponse:
-        """Add a user; without a password (None) one who is known by a certificate alone.
+        """Add a user. With `password=None`, the user can authenticate only by certificate.
 
         Raises:
-            UserExistsError, UserEmptyError
+            UserExistsError: The user already exists.
+            UserEmptyError: The name is empty.
         """
         options = UserAddOptions(no_password=password is None)
         request = rpc.AuthUserAddRequest(name=name, password=password or "", options=options)
@@ -50,30 +53,30 @@ class Auth(Service):
         """Delete a user.
 
         Raises:
-            UserNotFoundError
+            UserNotFoundError: The user does not exist.
         """
         request = rpc.AuthUserDeleteRequest(name=name)
         return await self._call(methods.USER_DELETE, request, timeout_s)
 
     async def user_get(self, name: str, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthUserGetResponse:
-        """The roles of a user. Users may ask about themselves.
+        """Return a user's roles. Any user may look up their own.
 
         Raises:
-            UserNotFoundError
+            UserNotFoundError: The user does not exist.
         """
         return await self._call(methods.USER_GET, rpc.AuthUserGetRequest(name=name), timeout_s)
 
     async def user_list(self, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthUserListResponse:
-        """The names of all users."""
+        """Return the names of all users."""
         return await self._call(methods.USER_LIST, rpc.AuthUserListRequest(), timeout_s)
 
     async def user_change_password(
         self, name: str, password: str, *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthUserChangePasswordResponse:
-        """Give a user another password.
+        """Change a user's password.
 
         Raises:
-            UserNotFoundError
+            UserNotFoundError: The user does not exist.
         """
         request = rpc.AuthUserChangePasswordRequest(name=name, password=password)
         return await self._call(methods.USER_CHANGE_PASSWORD, request, timeout_s)
@@ -81,10 +84,11 @@ class Auth(Service):
     async def user_grant_role(
         self, name: str, role: str, *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthUserGrantRoleResponse:
-        """Let a user do what a role may do.
+        """Grant a role to a user.
 
         Raises:
-            UserNotFoundError, RoleNotFoundError
+            UserNotFoundError: The user does not exist.
+            RoleNotFoundError: The role does not exist.
         """
         request = rpc.AuthUserGrantRoleRequest(user=name, role=role)
         return await self._call(methods.USER_GRANT_ROLE, request, timeout_s)
@@ -92,43 +96,45 @@ class Auth(Service):
     async def user_revoke_role(
         self, name: str, role: str, *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthUserRevokeRoleResponse:
-        """Take a role from a user.
+        """Revoke a role from a user.
 
         Raises:
-            UserNotFoundError, RoleNotGrantedError
+            UserNotFoundError: The user does not exist.
+            RoleNotGrantedError: The user does not have the role.
         """
         request = rpc.AuthUserRevokeRoleRequest(name=name, role=role)
         return await self._call(methods.USER_REVOKE_ROLE, request, timeout_s)
 
     async def role_add(self, name: str, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthRoleAddResponse:
-        """Add a role that may do nothing yet.
+        """Add a role without permissions.
 
         Raises:
-            RoleExistsError, RoleEmptyError
+            RoleExistsError: The role already exists.
+            RoleEmptyError: The name is empty.
         """
         return await self._call(methods.ROLE_ADD, rpc.AuthRoleAddRequest(name=name), timeout_s)
 
     async def role_delete(
         self, name: str, *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthRoleDeleteResponse:
-        """Delete a role, and take it from all users.
+        """Delete a role and revoke it from all users.
 
         Raises:
-            RoleNotFoundError
+            RoleNotFoundError: The role does not exist.
         """
         request = rpc.AuthRoleDeleteRequest(role=name)
         return await self._call(methods.ROLE_DELETE, request, timeout_s)
 
     async def role_get(self, name: str, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthRoleGetResponse:
-        """What a role may do. Users may ask about the roles that they have.
+        """Return a role's permissions. Any user may look up their own roles.
 
         Raises:
-            RoleNotFoundError
+            RoleNotFoundError: The role does not exist.
         """
         return await self._call(methods.ROLE_GET, rpc.AuthRoleGetRequest(role=name), timeout_s)
 
     async def role_list(self, *, timeout_s: Timeout = DEFAULT) -> rpc.AuthRoleListResponse:
-        """The names of all roles."""
+        """Return the names of all roles."""
         return await self._call(methods.ROLE_LIST, rpc.AuthRoleListRequest(), timeout_s)
 
     async def role_grant_permission(
@@ -140,17 +146,17 @@ class Auth(Service):
         *,
         timeout_s: Timeout = DEFAULT,
     ) -> rpc.AuthRoleGrantPermissionResponse:
-        """Let a role read or write a key, or the keys in `[key, range_end)`.
+        """Grant a role access to a key, or to the keys in `[key, range_end)`.
 
         Args:
-            name: the role.
-            kind: `READ`, `WRITE` or `READWRITE`; it takes the place of what the same range had.
-            key: the first key.
-            range_end: the first key no longer meant; for ranges see `kvorum.proto.ranges`.
-            timeout_s: see ClientOptions.timeout_s.
+            name: The role.
+            kind: `READ`, `WRITE` or `READWRITE`. Replaces any permission on the same range.
+            key: The key, or the start of the range.
+            range_end: Exclusive end of the range. See `prefix_range` and `from_key_range`.
+            timeout_s: Defaults to `ClientOptions.timeout_s`.
 
         Raises:
-            RoleNotFoundError
+            RoleNotFoundError: The role does not exist.
         """
         permission = Permission(permType=kind, key=key, range_end=range_end)
         request = rpc.AuthRoleGrantPermissionRequest(name=name, perm=permission)
@@ -159,10 +165,11 @@ class Auth(Service):
     async def role_revoke_permission(
         self, name: str, key: bytes, range_end: bytes = b"", *, timeout_s: Timeout = DEFAULT
     ) -> rpc.AuthRoleRevokePermissionResponse:
-        """Take a permission from a role; the range is the one that was granted.
+        """Revoke a permission from a role. The range must equal the one that was granted.
 
         Raises:
-            RoleNotFoundError, PermissionNotGrantedError
+            RoleNotFoundError: The role does not exist.
+            PermissionNotGrantedError: The role has no permission on that range.
         """
         request = rpc.AuthRoleRevokePermissionRequest(role=name, key=key, range_end=range_end)
         return await self._call(methods.ROLE_REVOKE_PERMISSION, request, timeout_s)

@@ -1,4 +1,4 @@
-"""Background tasks whose failure reaches those who depend on them."""
+"""Background tasks that report their failure to a callback."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvorum.errors import Code, StatusError, WireError
 def spawn(
     work: Coroutine[Any, Any, None], name: str, on_failure: Callable[[WireError], None]
 ) -> asyncio.Task[None]:
-    """Run `work` in a task, and call `on_failure` if it ends in any way but by returning."""
+    """Run `work` in a task, and call `on_failure` if it raises or is cancelled."""
 
     def on_done(task: asyncio.Task[None]) -> None:
         error = ClientClosedError() if task.cancelled() else task.exception()
@@ -30,7 +30,7 @@ def spawn(
 
 
 async def stop(*tasks: asyncio.Task[Any] | None) -> None:
-    """Cancel the tasks and wait for them. Their errors are not raised again."""
+    """Cancel the tasks and wait for them, discarding their exceptions."""
     running = [task for task in tasks if task is not None]
     for task in running:
         task.cancel()

@@ -1,9 +1,4 @@
-"""The client: endpoints on one side, keys, watches, leases and the rest on the other.
-
-async with Client(["10.0.0.1:2379", "10.0.0.2:2379"]) as client:
-    await client.kv.put(b"greeting", b"hello")
-    response = await client.kv.get(b"greeting")
-"""
+"""`Client`: the entry point to the KV, watch, lease, cluster, maintenance and auth APIs."""
 
 from __future__ import annotations
 
@@ -33,23 +28,31 @@ DEFAULT_ENDPOINTS = ("127.0.0.1:2379",)
 
 
 class Client:
-    """A client of one cluster. Use it in one event loop; close it, or use it in `async with`.
+    """A client for one cluster.
+
+    Use it from a single event loop, and close it with `close` or `async with`. It connects on the
+    first call. `options.auto_sync_interval_s` takes effect only with `async with`.
 
     Args:
-        endpoints: addresses of members, in a sequence or in one string with commas; see
-            `kvorum.client.calls.endpoint` for how they are written.
-        user, password: whom to be, when the cluster has authentication enabled.
-        token: what stands for them, where it comes from elsewhere (a JWT).
-        tls: files for TLS; needed only for own certificates.
-        options: timeouts and limits.
-        watch_limits: bounds of what is held for slow consumers of watches.
-        on_failure: told of every unary call that failed and of every attempt that a member refused.
+        endpoints: Member addresses, as a sequence or a comma-separated string: `host:port`,
+            `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`.
+        user: User name, if the cluster has authentication enabled.
+        password: Password of `user`.
+        token: An auth token obtained elsewhere (a JWT), instead of `user` and `password`.
+        tls: CA bundle and client certificate. Not needed for `https` with the system's CAs.
+        options: Timeouts, retries and size limits.
+        watch_limits: Buffer limits for slow watch consumers.
+        on_failure: Called for every failed unary call and every attempt that a member rejected.
+
+    Attributes:
+        kv: Reads, writes, transactions and compaction.
+        leases: Lease operations and keep-alives.
+        cluster: Membership operations.
+        maintenance: Status, alarms, defragmentation and snapshots.
+        auth: Users, roles and permissions.
 
     Raises:
-        ConfigError: no endpoint, or a TLS file that cannot be used.
-
-    Nothing is connected until the first call. `options.auto_sync_interval_s` takes effect with
-    `async with`.
+        ConfigError: There are no endpoints, or a TLS file is unusable.
     """
 
     def __init__(
@@ -66,7 +69,7 @@ class Client:
     ) -> None:
         options = options or ClientOptions()
 
-        # A function, for it shows nothing of the password when it is printed.
+        # A closure, so that printing the client's attributes cannot reveal the password.
         def new_at(endpoints: Sequence[str]) -> Client:
             return Client(
                 endpoints,
@@ -110,7 +113,7 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """End everything: watches and kept leases end with ClientClosedError, calls too."""
+        """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`."""
         await stop(self._syncing)
         await self.claims.close()
         for stream in self._watches.values():
@@ -120,38 +123,38 @@ class Client:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The endpoints as they were given, or found by `cluster.sync`."""
+        """The current endpoints, as given or as found by `cluster.sync`."""
         return tuple(endpoint.text for endpoint in self._transport.ring.endpoints)
 
     @property
     def transport(self) -> Transport:
-        """What all parts make their calls with: for who passes on what others ask."""
+        """The underlying transport. Used by proxies to forward requests."""
         return self._transport
 
     def at(self, *endpoints: str) -> Client:
-        """Another client of the same user, with the same TLS and options, for these endpoints."""
+        """Return a new client for `endpoints` with the same credentials, TLS and options."""
         return self._new_at(endpoints)
 
     def use_endpoints(self, endpoints: Sequence[str]) -> None:
-        """Speak to these from now on. `cluster.sync` finds them by itself."""
+        """Replace the endpoints. `cluster.sync` discovers them automatically."""
         self._transport.use_endpoints(endpoints)
 
     async def _sync_often(self) -> None:
         assert self._sync_interval_s is not None
         while True:
             await asyncio.sleep(self._sync_interval_s)
-            with contextlib.suppress(KvorumError):  # the endpoints that are known will do
+            with contextlib.suppress(KvorumError):  # keep the current endpoints
                 await self.cluster.sync()
 
     def session(self, *, ttl_s: int = TTL_S) -> Session:
-        """A lease of `ttl_s` seconds that is kept alive, for locks and elections; see Session."""
+        """Return a `Session` for locks and elections, backed by a lease of `ttl_s` seconds."""
         return Session(self, ttl_s)
 
     async def authenticate(self) -> None:
-        """Fetch the token of the user now rather than with the first call.
+        """Fetch the auth token now instead of on the first call.
 
         Raises:
-            AuthFailedError: wrong user or password.
+            AuthFailedError: The user or password is wrong.
         """
         await self._transport.authenticate()
 
@@ -167,17 +170,21 @@ class Client:
         fragment: bool = False,
         require_leader: bool = False,
     ) -> Watcher:
-        """Watch a key, or the keys in `[key, range_end)`; see Watcher.
+        """Watch a key, or the keys in `[key, range_end)`.
 
         Args:
-            key: first key.
-            range_end: first key no longer watched; empty: `key` alone.
-            start_revision: first revision to be told of; 0: from now on.
-            prev_kv: have each event carry what the key was before.
-            progress_notify: be told every ten minutes how far the member is, when nothing happens.
-            filters: kinds of events to leave out.
-            fragment: let the member send very large responses in parts. (They are put together.)
-            require_leader: fail with NoLeaderError rather than wait when the cluster has no leader.
+            key: The key, or the start of the range.
+            range_end: Exclusive end of the range. If empty, only `key` is watched.
+            start_revision: First revision to report. 0 starts after the current revision.
+            prev_kv: Include the previous key-value pair in each event.
+            progress_notify: Request periodic progress notifications while there are no events
+                (every ten minutes by default).
+            filters: Event types to omit.
+            fragment: Let the server split large responses. The client reassembles them.
+            require_leader: Raise `NoLeaderError` instead of waiting when there is no leader.
+
+        Returns:
+            An async iterator and context manager over the watch responses.
         """
         request = WatchCreateRequest(
             key=key,

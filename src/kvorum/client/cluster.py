@@ -1,4 +1,4 @@
-"""The members of a cluster."""
+"""The Cluster API: listing and changing members."""
 
 from __future__ import annotations
 
@@ -28,22 +28,25 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class Cluster(Service):
-    """The membership calls. Each response of a change holds the members after it."""
+    """Membership operations, available as `Client.cluster`.
+
+    The response to a change lists the members after the change.
+    """
 
     __slots__ = ()
 
     async def member_list(
         self, *, linearizable: bool = True, timeout_s: Timeout = DEFAULT
     ) -> MemberListResponse:
-        """The members; with `linearizable` as the majority knows them, else as this member does."""
+        """Return the members. With `linearizable=False`, it needs no quorum but may be stale."""
         request = MemberListRequest(linearizable=linearizable)
         return await self._call(MEMBER_LIST, request, timeout_s)
 
     async def sync(self, *, timeout_s: Timeout = DEFAULT) -> tuple[str, ...]:
-        """Make the client URLs of all members the client's endpoints, and return them.
+        """Replace the client's endpoints with the members' client URLs, and return them.
 
-        Learners, and members that were never started, are left out. When no member tells of a URL
-        nothing changes. Source: etcd client/v3, Client.Sync.
+        Learners and unstarted members are excluded. If there are no URLs, the endpoints are kept.
+        Source: etcd client/v3, Client.Sync.
         """
         response = await self.member_list(timeout_s=timeout_s)
         urls = [
@@ -59,11 +62,14 @@ class Cluster(Service):
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout_s: Timeout = DEFAULT
     ) -> MemberAddResponse:
-        """Add a member, which is started afterwards; as a learner it does not vote yet.
+        """Add a member, or a non-voting learner. Start its process afterwards.
 
         Raises:
-            MemberBadUrlsError, PeerUrlExistsError, TooManyLearnersError
-            MemberNotEnoughStartedError, UnhealthyClusterError: the quorum might be lost with it.
+            MemberBadUrlsError: A peer URL is invalid.
+            PeerUrlExistsError: Another member has one of the peer URLs.
+            TooManyLearnersError: The cluster has reached `--max-learners`.
+            MemberNotEnoughStartedError: Too few members have started to keep quorum.
+            UnhealthyClusterError: Too few members are connected to keep quorum safely.
         """
         request = MemberAddRequest(peerURLs=listed(peer_urls), isLearner=learner)
         return await self._call(MEMBER_ADD, request, timeout_s)
@@ -71,11 +77,12 @@ class Cluster(Service):
     async def member_remove(
         self, member_id: int, *, timeout_s: Timeout = DEFAULT
     ) -> MemberRemoveResponse:
-        """Remove a member for good; its process stops.
+        """Remove a member permanently. Its process exits.
 
         Raises:
-            MemberNotFoundError
-            MemberNotEnoughStartedError, UnhealthyClusterError: the quorum might be lost without it.
+            MemberNotFoundError: The member does not exist.
+            MemberNotEnoughStartedError: Too few started members would remain for quorum.
+            UnhealthyClusterError: Too few connected members would remain for quorum.
         """
         request = MemberRemoveRequest(ID=member_id)
         return await self._call(MEMBER_REMOVE, request, timeout_s)
@@ -83,10 +90,12 @@ class Cluster(Service):
     async def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout_s: Timeout = DEFAULT
     ) -> MemberUpdateResponse:
-        """Tell the cluster that a member is reached by other peer URLs.
+        """Change a member's peer URLs.
 
         Raises:
-            MemberNotFoundError, MemberBadUrlsError, PeerUrlExistsError
+            MemberNotFoundError: The member does not exist.
+            MemberBadUrlsError: A peer URL is invalid.
+            PeerUrlExistsError: Another member has one of the peer URLs.
         """
         request = MemberUpdateRequest(ID=member_id, peerURLs=listed(peer_urls))
         return await self._call(MEMBER_UPDATE, request, timeout_s)
@@ -94,11 +103,12 @@ class Cluster(Service):
     async def member_promote(
         self, member_id: int, *, timeout_s: Timeout = DEFAULT
     ) -> MemberPromoteResponse:
-        """Make a learner a voter.
+        """Promote a learner to a voting member.
 
         Raises:
-            MemberNotFoundError, MemberNotLearnerError
-            LearnerNotReadyError: it is too far behind the leader.
+            MemberNotFoundError: The member does not exist.
+            MemberNotLearnerError: The member is not a learner.
+            LearnerNotReadyError: The learner has not caught up with the leader.
         """
         request = MemberPromoteRequest(ID=member_id)
         return await self._call(MEMBER_PROMOTE, request, timeout_s)

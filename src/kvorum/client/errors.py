@@ -1,17 +1,15 @@
-"""What can go wrong between a client and a member, beside what the member itself answers.
-
-The member's own refusals are the classes of `kvorum.errors`. These here are made by the client:
+"""Errors that the client raises itself. Server errors are in `kvorum.errors`.
 
     UnavailableError
-    └── TransportError             which endpoint, and why
-        ├── ConnectionFailedError  no connection: the request was not sent
-        ├── ConnectionLostError    the connection ended while the answer was awaited
-        └── DeadlineExceededError  the caller's time is over
-            └── ConnectDeadlineError   ... and in all that time there was no connection
+    └── TransportError             carries the endpoint and the reason
+        ├── ConnectionFailedError  could not connect; the request was not sent
+        ├── ConnectionLostError    the connection broke before the response arrived
+        └── DeadlineExceededError  the request timed out
+            └── ConnectDeadlineError   timed out without ever connecting
     RequestError
-    └── ClientClosedError          the client was closed by its owner
+    └── ClientClosedError          the client was closed
 
-`maybe_done` tells for each whether a write may have happened.
+`maybe_done` says whether a write may have been applied.
 """
 
 from __future__ import annotations
@@ -22,9 +20,9 @@ from kvorum.errors import Code, RequestError, StatusError, UnavailableError, Wir
 
 
 class TransportError(UnavailableError):
-    """The network or the caller's deadline stood between the request and its answer.
+    """A network failure or a timeout prevented a response.
 
-    `endpoint` is the one that was tried last, as the user wrote it.
+    `endpoint` is the last endpoint tried, as the user wrote it.
     """
 
     def __init__(self, text: str, endpoint: str = "") -> None:
@@ -33,19 +31,19 @@ class TransportError(UnavailableError):
 
 
 class ConnectionFailedError(TransportError):
-    """No connection could be made. Nothing was sent: a retry is always safe."""
+    """The client could not connect. The request was not sent, so it is safe to retry."""
 
     maybe_done: ClassVar[bool] = False
 
 
 class ConnectionLostError(TransportError):
-    """The connection broke after the request was handed to it. The member may have done it."""
+    """The connection broke with the request in flight. A write may have been applied."""
 
     maybe_done: ClassVar[bool] = True
 
 
 class DeadlineExceededError(TransportError):
-    """The time given for the request is over."""
+    """The request timed out. A write may have been applied."""
 
     code: ClassVar[Code] = Code.DEADLINE_EXCEEDED
     text: ClassVar[str] = "context deadline exceeded"
@@ -56,9 +54,9 @@ class DeadlineExceededError(TransportError):
 
 
 class ConnectDeadlineError(DeadlineExceededError):
-    """The time given for the request is over, and no endpoint could be connected to.
+    """The request timed out before any endpoint could be reached.
 
-    `message` is etcd's text alone, for who prints what etcdctl does.
+    `message` is only etcd's text, so that output can match etcdctl's. `str()` adds the cause.
     """
 
     maybe_done: ClassVar[bool] = False
@@ -74,28 +72,28 @@ class ConnectDeadlineError(DeadlineExceededError):
 
 
 class ClientClosedError(RequestError):
-    """The client was closed before or while the call was made."""
+    """The client was closed before or during the call."""
 
     code: ClassVar[Code] = Code.CANCELLED
     text: ClassVar[str] = "the client connection is closing"
 
 
 def is_refusal(error: WireError) -> bool:
-    """Whether the error came from the member or the caller, and not from the way between."""
+    """Return whether the error came from the server or the caller rather than the transport."""
     return not isinstance(error, TransportError)
 
 
 def describe_status(error: WireError) -> str:
-    """The error as Go's grpc prints a status.
+    """Format an error as grpc-go formats a status: `rpc error: code = X desc = Y`.
 
-    Source: grpc-go internal/status, Status.Error: `rpc error: code = X desc = Y`.
+    Source: grpc-go internal/status, Status.Error.
     """
     return f"rpc error: code = {status_of(error).go_name} desc = {error.message}"
 
 
 def describe(error: WireError) -> str:
-    """The error as etcd's Go client words it, and so as etcdctl prints it.
+    """Format an error as etcd's Go client and etcdctl do.
 
-    A text of etcd's own table stands alone; any other status is printed with its code.
+    Known etcd errors are returned as their bare text, and any other status with its code.
     """
     return describe_status(error) if isinstance(error, StatusError) else error.message

@@ -1,13 +1,13 @@
-"""Keeping leases alive: one stream for all leases of a client.
+"""Lease keep-alives, multiplexed over one stream per client.
 
-A lease is renewed when a third of its TTL has passed. If the next third passes without a response,
-the member is taken to hang and the next endpoint is used. A lease is over for its owner when the
-member says so (TTL 0), or a TTL after the last request that was answered: the member restarted the
-TTL at some time between that request and its response.
+A lease is renewed after a third of its TTL. If another third passes without a response, the client
+fails over to the next endpoint. The lease counts as expired when the member reports TTL 0, or one
+TTL after the last acknowledged request was sent: the member restarted the TTL at some time between
+that request and its response.
 
-Each lease has one timer of the event loop, so a renewal costs O(log n) in the number of leases.
+Each lease has one event loop timer, so a renewal costs O(log n) in the number of leases.
 
-Source: etcd client/v3 lease.go (the third, the wait for the first answer, the buffer of 16).
+Source: etcd client/v3 lease.go (the third, the first-response timeout, the buffer of 16).
 """
 
 from __future__ import annotations
@@ -35,20 +35,21 @@ from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 UNREAD_RESPONSES_MAX = 16
 FIRST_ANSWER_EXTRA_S = 1.0
-"""Added to the dial timeout: the least time that a lease waits for its first response."""
+"""Added to the dial timeout to give the minimum wait for a lease's first response."""
 MAX_TIMER_DELAY_S = 0.5
 """A timer that fires later than this shows that the event loop was blocked."""
 MAX_KNOWN_TTLS = 65_536
 
 _Stream = Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]
 _SendTimes = dict[int, deque[float]]
-"""When the unanswered requests of one stream were sent, by lease, oldest first."""
+"""Send times of a stream's outstanding requests, by lease, oldest first."""
 
 
 class KeepAlive:
-    """A lease that is being kept alive; iterates over the member's answers.
+    """A lease that is being kept alive. Create it with `Leases.keep_alive`.
 
-    Reading them is not necessary: only the newest are kept. `wait_done` tells when it ends.
+    Iterating yields the keep-alive responses. That is optional: only the latest 16 are buffered.
+    Use `wait_done` to learn when the lease is lost.
     """
 
     __slots__ = (
@@ -75,16 +76,16 @@ class KeepAlive:
         """0 once the first response has arrived."""
         self._timer: asyncio.TimerHandle | None = None
         self.on_end: set[Callable[[], None]] = set()
-        """Called when it ends."""
+        """Callbacks to run when the keep-alive ends."""
         self.lease_id = lease_id
         self.next_s = monotonic()
-        """When to ask for it next (time.monotonic)."""
+        """When the next renewal is due (time.monotonic)."""
         self.ends_s = self.next_s + first_answer_s
-        """When it is over, if no answer comes."""
+        """When the lease expires unless a response arrives."""
         self.interval_s = first_answer_s / 3
-        """How long an answer may take."""
+        """The renewal interval, which is also the response timeout."""
         self.unanswered = False
-        """Asked for on the stream that there is, and not answered yet."""
+        """Whether a renewal is outstanding on the current stream."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -96,11 +97,11 @@ class KeepAlive:
         return self
 
     async def __anext__(self) -> LeaseKeepAliveResponse:
-        """The next answer.
+        """Return the next keep-alive response.
 
         Raises:
-            LeaseNotFoundError: the lease is over.
-            WireError: it cannot be kept alive.
+            LeaseNotFoundError: The lease has expired or was revoked.
+            WireError: The lease can no longer be kept alive.
         """
         while not self._responses:
             if self._error is not None:
@@ -111,13 +112,13 @@ class KeepAlive:
 
     @property
     def is_done(self) -> bool:
-        """Whether it has ended. Reads the clock: after a pause the timer has not fired yet."""
+        """Whether the keep-alive has ended. Checks the clock, since a stall delays the timer."""
         if not self._first_answer_s and monotonic() >= self.ends_s:
             self.failed(LeaseNotFoundError())
         return self._error is not None
 
     async def wait_done(self) -> WireError:
-        """Return the reason when the lease is not kept alive any more."""
+        """Wait until the lease is no longer kept alive, and return the reason."""
         while self._error is None:
             self._responses.clear()
             self._arrived.clear()
@@ -128,17 +129,17 @@ class KeepAlive:
     wait_over = Alias("wait_done")
 
     def cancel(self) -> None:
-        """Stop keeping it alive. The lease itself lives until its time is over."""
+        """Stop renewing the lease. It is not revoked, and expires after its TTL."""
         self.failed(ClientClosedError())
 
     def requested(self) -> None:
-        """Note that a renewal is being sent."""
+        """Record that a renewal is being sent."""
         self.unanswered = True
         self.next_s = monotonic() + self.interval_s
         self.schedule()
 
     def answered(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
-        """Take the response to the request that was sent at `sent_s` (default: now)."""
+        """Handle the response to the renewal sent at `sent_s` (default: now)."""
         sent_s = monotonic() if sent_s is None else sent_s
         self._first_answer_s = 0.0
         self.unanswered = False
@@ -150,7 +151,7 @@ class KeepAlive:
         self.schedule()
 
     def failed(self, error: WireError) -> None:
-        """It is over."""
+        """End the keep-alive with `error`."""
         if self._error is not None:
             return
         self._error = error
@@ -171,7 +172,7 @@ class KeepAlive:
     def _on_timer(self) -> None:
         now_s = monotonic()
         if self._first_answer_s and now_s > min(self.next_s, self.ends_s) + MAX_TIMER_DELAY_S:
-            # The member had no chance to answer.
+            # The event loop was blocked, so no response could have been read.
             self.ends_s = max(self.ends_s, now_s + self._first_answer_s)
         if now_s >= self.ends_s:
             self.failed(LeaseNotFoundError())
@@ -183,7 +184,7 @@ class KeepAlive:
 
 
 class LeaseKeeper:
-    """Keeps the leases of one client alive. A lease can be given to it more than once."""
+    """Renews the leases of one client. A lease may be added more than once."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -228,7 +229,7 @@ class LeaseKeeper:
         self._has_due.set()
 
     async def close(self) -> None:
-        """Stop everything; the leases live on until their time is over."""
+        """Stop all keep-alives. The leases expire after their TTLs."""
         await stop(self._task)
         self._fail_all(ClientClosedError())
 
@@ -262,7 +263,7 @@ class LeaseKeeper:
         writer = asyncio.create_task(self._write(stream, sent), name="kvorum-keep-alive-writer")
         try:
             await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
-            # The reader knows better why, when both have ended.
+            # If both have finished, the reader has the more specific error.
             await (reader if reader.done() else writer)
         finally:
             await stop(reader, writer)
@@ -297,7 +298,9 @@ class LeaseKeeper:
             lease_id, _ = self._due.popitem(last=False)
             kept = self._leases[lease_id]
             if len(self._transport.ring) > 1 and all(keep_alive.unanswered for keep_alive in kept):
-                raise ConnectionLostError("no answer to a keep-alive request", stream.endpoint.text)
+                raise ConnectionLostError(
+                    "no response to a keep-alive request", stream.endpoint.text
+                )
             sent.setdefault(lease_id, deque()).append(monotonic())
             for keep_alive in kept:
                 keep_alive.requested()

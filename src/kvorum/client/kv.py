@@ -1,4 +1,4 @@
-"""Keys: get, put, delete, compact, and transactions."""
+"""The KV API: get, put, delete, transactions and compaction."""
 
 from __future__ import annotations
 
@@ -30,9 +30,10 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class KV(Service):
-    """The key-value calls. All raise WireError (see kvorum.errors) and take a time limit.
+    """Key-value operations, available as `Client.kv`.
 
-    For ranges see `kvorum.proto.ranges`: `await kv.get(*prefix_range(b"job/"))`.
+    Every call takes a timeout and can raise `kvorum.errors.WireError`. To read a prefix, use `await
+    kv.get(*prefix_range(b"job/"))`.
     """
 
     __slots__ = ()
@@ -51,22 +52,23 @@ class KV(Service):
         serializable: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> RangeResponse:
-        """Read keys.
+        """Read a key, or the keys in `[key, range_end)`.
 
         Args:
-            key: first key.
-            range_end: first key no longer read; empty: `key` alone.
-            revision: as of which revision; 0: now.
-            limit: at most so many keys (`more` tells whether there are others); 0: all.
-            sort_order: without it by key, ascending.
-            sort_target: what to sort by.
-            keys_only: leave out the values.
-            count_only: leave out everything but the number of keys.
-            serializable: ask this member alone, which may be behind the others.
-            timeout_s: see ClientOptions.timeout_s.
+            key: The key, or the start of the range.
+            range_end: Exclusive end of the range. If empty, only `key` is read.
+            revision: Revision to read at. 0 means the current revision.
+            limit: Maximum number of keys, or 0 for all. `more` in the response marks truncation.
+            sort_order: Sort direction. The default is ascending by key.
+            sort_target: Field to sort by.
+            keys_only: Omit the values.
+            count_only: Return only the number of keys.
+            serializable: Read locally on one member, which may be stale, instead of linearizably.
+            timeout_s: Defaults to `ClientOptions.timeout_s`.
 
         Raises:
-            CompactedError, FutureRevisionError: there is no such revision (any more).
+            CompactedError: `revision` has been compacted.
+            FutureRevisionError: `revision` is greater than the current revision.
         """
         request = RangeRequest(
             key=key,
@@ -82,30 +84,29 @@ class KV(Service):
         return await self.range(request, timeout_s=timeout_s)
 
     async def range(self, request: RangeRequest, *, timeout_s: Timeout = DEFAULT) -> RangeResponse:
-        """Read keys, with a request made by the caller."""
+        """Send a `RangeRequest`."""
         return await self._call(RANGE, request, timeout_s)
 
     async def range_stream(
         self, request: RangeRequest, *, timeout_s: float | None = None
     ) -> AsyncGenerator[RangeResponse, None]:
-        """Read keys in pieces, all of one revision, from members of 3.7 on.
+        """Stream a range in chunks, all at one revision. Requires etcd 3.7 or later.
 
-        Each piece has some keys; the last one has the header, `more` and the count besides. To give
-        up early, close the iterator (`aclosing`).
-
-        Args:
-            request: as for `range`; it cannot ask for another order than that of the keys, nor for
-                a range of revisions.
-            timeout_s: for all of it. None: as long as it takes; only for the first piece is there
-                a limit then, that of every request.
-
-        Raises:
-            StatusError: Unimplemented: the member is older, or cannot do this request in pieces;
-                `range` can.
-            CompactedError: the revision has been compacted, maybe in the midst of it.
-            FutureRevisionError: there is no such revision yet.
+        The last chunk also carries the header, `more` and `count`. To stop early, close the
+        iterator (`contextlib.aclosing`).
 
         Source: etcd 3.7, documentation of RangeStream.
+
+        Args:
+            request: The range. Custom sort orders and revision filters are not supported.
+            timeout_s: Timeout for the whole stream. With `None`, only reaching a member is limited,
+                by `ClientOptions.timeout_s`.
+
+        Raises:
+            StatusError: With code UNIMPLEMENTED, if the member is too old or cannot stream this
+                request. Use `range` instead.
+            CompactedError: The revision has been compacted, possibly during the stream.
+            FutureRevisionError: The revision is greater than the current revision.
         """
         stream, response = await self._transport.ask(RANGE_STREAM, request, timeout_s=timeout_s)
         try:
@@ -129,17 +130,17 @@ class KV(Service):
         """Write a key.
 
         Args:
-            key: the key.
-            value: its new value.
-            lease: id of a lease that the key ends with; 0: none.
-            prev_kv: answer with what the key was before.
-            ignore_value: keep the key's present value.
-            ignore_lease: keep the key's present lease.
-            timeout_s: see ClientOptions.timeout_s.
+            key: The key.
+            value: The new value.
+            lease: ID of the lease to attach the key to, or 0 for none.
+            prev_kv: Return the previous key-value pair.
+            ignore_value: Keep the current value.
+            ignore_lease: Keep the current lease.
+            timeout_s: Defaults to `ClientOptions.timeout_s`.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
-            KeyNotFoundError: nothing to keep: the key does not exist.
+            LeaseNotFoundError: The lease does not exist.
+            KeyNotFoundError: `ignore_value` or `ignore_lease` is set and the key does not exist.
         """
         request = PutRequest(
             key=key,
@@ -154,7 +155,7 @@ class KV(Service):
     async def put_request(
         self, request: PutRequest, *, timeout_s: Timeout = DEFAULT
     ) -> PutResponse:
-        """Write a key, with a request made by the caller."""
+        """Send a `PutRequest`."""
         return await self._call(PUT, request, timeout_s)
 
     async def delete(
@@ -165,25 +166,26 @@ class KV(Service):
         prev_kv: bool = False,
         timeout_s: Timeout = DEFAULT,
     ) -> DeleteRangeResponse:
-        """Delete keys; `deleted` tells how many there were."""
+        """Delete a key, or the keys in `[key, range_end)`. The response has the count."""
         request = DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
         return await self.delete_range(request, timeout_s=timeout_s)
 
     async def delete_range(
         self, request: DeleteRangeRequest, *, timeout_s: Timeout = DEFAULT
     ) -> DeleteRangeResponse:
-        """Delete keys, with a request made by the caller."""
+        """Send a `DeleteRangeRequest`."""
         return await self._call(DELETE_RANGE, request, timeout_s)
 
     def txn(self) -> Txn:
-        """Begin to build a transaction; see `kvorum.client.txn`."""
+        """Return a builder for a transaction."""
         return Txn(self.commit)
 
     async def commit(self, request: TxnRequest, *, timeout_s: Timeout = DEFAULT) -> TxnResponse:
-        """Run a transaction.
+        """Send a `TxnRequest`.
 
         Raises:
-            TooManyOpsError, DuplicateKeyError: it cannot be run.
+            TooManyOpsError: The transaction exceeds `--max-txn-ops`.
+            DuplicateKeyError: It modifies a key more than once.
         """
         method = TXN_READ if _only_reads(request) else TXN
         return await self._call(method, request, timeout_s)
@@ -191,10 +193,11 @@ class KV(Service):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout_s: Timeout = DEFAULT
     ) -> CompactionResponse:
-        """Forget every revision before `revision`; with `physical` answer when the space is free.
+        """Compact the history before `revision`. With `physical`, wait until it has been deleted.
 
         Raises:
-            CompactedError, FutureRevisionError: it cannot be compacted to that.
+            CompactedError: `revision` has already been compacted.
+            FutureRevisionError: `revision` is greater than the current revision.
         """
         request = CompactionRequest(revision=revision, physical=physical)
         return await self._call(COMPACT, request, timeout_s)

@@ -1,4 +1,4 @@
-"""Leases: grant, revoke, look up, keep alive."""
+"""The Lease API: grant, revoke, time to live and keep-alive."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class Leases(Service):
-    """The lease calls. A lease is named by its id, an integer that the member chooses."""
+    """Lease operations, available as `Client.leases`."""
 
     __slots__ = ("_keeper",)
 
@@ -52,13 +52,14 @@ class Leases(Service):
     async def grant(
         self, ttl_s: int, *, lease_id: int = 0, timeout_s: Timeout = DEFAULT
     ) -> LeaseGrantResponse:
-        """Make a lease that ends `ttl_s` seconds after it was last kept alive.
+        """Grant a lease that expires `ttl_s` seconds after its last renewal.
 
-        The member may give it a longer time (`TTL` of the response), and an id if `lease_id` is 0.
+        The server may raise the TTL (see `TTL` in the response). It chooses the ID if `lease_id` is
+        0.
 
         Raises:
-            LeaseExistsError: `lease_id` is taken.
-            LeaseTtlTooLargeError: the time is too long.
+            LeaseExistsError: `lease_id` is already in use.
+            LeaseTtlTooLargeError: `ttl_s` is too large.
         """
         request = LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
         sent_s = monotonic()
@@ -67,35 +68,35 @@ class Leases(Service):
         return response
 
     async def revoke(self, lease_id: int, *, timeout_s: Timeout = DEFAULT) -> LeaseRevokeResponse:
-        """End a lease and delete its keys.
+        """Revoke a lease and delete its keys.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
+            LeaseNotFoundError: The lease does not exist.
         """
         return await self._call(LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), timeout_s)
 
     async def time_to_live(
         self, lease_id: int, *, keys: bool = False, timeout_s: Timeout = DEFAULT
     ) -> LeaseTimeToLiveResponse:
-        """Seconds that a lease has left (-1: there is none), and with `keys` the keys it holds."""
+        """Return a lease's remaining TTL (-1 if it does not exist) and, with `keys`, its keys."""
         request = LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
         return await self._call(LEASE_TIME_TO_LIVE, request, timeout_s)
 
     async def list(self, *, timeout_s: Timeout = DEFAULT) -> LeaseLeasesResponse:
-        """All leases, those that end first first."""
+        """Return all leases, in order of expiry."""
         return await self._call(LEASE_LEASES, LeaseLeasesRequest(), timeout_s)
 
     def keep_alive(self, lease_id: int) -> KeepAlive:
-        """Keep a lease alive until the result is cancelled; see KeepAlive."""
+        """Renew a lease in the background until the returned `KeepAlive` is cancelled."""
         return self._keeper.add(lease_id)
 
     async def keep_alive_once(
         self, lease_id: int, *, timeout_s: Timeout = DEFAULT
     ) -> LeaseKeepAliveResponse:
-        """Set the remaining time of a lease back to the whole.
+        """Renew a lease once, resetting its TTL.
 
         Raises:
-            LeaseNotFoundError: there is no such lease.
+            LeaseNotFoundError: The lease does not exist.
         """
         if timeout_s is DEFAULT:
             timeout_s = self._transport.options.timeout_s
@@ -112,13 +113,13 @@ class Leases(Service):
             except TimeoutError:
                 if not is_cut:
                     raise DeadlineExceededError(endpoint.text) from None
-                lost = ConnectionLostError(f"no answer within {patience_s:g} s", endpoint.text)
+                lost = ConnectionLostError(f"no response within {patience_s:g} s", endpoint.text)
                 raised = await retry.after(endpoint, lost)
                 patience_s *= 2
             except WireError as error:
                 is_refusal = not isinstance(error, TransportError)
                 if len(ring) == 1 and is_refusal and not self._transport.renews_token(error):
-                    raise  # as Go's client; the member has waited for a leader itself
+                    raise  # like Go's client: the member has already waited for a leader
                 raised = await retry.after(endpoint, error)
             else:
                 if response.TTL <= 0:
@@ -129,7 +130,7 @@ class Leases(Service):
     async def _keep_alive_attempt(self, lease_id: int) -> LeaseKeepAliveResponse:
         stream = await self._transport.open_stream(LEASE_KEEP_ALIVE)
         try:
-            with contextlib.suppress(ConnectionLostError):  # `receive` tells why
+            with contextlib.suppress(ConnectionLostError):  # `receive` raises the cause
                 await stream.send(LeaseKeepAliveRequest(ID=lease_id))
             return await stream.receive()
         finally:

@@ -1,4 +1,4 @@
-"""Calls about one member: how it is, what it holds, what it warns of."""
+"""The Maintenance API: status, alarms, defragmentation, snapshots and downgrades."""
 
 from __future__ import annotations
 
@@ -41,55 +41,61 @@ from kvorum.proto.rpc_pb2 import (
 )
 
 BUSIEST_S_MORE: Final = 10.0
-"""A busy member may take so much longer to answer."""
+"""Added to the sampling time for the request timeout, since a busy member responds late."""
 
 
 @dataclass(slots=True)
 class SnapshotPart:
-    """One piece of a snapshot; put one behind the other, the pieces are the file."""
+    """One chunk of a snapshot. The concatenated blobs are the snapshot file."""
 
     blob: bytes
     remaining_bytes: int
-    """How much of the database follows. After the database comes its SHA-256, not counted here."""
+    """Database bytes still to come. Excludes the SHA-256 that follows the database."""
     version: str
-    """Version of the storage format, from members of 3.6 on."""
+    """Storage version. Empty for members before 3.6."""
 
 
 class Maintenance(Service):
-    """The maintenance calls. `endpoint` names the member to ask; None: the one in use."""
+    """Maintenance operations, available as `Client.maintenance`.
+
+    Where a method takes `endpoint`, it selects the member. With `None` the client picks one.
+    """
 
     __slots__ = ()
 
     async def status(
         self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
     ) -> StatusResponse:
-        """Version, size, leader and log position of a member."""
+        """Return a member's version, database size, leader and Raft position."""
         return await self._call(STATUS, StatusRequest(), timeout_s, endpoint)
 
     async def hash_kv(
         self, endpoint: str | None = None, *, revision: int = 0, timeout_s: Timeout = DEFAULT
     ) -> HashKVResponse:
-        """Checksum of a member's keys up to `revision` (0: all); members must agree on it.
+        """Return the hash of a member's KV history up to `revision` (0 for the current revision).
+
+        All members must report the same hash.
 
         Raises:
-            CompactedError, FutureRevisionError: the member does not have that revision.
+            CompactedError: The revision has been compacted.
+            FutureRevisionError: The member has not reached the revision.
         """
         return await self._call(HASH_KV, HashKVRequest(revision=revision), timeout_s, endpoint)
 
     async def alarms(
         self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
     ) -> AlarmResponse:
-        """The alarms that are raised in the cluster."""
+        """Return the cluster's active alarms."""
         request = AlarmRequest(action=AlarmRequest.GET)
         return await self._call(ALARM_GET, request, timeout_s, endpoint)
 
     async def disarm(
         self, member_id: int = 0, alarm: AlarmType = NONE, *, timeout_s: Timeout = DEFAULT
     ) -> AlarmResponse:
-        """Take back an alarm of a member; without arguments every alarm that is raised.
+        """Disarm one alarm of a member, or all active alarms if called without arguments.
 
         Returns:
-            What was taken back. Without arguments there is no header.
+            The alarms that were disarmed. Without arguments, the response has no header.
         """
         if member_id or alarm != NONE:
             request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=alarm)
@@ -103,16 +109,16 @@ class Maintenance(Service):
     async def defragment(
         self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
     ) -> DefragmentResponse:
-        """Have a member write its database anew, without free space. It may take a while."""
+        """Defragment a member's database to release free space. This can take a long time."""
         return await self._call(DEFRAGMENT, DefragmentRequest(), timeout_s, endpoint)
 
     async def busiest(
         self, seconds: float, prefix: bytes = b"", endpoint: str | None = None, *, limit: int = 100
     ) -> BusiestResponse:
-        """Which keys, folders and clients a member of Kvorum finds busiest in the next seconds.
+        """Sample a Kvorum member's traffic and return the top keys, prefixes and clients.
 
         Raises:
-            StatusError: with the code UNIMPLEMENTED, it is a stock member.
+            StatusError: With code UNIMPLEMENTED, if the member is stock etcd.
         """
         request = BusiestRequest(milliseconds=round(seconds * 1000), prefix=prefix, limit=limit)
         return await self._call(BUSIEST, request, seconds + BUSIEST_S_MORE, endpoint)
@@ -120,21 +126,21 @@ class Maintenance(Service):
     async def export_on_shutdown(
         self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
     ) -> None:
-        """Have a Kvorum member leave its data directory in stock's format at its next SIGTERM.
+        """Make a Kvorum member convert its data directory to etcd's format on its next SIGTERM.
 
         Raises:
-            StatusError: with the code UNIMPLEMENTED, it is a stock member.
+            StatusError: With code UNIMPLEMENTED, if the member is stock etcd.
         """
         await self._call(EXPORT_ON_SHUTDOWN, ExportOnShutdownRequest(), timeout_s, endpoint)
 
     async def move_leader(
         self, target_id: int, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT
     ) -> MoveLeaderResponse:
-        """Make the member with this id the leader.
+        """Transfer leadership to the member `target_id`.
 
         Raises:
-            NotLeaderError: the member that was asked does not lead.
-            BadLeaderTransfereeError: the target is no voter.
+            NotLeaderError: The request was not sent to the leader.
+            BadLeaderTransfereeError: The target is not a voting member.
         """
         request = MoveLeaderRequest(targetID=target_id)
         return await self._call(MOVE_LEADER, request, timeout_s, endpoint)
@@ -142,10 +148,12 @@ class Maintenance(Service):
     async def downgrade_validate(
         self, version: str, *, timeout_s: Timeout = DEFAULT
     ) -> DowngradeResponse:
-        """Ask whether the cluster could be taken to a lower version, `X.Y`.
+        """Check whether the cluster can be downgraded to `version` (`X.Y`).
 
         Raises:
-            WrongDowngradeVersionError, InvalidDowngradeTargetError, DowngradeInProgressError
+            WrongDowngradeVersionError: The version is malformed.
+            InvalidDowngradeTargetError: The cluster cannot be downgraded to that version.
+            DowngradeInProgressError: A downgrade is already in progress.
         """
         request = DowngradeRequest(action=DowngradeRequest.VALIDATE, version=version)
         return await self._call(DOWNGRADE, request, timeout_s)
@@ -153,15 +161,15 @@ class Maintenance(Service):
     async def downgrade_enable(
         self, version: str, *, timeout_s: Timeout = DEFAULT
     ) -> DowngradeResponse:
-        """Let the cluster go to a lower version, `X.Y`. Raises as `downgrade_validate`."""
+        """Start a downgrade to `version` (`X.Y`). Raises the errors of `downgrade_validate`."""
         request = DowngradeRequest(action=DowngradeRequest.ENABLE, version=version)
         return await self._call(DOWNGRADE, request, timeout_s)
 
     async def downgrade_cancel(self, *, timeout_s: Timeout = DEFAULT) -> DowngradeResponse:
-        """Take back that the cluster may go to a lower version.
+        """Cancel the downgrade in progress.
 
         Raises:
-            NoInflightDowngradeError: it may not anyway; newer members do not say so.
+            NoInflightDowngradeError: There is none. Newer members do not report this.
         """
         request = DowngradeRequest(action=DowngradeRequest.CANCEL)
         return await self._call(DOWNGRADE, request, timeout_s)
@@ -169,22 +177,22 @@ class Maintenance(Service):
     async def snapshot(
         self, endpoint: str | None = None, *, timeout_s: float | None = None
     ) -> AsyncGenerator[SnapshotPart, None]:
-        """A member's whole database, piece by piece, with its SHA-256 behind it.
+        """Stream a snapshot: a member's database followed by its SHA-256.
 
-        Put one behind the other the pieces are a snapshot file. That they follow each other is
-        checked, the SHA-256 is not. To give up early, close the iterator (`aclosing`).
-
-        Args:
-            endpoint: the member to ask; None: the one in use.
-            timeout_s: for all of it. None: as long as it takes; only for finding a member is
-                there a limit then, that of every request.
-
-        Raises:
-            DeadlineExceededError: the time is over; ConnectDeadlineError: it went on connecting.
-            ConnectionLostError: the member or the connection failed; what came is worth nothing.
-            WireError: the member refused.
+        The client checks that no chunk is missing, but does not verify the SHA-256. To stop early,
+        close the iterator (`contextlib.aclosing`).
 
         Source: docs/facts/disk.md, "Backup files".
+
+        Args:
+            endpoint: The member to read from. Defaults to the current endpoint.
+            timeout_s: Timeout for the whole transfer. With `None`, only reaching a member is
+                limited, by `ClientOptions.timeout_s`.
+
+        Raises:
+            DeadlineExceededError: Timed out (`ConnectDeadlineError` if while connecting).
+            ConnectionLostError: The member or the connection failed. Discard the data received.
+            WireError: The member rejected the request.
         """
         stream, response = await self._transport.ask(
             SNAPSHOT, SnapshotRequest(), timeout_s=timeout_s, endpoint=endpoint
@@ -192,10 +200,10 @@ class Maintenance(Service):
         try:
             expected: int | None = None
             while response is not None:
-                # The checksum behind the database is counted by nobody.
+                # `remaining_bytes` does not count the trailing checksum.
                 size_bytes = len(response.blob) if expected else 0
                 if expected is not None and size_bytes + response.remaining_bytes != expected:
-                    raise StatusError(Code.DATA_LOSS, "pieces of the snapshot are missing")
+                    raise StatusError(Code.DATA_LOSS, "chunks of the snapshot are missing")
                 expected = response.remaining_bytes
                 yield SnapshotPart(response.blob, response.remaining_bytes, response.version)
                 response = await stream.next()

@@ -1,4 +1,4 @@
-"""The keys of a cluster as they are, and then every change: what a mirror is made of."""
+"""List-then-watch of a prefix, as in etcd's `mirror.Syncer`."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ PAGE_KEYS: Final = 1000
 
 
 class Mirror:
-    """Reads the keys that begin with `prefix`, as of one revision, and what happens after it."""
+    """Reads the keys under `prefix` at one revision, then watches for later changes."""
 
     def __init__(self, client: Client, prefix: bytes, revision: int = 0) -> None:
         self._client = client
         self._prefix = prefix
         self._end = prefix_end(prefix) if prefix else EVERYTHING_AFTER
         self.revision = revision
-        """Of the keys; 0: not known yet."""
+        """The revision that the keys are read at, or 0 until it is known."""
 
     async def pages(self) -> AsyncGenerator[list[KeyValue], None]:
-        """All keys, in pages."""
+        """Yield all keys under the prefix, in pages."""
         if self.revision == 0:
             self.revision = (await self._client.kv.get(b"foo", timeout_s=None)).header.revision
         start = self._prefix or EVERYTHING_AFTER
@@ -42,7 +42,7 @@ class Mirror:
             start = response.kvs[-1].key + b"\0"
 
     def changes(self) -> Watcher:
-        """Every change after the keys."""
+        """Return a watcher for all changes after `revision`."""
         return self._client.watch(
             self._prefix or EVERYTHING_AFTER, self._end, start_revision=self.revision + 1
         )

@@ -1,4 +1,4 @@
-"""Transactions: comparisons, and what is done when they all hold, or when one does not.
+"""The transaction builder, with helpers for comparisons and operations.
 
 await client.kv.txn().when(
     compare_version(b"lock", "=", 0)
@@ -38,7 +38,7 @@ RELATIONS: dict[Relation, Compare.CompareResult] = {
 def compare_version(
     key: bytes, relation: Relation, version: int, range_end: bytes = b""
 ) -> Compare:
-    """Number of writes since the key was created; 0 for a key that does not exist."""
+    """Compare a key's version: the number of writes since its creation, or 0 if it is missing."""
     return Compare(
         result=RELATIONS[relation],
         target=Compare.VERSION,
@@ -51,7 +51,7 @@ def compare_version(
 def compare_create(
     key: bytes, relation: Relation, revision: int, range_end: bytes = b""
 ) -> Compare:
-    """Revision that created the key; 0 for a key that does not exist."""
+    """Compare a key's create revision, which is 0 if the key is missing."""
     return Compare(
         result=RELATIONS[relation],
         target=Compare.CREATE,
@@ -62,7 +62,7 @@ def compare_create(
 
 
 def compare_mod(key: bytes, relation: Relation, revision: int, range_end: bytes = b"") -> Compare:
-    """Revision of the last write to the key; 0 for a key that does not exist."""
+    """Compare a key's mod revision, which is 0 if the key is missing."""
     return Compare(
         result=RELATIONS[relation],
         target=Compare.MOD,
@@ -73,7 +73,7 @@ def compare_mod(key: bytes, relation: Relation, revision: int, range_end: bytes 
 
 
 def compare_value(key: bytes, relation: Relation, value: bytes, range_end: bytes = b"") -> Compare:
-    """Value of the key, byte by byte. Never true for a key that does not exist."""
+    """Compare a key's value bytewise. Always false if the key is missing."""
     return Compare(
         result=RELATIONS[relation],
         target=Compare.VALUE,
@@ -84,7 +84,7 @@ def compare_value(key: bytes, relation: Relation, value: bytes, range_end: bytes
 
 
 def compare_lease(key: bytes, relation: Relation, lease: int, range_end: bytes = b"") -> Compare:
-    """Lease of the key; 0 for none."""
+    """Compare a key's lease ID, which is 0 if it has no lease."""
     return Compare(
         result=RELATIONS[relation],
         target=Compare.LEASE,
@@ -97,25 +97,25 @@ def compare_lease(key: bytes, relation: Relation, lease: int, range_end: bytes =
 def op_get(
     key: bytes, range_end: bytes = b"", *, limit: int = 0, keys_only: bool = False
 ) -> RequestOp:
-    """Read keys; for every other option put a RangeRequest into a RequestOp."""
+    """Build a range operation. For other options, wrap a `RangeRequest` in a `RequestOp`."""
     request = RangeRequest(key=key, range_end=range_end, limit=limit, keys_only=keys_only)
     return RequestOp(request_range=request)
 
 
 def op_put(key: bytes, value: bytes, *, lease: int = 0, prev_kv: bool = False) -> RequestOp:
-    """Write a key."""
+    """Build a put operation."""
     request = PutRequest(key=key, value=value, lease=lease, prev_kv=prev_kv)
     return RequestOp(request_put=request)
 
 
 def op_delete(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> RequestOp:
-    """Delete keys."""
+    """Build a delete operation."""
     request = DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
     return RequestOp(request_delete_range=request)
 
 
 class Commit(Protocol):
-    """What runs a transaction."""
+    """A callable that sends a transaction."""
 
     def __call__(
         self, request: TxnRequest, *, timeout_s: Timeout = ...
@@ -123,7 +123,7 @@ class Commit(Protocol):
 
 
 class Txn:
-    """A transaction that is being built. Each method adds to what is there and returns the same."""
+    """A transaction builder with chainable methods. Create it with `KV.txn`."""
 
     __slots__ = ("_commit", "request")
 
@@ -132,20 +132,20 @@ class Txn:
         self.request = TxnRequest()
 
     def when(self, *comparisons: Compare) -> Txn:
-        """Add comparisons; all must hold. With none the transaction succeeds."""
+        """Add comparisons, all of which must be true. Without any, the transaction succeeds."""
         self.request.compare.extend(comparisons)
         return self
 
     def then(self, *operations: RequestOp) -> Txn:
-        """Add what is done when the comparisons hold."""
+        """Add operations to run if the comparisons succeed."""
         self.request.success.extend(operations)
         return self
 
     def orelse(self, *operations: RequestOp) -> Txn:
-        """Add what is done when they do not."""
+        """Add operations to run if a comparison fails."""
         self.request.failure.extend(operations)
         return self
 
     async def commit(self, *, timeout_s: Timeout = DEFAULT) -> TxnResponse:
-        """Run it."""
+        """Send the transaction. `succeeded` in the response says which branch ran."""
         return await self._commit(self.request, timeout_s=timeout_s)

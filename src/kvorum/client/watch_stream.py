@@ -1,15 +1,14 @@
-"""Many watches over one stream, which is opened again when it breaks.
+"""Multiplexes watches over one gRPC stream, and resumes them when it breaks.
 
-One task reads the stream, one writes it. Creations are answered in the order in which they were
-sent; so `_pending`, in that order, tells whose watch a "created" response is about. (The ids would
-do too, but a refusal comes with id -1, and members before 3.4 choose ids themselves.)
+One task reads the stream and one writes it. Create requests are answered in order, so `_pending`
+matches a "created" response to its watcher. Watch IDs cannot: a rejection has ID -1, and members
+before 3.4 assign their own.
 
-A watcher is in exactly one of these places:
+A watcher is in at most one of these, and in none once it is done:
 
-    _pending   its creation was sent, or stands in the outbox
-    _running   the member watches for it, by id
-    _paused    its owner is slow; it is made again when the owner has caught up (see WatchLimits)
-    nowhere    it is over
+    _pending   its create request is queued or in flight
+    _running   it is active on the member, keyed by watch ID
+    _paused    its consumer is slow; it resumes when the buffer is drained (see WatchLimits)
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ from kvorum.proto.rpc_pb2 import (
 )
 
 PROGRESS_FOR_ALL = -1
-"""As watch id of a response: it answers a progress request, for every watch of the stream."""
+"""The watch ID of a progress response that applies to every watch on the stream."""
 
 
 class WatchStream:
-    """Carries the watches of one client that want the same of the member; opens itself again."""
+    """The watches of one client that share a `require_leader` setting."""
 
     def __init__(self, transport: Transport, limits: WatchLimits, *, require_leader: bool) -> None:
         self._transport = transport
@@ -60,15 +59,15 @@ class WatchStream:
         self._outgoing = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._well = True
-        """No failure since a watch began, or none at all."""
+        """False from a stream failure until the next watch is created."""
         self._renewals_count = 0
-        """How often a stream was given up for its token since a watch began."""
+        """Streams reopened for a new token since a watch was last created."""
         self._last_id = 0
 
-    # For Client and Watcher
+    # Called by Client and Watcher
 
     def watch(self, request: WatchCreateRequest) -> Watcher:
-        """Begin a watch."""
+        """Start a watch."""
         watcher = Watcher(self, request)
         self._create(watcher)
         if self._task is None or self._task.done():
@@ -76,12 +75,12 @@ class WatchStream:
         return watcher
 
     def forget(self, watcher: Watcher) -> None:
-        """Its owner cancelled `watcher`. One that is pending is cancelled when it begins."""
+        """Cancel `watcher` on the member. A pending one is cancelled once it is created."""
         self._paused.discard(watcher)
         self._stop_running(watcher)
 
     def drained(self, watcher: Watcher) -> None:
-        """The owner of `watcher` has read everything there was."""
+        """Resume `watcher` if it was paused, now that its buffer is empty."""
         if watcher in self._paused:
             self._paused.remove(watcher)
             self._create(watcher)
@@ -92,11 +91,11 @@ class WatchStream:
             self._send(request)
 
     async def close(self) -> None:
-        """End the stream; every watcher ends with ClientClosedError."""
+        """Close the stream. Every watcher fails with `ClientClosedError`."""
         await stop(self._task)
         self._fail_all(ClientClosedError())
 
-    # Connections, one after the other
+    # Reconnection
 
     async def _run(self) -> None:
         backoff = self._transport.backoff()
@@ -139,7 +138,7 @@ class WatchStream:
         return isinstance(error, (UnavailableError, WatchCanceledError))
 
     def _recreate_all(self) -> None:
-        """The stream is gone: every watch that was on it has to be made again."""
+        """Queue all watches of the lost stream for resumption."""
         watchers = [w for w in (*self._running.values(), *self._pending) if not w.is_done]
         self._running.clear()
         self._pending.clear()
@@ -159,7 +158,7 @@ class WatchStream:
     # One connection
 
     async def _serve(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
-        """Read and write `stream` until no watch needs it any more."""
+        """Read and write `stream` until no watch needs it."""
         is_reading = True
 
         def on_writer_failure(error: WireError) -> None:
@@ -183,10 +182,10 @@ class WatchStream:
     async def _check_token(
         self, stream: Stream[WatchRequest, WatchResponse], refusal: WatchResponse
     ) -> None:
-        """Look whether a watch was refused only because the stream has an old token.
+        """Check whether a watch was rejected only because the stream's token is stale.
 
         Raises:
-            InvalidAuthTokenError: so it is, and a new stream will have a new token.
+            InvalidAuthTokenError: It was. The next stream will use a new token.
         """
         if self._renewals_count >= self._transport.options.refused_attempts_max:
             return

@@ -1,13 +1,4 @@
-"""One watch as its owner sees it: an iterator over responses.
-
-    async with client.watch(b"job/", prefix_end(b"job/"), start_revision=7) as watcher:
-        async for response in watcher:
-            for event in response.events: ...
-
-Events come in order, each once, whatever happens to the connection: after a failure the watch is
-made again at `next_revision`, the first revision that the owner has not been given. It ends with an
-error when the member cancels it; the commonest is CompactedError, when `next_revision` is gone.
-"""
+"""`Watcher`: a resumable watch, consumed as an async iterator."""
 
 from __future__ import annotations
 
@@ -35,14 +26,20 @@ _STATUS = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
 
 
 class Watcher:
-    """Made by `Client.watch`.
+    """An async iterator over the responses of one watch. Create it with `Client.watch`.
 
-    Invariants
-        I1  every event below `next_revision` was given to the owner or is in `_responses`, and
-            none from `next_revision` on
-        I2  `_error` is set once, when no more responses will come
+        async with client.watch(b"job/", prefix_end(b"job/"), start_revision=7) as watcher:
+            async for response in watcher:
+                for event in response.events: ...
 
-    `next_revision` is 0 until the watch has begun, if it was to begin "now".
+    Events arrive in order and exactly once. After a connection failure the watch resumes at
+    `next_revision`. If the member cancels the watch, iteration raises an error, most often
+    `CompactedError` because `next_revision` has been compacted.
+
+    Attributes:
+        next_revision: Every event before this revision has been delivered or buffered, and none at
+            or after it. For a watch without a start revision, it is 0 until the watch is created.
+        closed: Whether `cancel` has been called.
     """
 
     __slots__ = (
@@ -73,18 +70,18 @@ class Watcher:
         self.closed = False
         self.next_revision = request.start_revision
         self.watch_id = 0
-        """The member's name for the watch, of use to the stream only."""
+        """The ID that the member assigned. It can change when the watch resumes."""
         self.first_response: WatchResponse | None = None
-        """The member's answer to the creation, the newest if there were several."""
+        """The "created" response; the latest one if the watch has resumed."""
         self.last_response: WatchResponse | None = None
-        """The response that cancelled the watch, once there is one."""
+        """The response that cancelled the watch, if any."""
 
-    # For the owner
+    # Public interface
 
     async def __aenter__(self) -> Self:
-        """Wait until the member watches, so that no later change is missed.
+        """Wait until the watch is created, so that no later change is missed.
 
-        If it refuses, the first response is asked for in vain: that raises the error.
+        If the member rejects the watch, the error is raised on the first iteration.
         """
         try:
             await self._created.wait()
@@ -100,10 +97,10 @@ class Watcher:
         return self
 
     async def __anext__(self) -> WatchResponse:
-        """The next response: events, or none of them when it tells of progress.
+        """Return the next response. A progress notification has no events.
 
         Raises:
-            WireError: the watch is over.
+            WireError: The watch failed or the member cancelled it.
         """
         while not self._responses:
             if self.closed:
@@ -119,21 +116,21 @@ class Watcher:
         return response
 
     async def wait_created(self) -> None:
-        """Return when the member has begun to watch.
+        """Wait until the member has created the watch.
 
         Raises:
-            WireError: it will not.
+            WireError: The watch was rejected or has failed.
         """
         await self._created.wait()
         if self._error is not None:
             raise self._error
 
     def request_progress(self) -> None:
-        """Have the member say how far it is: a response without events will come."""
+        """Request a progress notification: a response with the current revision and no events."""
         self._stream.request_progress()
 
     def cancel(self) -> None:
-        """End the watch. What was received already can still be read."""
+        """Cancel the watch. Responses that are already buffered can still be read."""
         if not self.closed:
             self.closed = True
             self._stream.forget(self)
@@ -142,30 +139,30 @@ class Watcher:
 
     @property
     def compact_revision(self) -> int:
-        """When the watch ended because of a compaction: the first revision that can be had."""
+        """The oldest available revision if compaction cancelled the watch, otherwise 0."""
         return 0 if self.last_response is None else self.last_response.compact_revision
 
-    # For the stream
+    # Called by WatchStream
 
     @property
     def backlog(self) -> tuple[int, int]:
-        """Responses that wait for the owner, and their size in bytes."""
+        """The number of buffered responses and their size in bytes."""
         return len(self._responses), self._size_bytes
 
     @property
     def is_done(self) -> bool:
-        """No response will be taken any more."""
+        """Whether the watch was cancelled or has failed, so that no more responses will arrive."""
         return self.closed or self._error is not None
 
     over = Alias("is_done")
 
     @property
     def keys(self) -> tuple[bytes, bytes]:
-        """The first key that is watched, and the range's end."""
+        """The watched `(key, range_end)`."""
         return self._request.key, self._request.range_end
 
     def create_request(self, watch_id: int) -> WatchCreateRequest:
-        """The request that begins the watch, or takes it up where it stopped."""
+        """Build the request that creates the watch, or resumes it at `next_revision`."""
         self._fragments = None
         request = WatchCreateRequest()
         request.CopyFrom(self._request)
@@ -174,47 +171,47 @@ class Watcher:
         return request
 
     def begun(self, response: WatchResponse) -> None:
-        """The member watches."""
+        """Handle the "created" response."""
         self.first_response = response
         if self.next_revision == 0:
             self.next_revision = response.header.revision + 1
         self._created.set()
 
     def received(self, response: WatchResponse) -> None:
-        """Take a response of the member."""
+        """Buffer a response and advance `next_revision`."""
         whole = self._joined(response)
         if whole is None:
             return
         if whole.events:
             if whole.events[-1].kv.mod_revision < self.next_revision:
-                return  # we have it; no member should send it again
+                return  # a duplicate, which no member should send
             self.next_revision = whole.events[-1].kv.mod_revision + 1
         else:
             self.next_revision = max(self.next_revision, whole.header.revision + 1)
         self._add(whole)
 
     def progressed(self, response: WatchResponse) -> None:
-        """Take a progress response that is meant for every watch of the stream.
+        """Buffer a progress notification that was sent to the whole stream.
 
-        It does not move `next_revision`: members before 3.4.25 and 3.5.8 send it although a watch
+        It does not advance `next_revision`: members before 3.4.25 and 3.5.8 send it while a watch
         is still catching up.
         """
         self._add(response)
 
     def ended(self, response: WatchResponse) -> None:
-        """The member cancelled the watch, or refused to begin it."""
+        """Handle the member's cancellation or rejection of the watch."""
         self.last_response = response
         self.failed(cancel_error(response))
 
     def failed(self, error: WireError) -> None:
-        """The watch cannot go on."""
+        """End the watch with `error`. The first error wins."""
         if self._error is None:
             self._error = error
         self._arrived.set()
         self._created.set()
 
     def _joined(self, response: WatchResponse) -> WatchResponse | None:
-        """Put fragments of one response together; None while some are missing."""
+        """Reassemble a fragmented response. Return None until the last fragment."""
         if self._fragments is not None:
             self._fragments.events.extend(response.events)
             joined, self._fragments = self._fragments, None
@@ -233,9 +230,9 @@ class Watcher:
 
 
 def cancel_error(response: WatchResponse) -> WireError:
-    """The error that a cancelling response stands for.
+    """Return the error for a response that cancels a watch.
 
-    The response carries no status code: the reason is a text, and for a compaction not even that.
+    The response has no status code. The reason is a text, and is empty after a compaction.
 
     Source: docs/facts/client.md, "Watches".
     """
@@ -243,7 +240,7 @@ def cancel_error(response: WatchResponse) -> WireError:
     if response.compact_revision or reason == CompactedError.text:
         return CompactedError()
     if not reason:
-        # Source: etcd client/v3 watch.go: what is left are members before 3.4.
+        # Source: etcd client/v3 watch.go. Only members before 3.4 get here.
         return FutureRevisionError()
     status = _STATUS.fullmatch(reason)
     if status is not None and status[1] in _CODES:

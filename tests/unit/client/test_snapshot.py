@@ -56,7 +56,7 @@ async def test_pieces_that_do_not_follow_each_other_are_refused(
     pieces: list[tuple[int, bytes]],
 ) -> None:
     async with serving(member_with(pieces)) as member, Client([member.endpoint]) as client:
-        with pytest.raises(StatusError, match="pieces of the snapshot are missing"):
+        with pytest.raises(StatusError, match="chunks of the snapshot are missing"):
             await take_all(client)
 
 

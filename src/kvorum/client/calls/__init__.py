@@ -1,1 +1,1 @@
-"""One call of a member: its channel, its deadline, its second tries, its answer."""
+"""The client's RPC layer: endpoints, channels, deadlines, auth tokens and retries."""

@@ -1,4 +1,4 @@
-"""What the parts of a client have in common: calls with the client's default time limit."""
+"""The base class of the client's services, which applies the default timeout."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ class _Default(Enum):
 
 
 DEFAULT: Final = _Default.DEFAULT
-"""As a time limit: `ClientOptions.timeout_s`. (None cannot stand for it: that means no limit.)"""
+"""Selects `ClientOptions.timeout_s`. A sentinel is needed because None means no timeout."""
 
 Timeout = float | None | Literal[_Default.DEFAULT]
 
 
 class Service:
-    """Base of KV, Leases, Cluster and Maintenance."""
+    """Base class of `KV`, `Leases`, `Cluster`, `Maintenance` and `Auth`."""
 
     __slots__ = ("_transport",)
 

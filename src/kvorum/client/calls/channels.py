@@ -1,7 +1,6 @@
-"""gRPC channels of a client: one per endpoint, made when it is first used.
+"""A client's gRPC channels: one per endpoint, created on first use.
 
-grpc is imported when the first channel is made, not with this module: a program that only prints
-its help should not wait for it.
+`grpc` is imported with the first channel, so that a command that only prints its help starts fast.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ DIAL_TIMED_OUT = "connection timed out"
 
 
 class Channels:
-    """The channels of one client. They belong to the event loop they are first used in."""
+    """The channels of one client, bound to the event loop that first uses them."""
 
     __slots__ = ("_calls", "_channels", "_closed", "_credentials", "_options", "_passages", "_tls")
 
@@ -52,7 +51,7 @@ class Channels:
             await passage.close()
 
     def unary(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
-        """What makes a unary call of `method` on `endpoint`."""
+        """Return the callable for a unary RPC on `endpoint`."""
         call = self._calls.get((endpoint, method.path, method.request))
         if call is None:
             call = self._get(endpoint).unary_unary(
@@ -64,7 +63,7 @@ class Channels:
         return call
 
     def stream(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
-        """What opens a two-way stream of `method` on `endpoint`."""
+        """Return the callable for a bidirectional streaming RPC on `endpoint`."""
         return self._get(endpoint).stream_stream(
             method.path,
             request_serializer=method.request.SerializeToString,
@@ -72,7 +71,7 @@ class Channels:
         )
 
     def answers(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
-        """What makes a call of `method`, with one request and many responses, on `endpoint`."""
+        """Return the callable for a server-streaming RPC on `endpoint`."""
         return self._get(endpoint).unary_stream(
             method.path,
             request_serializer=method.request.SerializeToString,
@@ -80,13 +79,13 @@ class Channels:
         )
 
     async def wait_connected(self, endpoint: Endpoint, timeout_s: float | None) -> None:
-        """Return when there is a connection, or an error that the next call will report.
+        """Wait until the channel is connected, or has an error that the next call will report.
 
-        Without this a call to a host that answers nothing would wait for its own deadline, and the
-        endpoints after it would never get their turn.
+        Otherwise a call to an unresponsive host would use up its deadline without trying the other
+        endpoints.
 
         Raises:
-            ConnectionFailedError: neither came within the dial timeout, or within `timeout_s`.
+            ConnectionFailedError: Neither happened within the dial timeout or `timeout_s`.
         """
         import grpc  # noqa: PLC0415 - see the module's docstring
 
@@ -139,25 +138,25 @@ class Channels:
 
 
 def channel_arguments(options: ClientOptions) -> list[tuple[str, int]]:
-    """Settings of a channel. Retries are ours: grpc's know nothing of other endpoints."""
+    """Return the gRPC channel options. gRPC's retries are off: they cannot switch endpoints."""
     keepalive_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
     ping_timeout_ms = max(1, round(options.keepalive_timeout_s * 1000))
     return [
-        ("grpc.max_send_message_length", -1),  # checked by us, with etcd's limit and text
+        ("grpc.max_send_message_length", -1),  # `Transport` enforces etcd's limit
         ("grpc.max_receive_message_length", options.receive_bytes_max),
         ("grpc.keepalive_time_ms", round(keepalive_s * 1000)),
         ("grpc.keepalive_timeout_ms", ping_timeout_ms),
         ("grpc.keepalive_permit_without_calls", int(options.keepalive_without_calls)),
-        # gRPC core has a time of its own for its pings, a minute: a member that hangs would be
-        # waited for so long, whatever the keepalive says.
+        # gRPC core has a separate ping timeout of one minute, which would override the keepalive
+        # timeout when a member hangs.
         ("grpc.http2.ping_timeout_ms", ping_timeout_ms),
-        # And it pings a connection that is silent, as that of a watch, less and less often.
+        # It also throttles pings on connections without data, such as an idle watch's.
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.enable_retries", 0),
         ("grpc.service_config_disable_resolution", 1),
-        ("grpc.enable_http_proxy", 0),  # members are dialled directly, as etcd's own client does
+        ("grpc.enable_http_proxy", 0),  # dial members directly, as etcd's client does
         ("grpc.use_local_subchannel_pool", 1),
-        # A member that restarts should be found at once: gRPC's own first pause is one second.
+        # Reconnect quickly to a restarted member. gRPC's initial backoff is one second.
         ("grpc.initial_reconnect_backoff_ms", 100),
         ("grpc.max_reconnect_backoff_ms", 1000),
     ]

@@ -1,13 +1,13 @@
-"""Endpoints: how a user writes the address of a member, and what is dialled for it.
+"""Endpoint parsing and selection.
 
-    127.0.0.1:2379            TLS if the client has TLS settings, else none
+    127.0.0.1:2379            TLS only if the client has TLS options
     http://127.0.0.1:2379     never TLS
     https://127.0.0.1:2379    always TLS
-    :2379                     this machine
+    :2379                     localhost
     unix:///run/etcd.sock     a Unix socket; `unixs://` with TLS
 
-An address that can never be dialled is no error when it is read: other endpoints may be well, so it
-is one endpoint that always fails, with the reason in `problem`.
+Parsing an invalid address does not raise, because other endpoints may work. It yields an endpoint
+that always fails, with the reason in `problem`.
 
 Source: etcd client/v3/internal/endpoint, Interpret; Go net.SplitHostPort and net.Dial.
 """
@@ -31,7 +31,7 @@ from kvorum.option import listed
 
 
 class TlsUse(Enum):
-    """Whether an endpoint is spoken to with TLS."""
+    """Whether connections to an endpoint use TLS."""
 
     NEVER = "never"
     IF_CONFIGURED = "if configured"
@@ -40,7 +40,15 @@ class TlsUse(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One address of a member. `address` is host:port or a path; `target` is gRPC's name for it."""
+    """A parsed member address.
+
+    Attributes:
+        text: The endpoint as the user wrote it.
+        address: `host:port`, or the path of a Unix socket.
+        target: The gRPC target name.
+        tls: Whether to use TLS.
+        problem: Why the endpoint cannot be dialed. Empty if it is valid.
+    """
 
     text: str
     address: str
@@ -54,7 +62,7 @@ _SOCKET_SCHEMES = {"unix": TlsUse.IF_CONFIGURED, "unixs": TlsUse.ALWAYS}
 _GRPC_SCHEMES = frozenset(
     {"dns", "fake", "google-c2p", "ipv4", "ipv6", "unix", "unix-abstract", "vsock", "xds"}
 )
-"""Host names that gRPC would take for the scheme of a target."""
+"""Host names that gRPC would mistake for a target's scheme."""
 _HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 _ZONE = re.compile(r"[\w.-]*", re.ASCII)
 _NUMBER = re.compile(r"([-+]?)([0-9]*)")
@@ -62,12 +70,12 @@ _PORT_MAX = 65_535
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """Read one endpoint as a user writes it; spaces around it, as behind a comma, do not count."""
+    """Parse an endpoint, ignoring surrounding whitespace. Errors go in `Endpoint.problem`."""
     text = text.strip()
     scheme, _, rest = text.partition(":")
     if rest.startswith("//") and scheme.lower() in _WEB_SCHEMES:
         authority = re.split(r"[/?#]", rest[2:], maxsplit=1)[0]
-        address = authority.rpartition("@")[2].replace("%25", "%")  # the escape of an IPv6 zone
+        address = authority.rpartition("@")[2].replace("%25", "%")  # unescape an IPv6 zone
         return _network(text, address, _WEB_SCHEMES[scheme.lower()])
     if scheme in _SOCKET_SCHEMES and scheme != text:
         path = rest.removeprefix("//")
@@ -90,7 +98,7 @@ def _network(text: str, address: str, tls: TlsUse) -> Endpoint:
 
 
 def _split(address: str) -> tuple[str, str]:
-    """Host and port; brackets may enclose any host."""
+    """Split an address into host and port. Any host may be in brackets."""
     if not address:
         raise ConfigError("missing address")
     host, colon, port = address.rpartition(":")
@@ -114,7 +122,7 @@ def _split(address: str) -> tuple[str, str]:
 
 
 def _host(host: str) -> str:
-    """The host as it stands before the colon; none means this machine."""
+    """Validate and normalize a host. An empty host means localhost."""
     address, _, zone = host.partition("%")
     if ":" in address and _ZONE.fullmatch(zone):
         with suppress(ValueError):
@@ -128,7 +136,7 @@ def _host(host: str) -> str:
 
 
 def _port(service: str) -> int:
-    """A number, or the name of a service in /etc/services."""
+    """Parse a port number, or a service name from /etc/services."""
     if number := _NUMBER.fullmatch(service):
         port = read_digits(number[2].lstrip("0"))
         if port and port <= _PORT_MAX and number[1] != "-":
@@ -149,18 +157,17 @@ def _endpoints(texts: Sequence[str]) -> tuple[Endpoint, ...]:
 
 
 FAILED_S = 3.0
-"""How long an endpoint that failed gets no turn while others work."""
+"""How long round-robin skips a failed endpoint while others work."""
 
 
 class EndpointRing:
-    """The endpoints of a client, which of them streams use, and whose turn it is.
+    """A client's endpoints, with round-robin selection and failover.
 
-    Streams stay with one endpoint until it fails; then the next one in order takes its place. A
-    failure counts only for the endpoint that is in use: of a hundred requests that fail together,
-    the first moves on and the others find that already done.
+    Streams use the current endpoint until it fails, then the next one. Only a failure of the
+    current endpoint advances it, so many requests that fail together cause one failover.
 
-    Requests rotate, unless `round_robin` is off: then they use the streams' endpoint. One that
-    failed is left out for `FAILED_S`, or until all others have failed too.
+    Unary requests rotate over the endpoints, or use the current one if `round_robin` is off.
+    Rotation skips a failed endpoint for `FAILED_S`, unless all others have failed too.
     """
 
     __slots__ = ("_failed_s", "_index", "_spread", "_turn", "endpoints")
@@ -171,18 +178,18 @@ class EndpointRing:
         self._index = 0
         self._turn = -1
         self._failed_s: dict[Endpoint, float] = {}
-        """When each endpoint failed (time.monotonic)."""
+        """The time of each endpoint's last failure (time.monotonic)."""
 
     def __len__(self) -> int:
         return len(self.endpoints)
 
     @property
     def current(self) -> Endpoint:
-        """The endpoint of streams."""
+        """The endpoint that streams use."""
         return self.endpoints[self._index]
 
     def next(self) -> Endpoint:
-        """The endpoint of the next request."""
+        """Return the endpoint for the next unary request."""
         endpoints = self.endpoints
         if not self._spread:
             return endpoints[self._index]
@@ -194,13 +201,13 @@ class EndpointRing:
         return self.current
 
     def failed(self, endpoint: Endpoint) -> None:
-        """Go on to the next endpoint, if `endpoint` is the one in use; others get its turns."""
+        """Mark `endpoint` as failed, and fail over if it is the current one."""
         self._failed_s[endpoint] = monotonic()
         if self.current == endpoint:
             self._index = (self._index + 1) % len(self.endpoints)
 
     def replace(self, texts: Sequence[str]) -> None:
-        """Use other endpoints from now on; the one in use stays, if it is among them."""
+        """Replace the endpoints, keeping the current one if it is among them."""
         current = self.current
         self.endpoints = _endpoints(texts)
         self._index = self.endpoints.index(current) if current in self.endpoints else 0

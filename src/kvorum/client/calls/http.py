@@ -1,4 +1,4 @@
-"""Plain HTTP to a member's client port: for metrics and other things that gRPC does not tell."""
+"""HTTP/1.1 connections to a member's client port, for `/metrics` and other non-gRPC paths."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from kvorum.client.calls.tls import TlsOptions, load_context
 def plain_connection(
     endpoint: str, tls: TlsOptions | None, *, verify: bool, timeout_s: float
 ) -> HTTPConnection:
-    """A connection that speaks TLS where the calls of a client with `tls` would.
+    """Return an HTTP connection that uses TLS whenever a gRPC client with `tls` would.
 
     Args:
-        endpoint: as users write it; not a Unix socket.
-        tls: None: only an endpoint that asks for TLS gets it.
-        verify: whether the member's certificate must be trusted.
-        timeout_s: for connecting, and for each read and write.
+        endpoint: As the user wrote it. Unix sockets are not supported.
+        tls: If None, only `https` endpoints use TLS.
+        verify: Whether to verify the server's certificate.
+        timeout_s: Applies to connecting and to each read and write.
     """
     parsed = parse_endpoint(endpoint)
     if parsed.tls is TlsUse.ALWAYS or (parsed.tls is TlsUse.IF_CONFIGURED and tls is not None):

@@ -1,7 +1,7 @@
-"""The calls of etcd's API that this client makes, by hand: path, request and response class.
+"""The RPCs that the client calls: path, request type and response type.
 
-There are no generated stubs: they would bring the message classes into the default descriptor pool,
-and they cannot be retried or moved to another endpoint by one piece of code.
+Generated stubs are not used. They would register the messages in the default descriptor pool, and
+could not share one implementation of retries and failover.
 
 Source: docs/facts/client.md, "Methods".
 """
@@ -22,7 +22,7 @@ ResponseT = TypeVar("ResponseT", bound=Message)
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[RequestT, ResponseT]):
-    """One call. `is_read`: it changes nothing, so it may be made again whatever happened to it."""
+    """An RPC. `is_read` means that it changes nothing and is always safe to retry."""
 
     path: str
     request: type[RequestT]

@@ -1,17 +1,16 @@
-"""Whether a request that failed may be made again, and when.
+"""The retry policy, deadlines and backoff.
 
-no connection             on the next endpoint, until the deadline. Nothing was sent, so this holds
-                          for writes too
-connection lost           reads: on the next endpoint
-refused as unavailable    on the next endpoint, a few times; a write only where the refusal says
-                          that nothing was done
-token refused             once, with a new one
-anything else             not
+could not connect      retry on the next endpoint until the deadline, writes included
+connection lost        retry reads on the next endpoint
+rejected, unavailable  retry a few times on the next endpoint; writes only if not applied
+token rejected         retry once with a new token
+anything else          do not retry
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from time import monotonic
 
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
@@ -30,7 +29,7 @@ OLD_REVISION_ATTEMPTS_MAX = 100
 
 
 class Deadline:
-    """The time that a caller gives to one request, all its attempts together; None: no end."""
+    """The deadline of a request, shared by all its attempts. A timeout of None never expires."""
 
     __slots__ = ("_end_s",)
 
@@ -38,7 +37,7 @@ class Deadline:
         self._end_s = None if timeout_s is None else monotonic() + timeout_s
 
     def left_s(self) -> float | None:
-        """Seconds left, not below 0; None when there is no end."""
+        """Return the remaining seconds (at least 0), or None if there is no deadline."""
         return None if self._end_s is None else max(0.0, self._end_s - monotonic())
 
     @property
@@ -46,33 +45,39 @@ class Deadline:
         return self._end_s is not None and monotonic() >= self._end_s
 
 
-class Backoff:
-    """Pauses between attempts: none until every endpoint had one, then longer and longer."""
+def exponential_delays(first_s: float, max_s: float) -> Iterator[float]:
+    """Yield `first_s`, then delays that double up to `max_s`, forever."""
+    delay_s = first_s
+    while True:
+        yield delay_s
+        delay_s = min(2 * delay_s, max_s)
 
-    __slots__ = ("_delay_s", "_failures_count", "_options", "_ring")
+
+class Backoff:
+    """Exponential backoff that waits only after every endpoint has been tried."""
+
+    __slots__ = ("_delays", "_failures_count", "_options", "_ring")
 
     def __init__(self, options: ClientOptions, ring: EndpointRing) -> None:
         self._options, self._ring = options, ring
-        self._failures_count = 0
-        self._delay_s = options.retry_delay_s
+        self.reset()
 
     def reset(self) -> None:
-        """An attempt succeeded."""
+        """Reset the delay after a successful attempt."""
         self._failures_count = 0
-        self._delay_s = self._options.retry_delay_s
+        options = self._options
+        self._delays = exponential_delays(options.retry_delay_s, options.retry_delay_s_max)
 
     def next_delay_s(self) -> float:
-        """Call once for each failure; how long to wait before the next attempt."""
+        """Record a failure and return the delay before the next attempt."""
         self._failures_count += 1
         if self._failures_count % len(self._ring):
             return 0.0
-        delay_s = self._delay_s
-        self._delay_s = min(2 * delay_s, self._options.retry_delay_s_max)
-        return delay_s
+        return next(self._delays)
 
 
 class Retry:
-    """The attempts of one request."""
+    """The retry state of one request."""
 
     __slots__ = (
         "_backoff",
@@ -103,18 +108,18 @@ class Retry:
         self._backoff = Backoff(options, ring)
         self._token, self._token_renewed = token, False
         self._connection_error: ConnectionFailedError | None = None
-        """The last one that says why."""
+        """The last connection error that has a specific cause."""
 
     async def after(self, endpoint: Endpoint, error: WireError) -> WireError | None:
-        """What to raise after an attempt on `endpoint` failed; None, after a pause: try again."""
+        """Return the error to raise for a failed attempt, or back off and return None to retry."""
         if isinstance(error, UnavailableError):
-            # Also when the caller's time is over: the next request should not wait there as well.
+            # Even if the deadline has passed, so that the next request avoids this endpoint.
             self._ring.failed(endpoint)
         if isinstance(error, ConnectionFailedError):
             if error.message != DeadlineExceededError.text:
                 self._connection_error = error
             elif self._connection_error is not None:
-                # The deadline cut this attempt off; the one before has told what is wrong.
+                # The deadline interrupted this attempt. The previous one has the real cause.
                 error = self._connection_error
         if not self._token_renewed and self._token.renews(error):
             self._token_renewed = True
@@ -134,13 +139,13 @@ class Retry:
     def _may_repeat(self, error: WireError) -> bool:
         if isinstance(error, ConnectionFailedError):
             return True
-        if is_old_revision(error):  # also without a token: the user may be a certificate's
+        if is_old_revision(error):  # even without a token: the user may come from a certificate
             self._old_revision_count += 1
             return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
         if not isinstance(error, UnavailableError) or isinstance(error, DeadlineExceededError):
             return False
         if isinstance(error, UnhealthyClusterError):
-            return False  # it is not about the member that was asked
+            return False  # another member would say the same
         if error.maybe_done and not self._is_read:
             return False
         if isinstance(error, TransportError):

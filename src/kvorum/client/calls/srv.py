@@ -1,11 +1,11 @@
-"""Members found by DNS: SRV records that name them.
+"""DNS SRV discovery.
 
-    _etcd-server-ssl._tcp.example.com.  SRV 0 0 2380 infra0.example.com.     peers, with TLS
-    _etcd-server._tcp.example.com.      SRV 0 0 2380 infra0.example.com.     peers, without
+    _etcd-server-ssl._tcp.example.com.  SRV 0 0 2380 infra0.example.com.     peers, TLS
+    _etcd-server._tcp.example.com.      SRV 0 0 2380 infra0.example.com.     peers, plaintext
     _etcd-client-ssl._tcp…, _etcd-client._tcp…                               the same for clients
 
-The name servers are the system's (/etc/resolv.conf), or the one that the environment variable
-`KVORUM_DNS_SERVER` names as `address:port`.
+Uses the system's name servers (/etc/resolv.conf), or the `address:port` in the environment variable
+`KVORUM_DNS_SERVER`.
 
 Source: etcd client/pkg/srv; RFC 2782.
 """
@@ -13,7 +13,6 @@ Source: etcd client/pkg/srv; RFC 2782.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvorum.errors import ConfigError
@@ -27,32 +26,28 @@ LOOKUP_S_MAX = 10.0
 
 
 class LookupFailedError(ConfigError):
-    """A name could not be looked up, or there are no records of that name."""
+    """A DNS lookup failed or returned no records."""
 
 
 class Target(NamedTuple):
-    """One record: a host (without the dot at its end) and a port."""
+    """An SRV record. `host` has no trailing dot."""
 
     host: str
     port: int
     priority: int = 0
-    """Those with the lowest are to be tried first."""
-
-
-Lookup = Callable[[str], list[Target]]
-"""Records of a name, best first; raises LookupFailedError."""
+    """Lower values are tried first."""
 
 
 def service_name(service: str, suffix: str) -> str:
-    """`--discovery-srv-name` goes behind the service."""
+    """Append the `--discovery-srv-name` suffix to a service name."""
     return f"{service}-{suffix}" if suffix else service
 
 
 def lookup(service: str, domain: str) -> list[Target]:
-    """The SRV records `_service._tcp.domain`, best first.
+    """Return the SRV records of `_service._tcp.domain`, by priority and weight.
 
     Raises:
-        LookupFailedError: there are none, or nobody could be asked.
+        LookupFailedError: There are no records, or no name server responded.
     """
     import dns.exception  # noqa: PLC0415 - needed only by those who look something up
     import dns.resolver  # noqa: PLC0415
@@ -79,7 +74,7 @@ def _resolver() -> Resolver:
         try:
             return dns.resolver.Resolver()
         except dns.exception.DNSException as error:
-            raise LookupFailedError(f"no name server to ask: {error}") from None
+            raise LookupFailedError(f"no DNS server is configured: {error}") from None
     address, separator, port = given.rpartition(":")
     if not (separator and port.isdecimal() and read_digits(port) < 65536):
         raise LookupFailedError(f"{SERVER_VARIABLE}={given}: must be address:port")
@@ -90,16 +85,16 @@ def _resolver() -> Resolver:
 
 
 def client_endpoints(domain: str, suffix: str = "") -> list[str]:
-    """URLs for clients that `domain` names: those with TLS first.
+    """Return the client URLs that `domain` publishes, `https` first.
 
     Raises:
-        LookupFailedError: it names none.
+        LookupFailedError: It publishes none.
     """
     return list(client_priorities(domain, suffix))
 
 
 def client_priorities(domain: str, suffix: str = "") -> dict[str, int]:
-    """As `client_endpoints`, with the priority of each."""
+    """Return the SRV priority of each client URL that `domain` publishes, `https` first."""
     found: dict[str, int] = {}
     problems: list[str] = []
     for service, scheme in (("etcd-client-ssl", "https"), ("etcd-client", "http")):

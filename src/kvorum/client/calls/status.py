@@ -1,9 +1,8 @@
-"""From the failure of a gRPC call to an error of ours.
+"""Translation of gRPC failures to Kvorum's errors.
 
-A status that a member sent is looked up in the table of `kvorum.errors`. A status that gRPC made on
-this side has texts of gRPC's core, and one question decides what may be done next: was the request
-sent? Only the texts listed here say that it was not; every other one is taken to mean that it may
-have been.
+A status from the server is looked up in `kvorum.errors`. For a status that gRPC core generated
+locally, retry safety depends on whether the request was sent. Only the texts listed here prove that
+it was not.
 """
 
 from __future__ import annotations
@@ -22,8 +21,8 @@ from kvorum.errors import Code, StatusError, WireError, from_wire
 if TYPE_CHECKING:
     import grpc.aio
 
-# Source: grpc core 1.66 to 1.85. The first is what a channel answers while no connection attempt
-# has succeeded; the others come from the name lookup that precedes it.
+# Source: grpc core 1.66 to 1.85. The first means that no connection attempt has succeeded; the
+# others come from name resolution.
 NOT_SENT_TEXTS = (
     "failed to connect to all addresses",
     "errors resolving ",
@@ -31,19 +30,19 @@ NOT_SENT_TEXTS = (
     "empty address list",
 )
 
-# A stream that was torn down under gRPC: it has no better word for it than "unknown".
+# gRPC reports a torn-down stream with the code UNKNOWN.
 LOST_TEXTS = ("Stream removed",)
 
 
-# Go's client says it so. Some versions of gRPC wrap their text into another one.
+# The wording of Go's client. Some gRPC versions wrap it in another message.
 _TOO_LARGE = re.compile(r"received message larger than max \(\d+ vs\. \d+\)", re.IGNORECASE)
 
 
 def wire_error(failure: grpc.aio.AioRpcError, endpoint: str) -> WireError:
-    """The error that `failure` of a call to `endpoint` stands for."""
+    """Convert a failed call on `endpoint` to a `WireError`."""
     code, text = Code(failure.code().value[0]), failure.details() or ""
     if code is Code.DEADLINE_EXCEEDED:
-        return DeadlineExceededError(endpoint)  # whichever side was the first to notice
+        return DeadlineExceededError(endpoint)  # whichever side noticed first
     if code is Code.RESOURCE_EXHAUSTED and (found := _TOO_LARGE.search(text)):
         text = f"grpc: {found[0].lower()}"
     error = from_wire(code, text)

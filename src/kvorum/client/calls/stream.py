@@ -1,4 +1,4 @@
-"""One two-way stream of messages to a member."""
+"""A streaming RPC to a member."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvorum.errors import WireError
 
 
 class Stream(Generic[RequestT, ResponseT]):
-    """An open stream. Sends come from one task only, and receives from one task only."""
+    """An open stream. At most one task may send, and one may receive."""
 
     __slots__ = ("_call", "_on_error", "endpoint", "token")
 
@@ -24,38 +24,38 @@ class Stream(Generic[RequestT, ResponseT]):
     ) -> None:
         self.endpoint = endpoint
         self.token = token
-        """What it was opened with."""
+        """The auth metadata that the stream was opened with."""
         self._call, self._on_error = call, on_error
 
     async def send(self, request: RequestT) -> None:
-        """Send a message; waits while the member takes no more.
+        """Send a message, waiting for flow control.
 
         Raises:
-            ConnectionLostError: the stream is over. `receive` knows why.
+            ConnectionLostError: The stream is closed. `receive` raises the cause.
         """
         import grpc.aio  # noqa: PLC0415 - see kvorum.client.calls.channels
 
         try:
             await self._call.write(request)
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
-            raise ConnectionLostError("stream is over", self.endpoint.text) from None
+            raise ConnectionLostError("stream is closed", self.endpoint.text) from None
 
     async def receive(self) -> ResponseT:
-        """The next message of a stream that the member does not end.
+        """Return the next message of a stream that the server is not expected to close.
 
         Raises:
-            WireError: why there is no next one; ConnectionLostError when the member just ended it.
+            WireError: The stream failed, or the server closed it (`ConnectionLostError`).
         """
         response = await self.next()
         if response is None:
-            raise ConnectionLostError("the member ended the stream", self.endpoint.text)
+            raise ConnectionLostError("the server closed the stream", self.endpoint.text)
         return response
 
     async def next(self) -> ResponseT | None:
-        """The next message; None: the member has ended the stream, and all is well.
+        """Return the next message, or None if the server closed the stream cleanly.
 
         Raises:
-            WireError: why the stream is over.
+            WireError: The stream failed.
         """
         import grpc.aio  # noqa: PLC0415
 
@@ -73,15 +73,14 @@ class Stream(Generic[RequestT, ResponseT]):
         return message
 
     def cancel(self) -> None:
-        """End the stream from this side."""
+        """Cancel the RPC."""
         self._call.cancel()
 
 
 def cancelled_by_close() -> bool:
-    """Whether a CancelledError that was caught came from gRPC and not from the task's owner.
+    """Return whether a caught `CancelledError` came from gRPC and not from `Task.cancel`.
 
-    gRPC raises it in the calls of a channel that is closed. To let it pass would look as if
-    somebody had cancelled the task.
+    gRPC raises it in calls on a closed channel. Propagating it would look like task cancellation.
     """
     task = asyncio.current_task()
     return task is not None and task.cancelling() == 0

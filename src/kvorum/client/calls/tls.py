@@ -1,7 +1,7 @@
-"""TLS settings of a client, and the gRPC credentials made of them.
+"""Client TLS options, and the gRPC credentials built from them.
 
-The files are checked when the client is made, with the `ssl` module: gRPC itself would only fail
-each handshake later and write the reason to its own log.
+The files are validated with `ssl` when the client is created. gRPC would only fail each handshake
+later, and write the reason to its own log.
 """
 
 from __future__ import annotations
@@ -20,7 +20,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsOptions:
-    """Files (PEM) that identify the two sides. Without `ca_file` the system's roots are used."""
+    """Paths of the PEM files for TLS.
+
+    Attributes:
+        ca_file: CA bundle for verifying members. Defaults to the system's CAs.
+        cert_file: Client certificate, for mTLS.
+        key_file: Private key for `cert_file`.
+    """
 
     ca_file: str | None = None
     cert_file: str | None = None
@@ -28,10 +34,10 @@ class TlsOptions:
 
 
 def load_credentials(options: TlsOptions) -> grpc.ChannelCredentials:
-    """The credentials of channels made with `options`.
+    """Build gRPC channel credentials from `options`.
 
     Raises:
-        ConfigError: a file cannot be read or is not what it should be.
+        ConfigError: A file is unreadable or invalid.
     """
     import grpc  # noqa: PLC0415 - loaded only by those who connect
 
@@ -49,7 +55,7 @@ def load_credentials(options: TlsOptions) -> grpc.ChannelCredentials:
 
 
 def _read_roots(options: TlsOptions) -> bytes:
-    """Return the CAs to trust. Without a file, gRPC would take a list of its own."""
+    """Return the trusted CAs, by default the system's. gRPC would use its bundled list."""
     from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
 
     if options.ca_file is None:
@@ -67,7 +73,7 @@ def _read_pair(options: TlsOptions) -> tuple[bytes, bytes]:
 
 
 def _load_pair(context: ssl.SSLContext, options: TlsOptions) -> None:
-    """The `ssl` module takes only paths: it gets a file without a name, in memory if possible."""
+    """Load the key pair through an anonymous (in-memory) file, since `ssl` accepts only paths."""
     import tempfile  # noqa: PLC0415 - as above
 
     content = b"".join(_read_pair(options))
@@ -79,10 +85,10 @@ def _load_pair(context: ssl.SSLContext, options: TlsOptions) -> None:
 
 
 def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
-    """The same for Python's own TLS; without `verify` any certificate of the member will do.
+    """Build an `ssl.SSLContext` from `options`. Without `verify`, it accepts any certificate.
 
     Raises:
-        ConfigError: a file is not what it should be.
+        ConfigError: A file is invalid.
     """
     import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
 
@@ -94,7 +100,9 @@ def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
         try:
             context.load_verify_locations(cadata=roots.decode())
         except ssl.SSLError as error:
-            raise ConfigError(f"{options.ca_file}: no CA certificate in it ({error})") from error
+            raise ConfigError(
+                f"{options.ca_file}: no valid CA certificate found ({error})"
+            ) from error
     if options.cert_file is not None:
         try:
             _load_pair(context, options)

@@ -1,4 +1,4 @@
-"""The token that stands for user and password in every call."""
+"""Fetching, caching and refreshing the auth token."""
 
 from __future__ import annotations
 
@@ -17,26 +17,26 @@ from kvorum.proto.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 Metadata = tuple[tuple[str, str], ...]
 REQUIRE_LEADER: Metadata = (("hasleader", "true"),)
-"""Have a member that knows no leader refuse.
+"""Makes a member without a leader reject the request.
 
 Source: docs/facts/client.md, "Metadata of a call".
 """
 
 _INVALID_TOKEN = "auth: invalid auth token"
 _OLD_REVISION = "auth: revision in header is old"
-"""Texts of members before 3.6. Source: docs/facts/client.md, "Errors"."""
+"""Error texts of members before 3.6. Source: docs/facts/client.md, "Errors"."""
 _NO_TOKEN = "auth: user name is empty"
 
 Authenticate = Callable[[AuthenticateRequest], Awaitable[AuthenticateResponse]]
 
 
 def is_old_revision(error: WireError) -> bool:
-    """Whether a user or role changed while the call was under way. It was not applied."""
+    """Return whether a user or role changed with the request in flight. It was not applied."""
     return isinstance(error, AuthOldRevisionError) or error.message == _OLD_REVISION
 
 
 class TokenSource:
-    """Fetches a token when it is first needed, and again when a member refuses it."""
+    """Fetches the auth token on first use, and again when a member rejects it."""
 
     __slots__ = ("_authenticate", "_lock", "_metadata", "_request")
 
@@ -48,9 +48,9 @@ class TokenSource:
         given: str | None = None,
     ) -> None:
         if (user is None) != (password is None):
-            raise ConfigError("a user needs a password, and a password a user")
+            raise ConfigError("user and password must be given together")
         if user is not None and given is not None:
-            raise ConfigError("a token takes the place of user and password: give only one of them")
+            raise ConfigError("token cannot be combined with user and password")
         self._request = None if user is None else AuthenticateRequest(name=user, password=password)
         self._authenticate = authenticate
         self._metadata: Metadata | None = () if user is None else None
@@ -64,14 +64,14 @@ class TokenSource:
         return self._request is not None
 
     async def metadata(self) -> Metadata:
-        """What to send with a call.
+        """Return the auth metadata for a call.
 
         Raises:
-            AuthFailedError: wrong user or password.
+            AuthFailedError: The user or password is wrong.
         """
         if self._metadata is not None:
             return self._metadata
-        async with self._lock:  # calls that need the token meanwhile wait for this one
+        async with self._lock:  # concurrent calls share one fetch
             if self._metadata is None:
                 self._metadata = await self._fetch()
         return self._metadata
@@ -81,22 +81,22 @@ class TokenSource:
         try:
             response = await self._authenticate(self._request)
         except AuthNotEnabledError:
-            return ()  # then nobody looks at tokens
+            return ()  # no token is needed
         return (("token", response.token),)
 
     def renews(self, error: WireError) -> bool:
-        """Whether `error` means that a member does not take the token, and a new one can be had."""
+        """Return whether `error` rejects the token and a new one can be fetched."""
         if not self.has_user:
             return False
         if isinstance(error, UserEmptyError) or error.message == _NO_TOKEN:
-            return not self._metadata  # authentication was off when we asked for a token
+            return not self._metadata  # auth was disabled at the last fetch
         is_invalid = isinstance(error, InvalidAuthTokenError) or error.message == _INVALID_TOKEN
         return is_invalid or is_old_revision(error)
 
     def refused(self, metadata: Metadata, error: WireError) -> None:
-        """A call that `metadata` was sent with failed: forget the token, if that is why.
+        """Drop the cached token if it caused `error`.
 
-        Of many calls that fail together one fetches a new token, and the others use it.
+        Only the token that the call used is dropped, so concurrent failures cause one refresh.
         """
         if self.renews(error) and self._metadata == metadata:
             self._metadata = None

@@ -1,4 +1,4 @@
-"""Calls to members: endpoint, deadline, token and retries put together."""
+"""RPC execution with endpoint selection, deadlines, auth tokens and retries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,13 @@ from kvorum.proto.rpc_pb2 import (
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A unary call that failed, or an attempt that a member refused."""
+    """A failed unary call or a rejected attempt, as passed to the client's `on_failure`.
+
+    Attributes:
+        path: The gRPC method, such as `/etcdserverpb.KV/Put`.
+        endpoint: The endpoint that was tried.
+        error: The error.
+    """
 
     path: str
     endpoint: str
@@ -43,7 +49,7 @@ class Failure:
 
 
 class Transport:
-    """What the parts of a client (keys, watches, leases, ...) make their calls with."""
+    """Executes the RPCs of all of a client's services."""
 
     __slots__ = ("_always", "_channels", "_on_failure", "_token", "options", "ring")
 
@@ -70,11 +76,11 @@ class Transport:
         return self._channels.closed
 
     async def close(self) -> None:
-        """End every connection. Calls under way raise ClientClosedError."""
+        """Close all connections. Calls in flight raise `ClientClosedError`."""
         await self._channels.close()
 
     def as_caller(self, token: str | None, *, require_leader: bool) -> Transport:
-        """The same connections, for the calls of somebody else: for who passes calls on."""
+        """Return a transport on the same connections with another caller's token, for proxying."""
         other = copy(self)
         other._token = TokenSource(None, None, self._authenticate, token)
         other._always = REQUIRE_LEADER if require_leader else ()
@@ -87,22 +93,22 @@ class Transport:
         *,
         timeout_s: float | None,
         endpoint: str | None = None,
-        is_told: bool = True,
+        report: bool = True,
         search_s: float | None = None,
     ) -> ResponseT:
-        """Make a call and return its response.
+        """Make a unary call, with retries, and return the response.
 
         Args:
-            method: the call.
-            request: its message.
-            timeout_s: for everything together, retries included. None: no limit.
-            endpoint: this one and no other.
-            is_told: tell `on_failure` of what fails.
-            search_s: how long attempts are begun; None: as long as there is time. The answer to the
-                last one may take longer.
+            method: The RPC.
+            request: The request message.
+            timeout_s: Total timeout, including retries. None means no timeout.
+            endpoint: Use only this endpoint.
+            report: Whether to pass failures to `on_failure`.
+            search_s: Stop starting new attempts after this time (default: `timeout_s`). The last
+                attempt may run longer.
 
         Raises:
-            WireError: one of `kvorum.errors` or of `kvorum.client.errors`.
+            WireError: A class from `kvorum.errors` or `kvorum.client.errors`.
         """
         ring = self.ring if endpoint is None else EndpointRing([endpoint])
         self._check_size(method, request, ring.current)
@@ -120,13 +126,13 @@ class Transport:
                 if retry is None:
                     retry = self.retry(ring, search, is_read=method.is_read)
                 raised = await retry.after(target, error)
-                if is_told and (not isinstance(error, TransportError) or raised is not None):
+                if report and (not isinstance(error, TransportError) or raised is not None):
                     self._tell(method, target, raised or error)
             if raised is not None:
                 raise raised
 
     def retry(self, ring: EndpointRing, deadline: Deadline, *, is_read: bool) -> Retry:
-        """What decides whether and when a request is made again."""
+        """Create the retry state for one request."""
         return Retry(self.options, ring, self._token, deadline, is_read=is_read)
 
     async def _attempt(
@@ -137,7 +143,10 @@ class Transport:
         deadline: Deadline,
         attempt_s: float | None,
     ) -> ResponseT:
-        """Make a call on one endpoint. At `attempt_s`, if it is before the deadline, it is lost."""
+        """Make one attempt.
+
+        If `attempt_s` expires before the deadline, treat the connection as lost.
+        """
         import grpc.aio  # noqa: PLC0415 - see kvorum.client.calls.channels
 
         await self._channels.wait_connected(endpoint, deadline.left_s())
@@ -155,7 +164,7 @@ class Transport:
             error = wire_error(failure, endpoint.text)
             self._token.refused(metadata, error)
             if is_cut and isinstance(error, DeadlineExceededError):
-                error = ConnectionLostError(f"no answer within {attempt_s:g} s", endpoint.text)
+                error = ConnectionLostError(f"no response within {attempt_s:g} s", endpoint.text)
             raise error from None
         except grpc.aio.UsageError:
             raise ClientClosedError from None
@@ -170,7 +179,7 @@ class Transport:
     ) -> None:
         size_bytes = request.ByteSize()
         if size_bytes > self.options.send_bytes_max:
-            # Source: grpc-go, the text of its own send limit.
+            # Source: grpc-go, the error text of its send limit.
             error = StatusError(
                 Code.RESOURCE_EXHAUSTED,
                 "trying to send message larger than max "
@@ -186,10 +195,10 @@ class Transport:
             self._on_failure(Failure(method.path, endpoint.text, error))
 
     async def authenticate(self) -> None:
-        """Fetch the token now, if there is a user. Calls do it by themselves when it is needed.
+        """Fetch the auth token now, if there is a user. Calls otherwise fetch it on demand.
 
         Raises:
-            AuthFailedError: wrong user or password.
+            AuthFailedError: The user or password is wrong.
         """
         await self._token.metadata()
 
@@ -199,10 +208,10 @@ class Transport:
     async def open_stream(
         self, method: Method[RequestT, ResponseT], metadata: Metadata = ()
     ) -> Stream[RequestT, ResponseT]:
-        """Open a two-way stream on the endpoint in use.
+        """Open a bidirectional stream on the current endpoint.
 
         Raises:
-            WireError: no connection (the next endpoint is in use from now on), or no token.
+            WireError: Could not connect (the client fails over) or could not get a token.
         """
         endpoint = self.ring.current
         try:
@@ -220,9 +229,9 @@ class Transport:
         return Stream(endpoint, call, token, partial(self._token.refused, token))
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
-        """Make calls to these from now on. Calls and streams under way go on where they are.
+        """Replace the endpoints. Calls and streams in flight are not moved.
 
-        So channels of other endpoints stay as well: without calls they cost next to nothing.
+        The channels of removed endpoints therefore stay open; idle ones cost almost nothing.
         """
         self.ring.replace(texts)
 
@@ -234,19 +243,17 @@ class Transport:
         timeout_s: float | None,
         endpoint: str | None = None,
     ) -> tuple[Stream[RequestT, ResponseT], ResponseT | None]:
-        """Make a call of one request and many responses, and wait for the first one.
-
-        Until there is one, the call may be made again; it must be a read.
+        """Start a server-streaming read and wait for its first response, retrying until then.
 
         Args:
-            method: the call.
-            request: its message.
-            timeout_s: for all of the call. None: as long as it takes; only for finding a member is
-                there a limit then, that of every request.
-            endpoint: this one and no other.
+            method: The RPC. Must be safe to retry.
+            request: The request message.
+            timeout_s: Timeout for the whole stream. With None, only reaching a member is limited,
+                by `ClientOptions.timeout_s`.
+            endpoint: Use only this endpoint.
 
         Raises:
-            WireError: there is no response. What comes later is for `Stream.next` to tell.
+            WireError: There was no first response. `Stream.next` raises later errors.
         """
         ring = self.ring if endpoint is None else EndpointRing([endpoint])
         deadline = Deadline(timeout_s)
@@ -281,32 +288,32 @@ class Transport:
             raise
 
     def stream_failed(self, endpoint: Endpoint, error: WireError) -> None:
-        """A stream ended with `error`: the next one is opened elsewhere, if that may help."""
+        """Fail over after a stream error, unless a new token will fix it."""
         if not self._token.renews(error):
             self.ring.failed(endpoint)
 
     def renews_token(self, error: WireError) -> bool:
-        """Whether `error` is about credentials that the next call or stream will have anew."""
+        """Return whether `error` is about credentials that the next call will refresh."""
         return self._token.renews(error) or is_old_revision(error)
 
     async def has_new_token(
         self, stream: Stream[Any, Any], error: WireError, key: bytes, range_end: bytes
     ) -> bool:
-        """Whether a watch that was refused on `stream` may begin on one with a newer token.
+        """Return whether a watch rejected on `stream` should be retried with a refreshed token.
 
-        To a token that is no longer good, members before 3.6 answer as to a user who may not read
-        the keys. A read of them tells the truth, and replaces the token, as every call does.
+        Members before 3.6 reject a watch with an expired token as "permission denied". A Range on
+        the same keys gets the real error, which refreshes the token.
         """
         may_be_old = isinstance(error, PermissionDeniedError) or self._token.renews(error)
         if not (may_be_old and self._token.has_user):
             return False
         request = RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
         with suppress(WireError):
-            await self.unary(RANGE, request, timeout_s=self.options.timeout_s, is_told=False)
+            await self.unary(RANGE, request, timeout_s=self.options.timeout_s, report=False)
         with suppress(WireError):
             return await self._token.metadata() != stream.token
         return False
 
     def backoff(self) -> Backoff:
-        """Pauses between attempts to open a stream."""
+        """Create a backoff for reopening a stream."""
         return Backoff(self.options, self.ring)

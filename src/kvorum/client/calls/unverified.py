@@ -1,12 +1,12 @@
-"""TLS to a member whose certificate is not checked (`ClientOptions.verify_tls` is off).
+"""TLS without certificate verification (`ClientOptions.verify_tls=False`).
 
-gRPC for Python checks every certificate, and cannot be told not to. So it speaks without TLS to a
-socket of ours, and we pass all bytes on to the member, over TLS from Python's own `ssl`:
+grpcio cannot skip verification. So it connects in plaintext to a local socket, and a tunnel
+forwards the bytes to the member over Python's `ssl`:
 
-    gRPC ── abstract Unix socket ── Passage ── TLS ── member
+    gRPC ── abstract Unix socket ── TlsTunnel ── TLS ── member
 
-Whoever speaks to that socket has our certificate at the member. So the kernel is asked who it is,
-and only this process is let in.
+Anyone who connects to that socket would act with our client certificate, so the tunnel checks
+SO_PEERCRED and accepts only this process.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES: Final = 65_536
 _CREDENTIALS: Final = struct.Struct("3i")
-"""Process, user and group. Source: unix(7), SO_PEERCRED."""
+"""pid, uid and gid. Source: unix(7), SO_PEERCRED."""
 
 
 class Passage:
-    """The way from gRPC to one endpoint."""
+    """A local plaintext-to-TLS tunnel to one endpoint."""
 
     def __init__(self, endpoint: Endpoint, context: ssl.SSLContext) -> None:
         context.set_alpn_protocols(["h2"])
         self._endpoint, self._context = endpoint, context
         self._socket = socket.socket(socket.AF_UNIX)
-        self._socket.bind("")  # the kernel chooses a name that is free
+        self._socket.bind("")  # autobind to a free abstract name
         self._socket.listen()
         self.target = f"unix-abstract:{self._socket.getsockname()[1:].decode()}"
-        """What gRPC dials."""
+        """The target that gRPC dials."""
         self.problem = ""
-        """Why the last connection to the member could not be made."""
+        """Why the last connection attempt failed."""
         self._connections: set[asyncio.Task[None]] = set()
         self._accepting = asyncio.create_task(self._accept(), name="kvorum-unverified")
 
@@ -63,11 +63,11 @@ class Passage:
             task.add_done_callback(self._connections.discard)
 
     async def _connect(self, connection: socket.socket) -> None:
-        """Pass everything on until either side ends."""
+        """Copy bytes in both directions until either side closes."""
         near = await asyncio.open_unix_connection(sock=connection)
         try:
             far = await self._dial()
-        except OSError as error:  # also what goes wrong in the handshake
+        except OSError as error:  # includes handshake errors
             self.problem = self._told(error)
             near[1].close()
             return
@@ -93,7 +93,7 @@ class Passage:
         return await asyncio.open_connection(host.strip("[]"), int(port), ssl=self._context)
 
     def _told(self, error: OSError) -> str:
-        """The error in gRPC's words, which others turn into those of Go."""
+        """Word the error as gRPC does, since callers translate that wording to Go's."""
         if isinstance(error, ConnectionRefusedError):
             reason = os.strerror(errno.ECONNREFUSED)
             return f"ipv4:{self._endpoint.address}: Failed to connect to remote host: {reason}"

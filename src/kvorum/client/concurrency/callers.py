@@ -1,8 +1,8 @@
-"""Which of the tasks that share a `Mutex` or an `Election` may end a hold.
+"""Tracks which of the tasks that share a `Mutex` or an `Election` may release it.
 
 The task that calls `acquire()` need not be the one that runs the coroutine: before Python 3.12,
-`asyncio.wait_for` makes another. So the public methods are plain functions, which note their caller
-and return a coroutine.
+`asyncio.wait_for` creates another. So the public methods are plain functions that record their
+caller and return a coroutine.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvorum.client.concurrency.claims import Claim, Task
 def calling_task() -> Task | None:
     try:
         return asyncio.current_task()
-    except RuntimeError:  # the coroutine is made outside the event loop
+    except RuntimeError:  # called outside the event loop
         return None
 
 
@@ -45,10 +45,10 @@ class Callers:
                 self.add(task, has_failed=has_failed)
 
     def permit_release(self, caller: Task | None, claim: Claim | None) -> bool:
-        """Note a release by `caller`, and return whether it is meant for `claim`.
+        """Record a release by `caller`, and return whether it applies to `claim`.
 
-        It is not if it follows a failed attempt, or repeats a release while another task holds. A
-        task that never tried to acquire releases on behalf of the holder.
+        It does not if it follows a failed attempt, or repeats a release while another task is the
+        holder. A task that never tried to acquire releases on behalf of the holder.
         """
         if caller is None or caller not in self._has_failed:
             return True

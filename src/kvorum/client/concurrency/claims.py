@@ -1,8 +1,8 @@
-"""The keys that a client has in the queues of locks and elections.
+"""Ownership of a client's keys in the wait queues of locks and elections.
 
-etcd names such a key after its lease, so all tasks of a session have the same one. They take turns
-at it: a claim lasts from before the key is put until it is known to be gone.
-The put and the delete run in tasks of their own: a cancelled caller cannot leave the key behind.
+etcd names such a key after its lease, so all tasks of a session share one key. A claim gives one
+task exclusive use of it, from before the put until the key is known to be deleted. The put and the
+delete run in background tasks, so a cancelled caller cannot leak the key.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ T = TypeVar("T")
 Task = asyncio.Task[Any]
 
 CLEAN_UP_TIMEOUT_S: Final = 5.0
-"""Of one attempt to delete a key, and how long a failed acquire waits for the deletion."""
+"""Timeout of one delete attempt, and how long a failed acquire waits for the deletion."""
 
 
 class ClaimRegistry:
@@ -47,11 +47,11 @@ class ClaimRegistry:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def of_lease(self, lease_id: int) -> LeaseClaims:
-        """Return the one object that all current users of the lease share."""
+        """Return the `LeaseClaims` that all current users of the lease share."""
         return self._leases.setdefault(lease_id, LeaseClaims(self, lease_id))
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run `work` until it ends or the client is closed, whether or not it is awaited."""
+        """Run `work` until it finishes or the client is closed, whether or not it is awaited."""
         task = asyncio.create_task(work, name="kvorum-claim")
         self._tasks.add(task)
         task.add_done_callback(self._on_done)
@@ -60,7 +60,7 @@ class ClaimRegistry:
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # the caller may have left
+            task.exception()  # mark it as retrieved: the caller may be gone
 
     async def close(self) -> None:
         self.is_closed = True
@@ -68,15 +68,15 @@ class ClaimRegistry:
 
 
 class LeaseClaims:
-    """The claims that are made with one lease."""
+    """The claims made with one lease."""
 
     def __init__(self, registry: ClaimRegistry, lease_id: int) -> None:
         self.registry = registry
         self.lease_id = lease_id
         self.keep_alive: KeepAlive | None = None
-        """None: the lease is not a session's, and only the cluster knows whether it lives."""
+        """None if the lease has no session; then only the cluster knows whether it has expired."""
         self.current: dict[bytes, Claim] = {}
-        """The claim whose turn it is, by key."""
+        """The active claim on each key."""
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self._reaped_names: set[bytes] = set()
 
@@ -98,13 +98,13 @@ class LeaseClaims:
         on_queued: Callable[[Claim], None] = lambda _: None,
         held: Claim | None = None,
     ) -> Claim:
-        """Queue up under `name`, and return when the key is the oldest.
+        """Join the queue `name` and wait until our key is the oldest.
 
-        It returns at once if the running task holds the key, or the caller holds it as `held`.
+        Reentrant: returns at once if the running task holds the key, or the caller holds `held`.
 
         Raises:
-            LeaseNotFoundError: the lease had ended before.
-            SessionExpiredError: it ended meanwhile, or the key was deleted.
+            LeaseNotFoundError: The lease had already expired.
+            SessionExpiredError: The lease expired or the key was deleted while waiting.
         """
         if self.is_done:
             raise ClientClosedError if self.registry.is_closed else LeaseNotFoundError
@@ -145,7 +145,7 @@ class LeaseClaims:
 
     @asynccontextmanager
     async def while_alive(self) -> AsyncIterator[None]:
-        """Interrupt the block when the session ends; never leave it normally after that."""
+        """Interrupt the block when the session ends, and raise even if the block has finished."""
         callbacks = set() if self.keep_alive is None else self.keep_alive.on_end
         timeout = asyncio.timeout(0 if self.is_done else None)
 
@@ -163,7 +163,7 @@ class LeaseClaims:
             raise ClientClosedError if self.registry.is_closed else SessionExpiredError
 
     async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Repeat `attempt` while the cluster is unavailable. The lease's end does its work too."""
+        """Retry `attempt` while the cluster is unavailable, or until lease expiry makes it moot."""
         backoff = self.registry.client.transport.backoff()
         while True:
             try:
@@ -215,9 +215,9 @@ class Claim:
         self.caller: Task | None = None
         """The task that asked for it; `task` ran the coroutine."""
         self.created = 0
-        """The key's create revision; 0: not known."""
+        """The key's create revision, or 0 if unknown."""
         self.revision = 0
-        """When the key was last seen."""
+        """The revision at which the key was last seen."""
         self.is_held = False
         self.is_withdrawn = False
 
@@ -231,7 +231,7 @@ class Claim:
         return await _result(self._put)
 
     async def _put_key(self, value: bytes) -> bool:
-        # A key that exists keeps its place.
+        # An existing key keeps its position in the queue.
         put = op_put(self.key, value, lease=self._lease.lease_id)
         txn = self._kv.txn().when(compare_create(self.key, "=", 0))
         txn = txn.then(put, first_operation(self._name))
@@ -245,7 +245,7 @@ class Claim:
         return False
 
     async def confirm(self, value: bytes | None = None) -> bool:
-        """Return whether the key still exists, and give it `value` if it has another."""
+        """Return whether the key still exists, and set it to `value` if that differs."""
         response = await self._kv.get(self.key, timeout_s=None)
         self.revision = response.header.revision
         if not response.kvs or response.kvs[0].create_revision != self.created:
@@ -264,7 +264,7 @@ class Claim:
             monitor.cancel()
 
     async def _release_if_abandoned(self) -> None:
-        """End the claim once its task has finished and its key is gone: nobody else may do so."""
+        """Release the claim once its task has finished and its key is gone; nothing else would."""
         if self.task is not None:
             await asyncio.wait([self.task])
         if self.is_held and not self.is_releasing:
@@ -273,7 +273,7 @@ class Claim:
             self.start_release()
 
     async def withdraw(self) -> None:
-        """Delete the key of a claim that another task waits with. That task will fail."""
+        """Delete the key of a claim that another task is waiting on. That task will fail."""
         self.is_withdrawn = True
         await _result(self._lease.registry.spawn(self._lease.retry(self._delete_key)))
 
@@ -294,7 +294,7 @@ class Claim:
                 await self._lease.retry(self._delete_key)
         except WireError:
             if self.is_held:
-                self._release = None  # it is still held, and the holder may try again
+                self._release = None  # still held, so the holder can retry
             raise
         finally:
             if self._release is not None:
@@ -328,7 +328,7 @@ class Claim:
 
 
 async def _result(task: asyncio.Task[T]) -> T:
-    """Wait for a task of the registry, without passing a cancellation on to it."""
+    """Wait for a registry task, shielding it from cancellation."""
     await asyncio.wait([task])
     if task.cancelled():
         raise ClientClosedError

@@ -1,4 +1,4 @@
-"""An election in the cluster: of those who stand for it, one leads, and tells its value."""
+"""Leader election, compatible with etcd's `concurrency.Election`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ __all__ = ["CLEAN_UP_TIMEOUT_S", "Election"]
 
 
 class Election:
-    """Made by `Session.election`. Tasks that share a session lead one after the other."""
+    """A leader election. Create it with `Session.election`.
+
+    Tasks that share a session become leader one at a time.
+    """
 
     def __init__(self, client: Client, lease_id: int, name: bytes) -> None:
         self._client = client
@@ -34,17 +37,17 @@ class Election:
         self._callers = Callers()
         self.key = key_of(name, lease_id)
         self.created = 0
-        """Create revision of the key; 0: this session does not stand."""
+        """Create revision of this session's key, or 0 if it is not a candidate."""
 
     def campaign(self, value: bytes) -> Coroutine[Any, Any, None]:
-        """Stand for it, and wait until this session leads, as long as it takes.
+        """Become a candidate with `value`, and wait without a timeout until elected.
 
-        A call that fails or is cancelled leaves no key. The leading task may campaign again, which
-        proclaims the value.
+        A failed or cancelled call leaves no key behind. If the leading task campaigns again, it
+        proclaims the new value.
 
         Raises:
-            LeaseNotFoundError: the session had ended before.
-            SessionExpiredError: the session ended meanwhile.
+            LeaseNotFoundError: The session had already expired.
+            SessionExpiredError: The session expired while waiting.
         """
         return self._campaign(value, self._callers.add(calling_task()))
 
@@ -72,14 +75,14 @@ class Election:
         return claim if claim.caller is caller else None
 
     async def proclaim(self, value: bytes) -> None:
-        """Tell another value.
+        """Announce a new value without another election.
 
         Raises:
-            NotElectionLeaderError: this session does not stand any more.
+            NotElectionLeaderError: This session is no longer a candidate.
         """
         created = self.created
         if created == 0:
-            raise NotElectionLeaderError  # to compare with 0 would hold for a key that is not there
+            raise NotElectionLeaderError  # comparing with 0 would succeed for a missing key
         response = (
             await self._client.kv.txn()
             .when(compare_create(self.key, "=", created))
@@ -91,7 +94,7 @@ class Election:
             raise NotElectionLeaderError
 
     def resign(self, *, timeout_s: float | None = None) -> Coroutine[Any, Any, None]:
-        """Let the next one lead. After a timeout or cancellation it goes on in the background.
+        """Give up leadership. After a timeout or cancellation, this completes in the background.
 
         A repeated call, or one after a failed campaign, does not end another task's leadership.
         """
@@ -118,12 +121,12 @@ class Election:
             self.created = 0
 
     async def leader(self) -> KeyValue | None:
-        """Key and value of who leads; None: nobody does."""
+        """Return the leader's key and value, or None if there is no leader."""
         found, _ = await first_in(self._client, self._name)
         return found
 
     async def observe(self) -> AsyncGenerator[RangeResponse, None]:
-        """Who leads, with its value, now and after each change. Close it (`aclosing`) to end."""
+        """Yield the leader's key and value, now and on each change. Stop it with `aclosing`."""
         while True:
             found, header = await first_in(self._client, self._name)
             if found is None:
@@ -134,7 +137,7 @@ class Election:
                     yield response
 
     async def _wait_candidate(self, from_revision: int) -> tuple[KeyValue, ResponseHeader]:
-        """The first one who stands from `from_revision` on."""
+        """Wait for the first candidate at or after `from_revision`."""
         folder = folder_of(self._name)
         watched = self._client.watch(folder, prefix_end(folder), start_revision=from_revision)
         async with watched as watcher:
@@ -148,7 +151,7 @@ class Election:
         raise AssertionError("a watch ends with an error")
 
     async def _values(self, key: bytes, from_revision: int) -> AsyncGenerator[RangeResponse, None]:
-        """The leader's next values, until its key is deleted."""
+        """Yield the leader's new values until its key is deleted."""
         async with self._client.watch(key, start_revision=from_revision) as watcher:
             async for response in watcher:
                 for event in response.events:

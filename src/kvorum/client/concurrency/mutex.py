@@ -1,4 +1,4 @@
-"""A lock in the cluster."""
+"""A distributed lock, compatible with etcd's `concurrency.Mutex`."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ __all__ = ["CLEAN_UP_TIMEOUT_S", "Mutex"]
 
 
 class Mutex:
-    """Made by `Session.lock`. `async with` holds it; or `acquire` and `release`.
+    """A distributed lock. Create it with `Session.lock`.
 
-    Tasks that share a session take turns. The task that holds the lock may acquire it again.
+    Use `async with`, or `acquire` and `release`. Tasks that share a session exclude each other too.
+    The task that holds the lock may acquire it again.
     """
 
     def __init__(self, client: Client, lease_id: int, name: bytes) -> None:
@@ -29,13 +30,13 @@ class Mutex:
         self._is_used = False
         self._callers = Callers()
         self._blocks: list[tuple[Task | None, Claim | None, bool]] = []
-        """Each open `async with`: its task, its claim, and whether that was held before."""
+        """For each open `async with`: its task, its claim, and whether it is nested."""
         self.key = key_of(name, lease_id)
-        """The key that stands for the holder."""
+        """This session's key in the lock's queue."""
         self.created = 0
-        """Its create revision; a fencing token."""
+        """The key's create revision, usable as a fencing token."""
         self.revision = 0
-        """The revision when the lock was acquired."""
+        """The revision at which the lock was acquired."""
 
     async def __aenter__(self) -> Self:
         held = self._claims.held_by_current_task(self.key)
@@ -59,11 +60,11 @@ class Mutex:
             await claim.release()
 
     def acquire(self) -> Coroutine[Any, Any, None]:
-        """Wait for the lock, as long as it takes. A call that fails or is cancelled leaves no key.
+        """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
 
         Raises:
-            LeaseNotFoundError: the session had ended before.
-            SessionExpiredError: the session ended meanwhile.
+            LeaseNotFoundError: The session had already expired.
+            SessionExpiredError: The session expired while waiting.
         """
         return self._acquire(self._callers.add(calling_task()))
 
@@ -74,9 +75,9 @@ class Mutex:
         self.created, self.revision = claim.created, claim.revision
 
     def release(self) -> Coroutine[Any, Any, None]:
-        """Let the next one in. If the call is cancelled, the release goes on in the background.
+        """Release the lock. If the call is cancelled, the release completes in the background.
 
-        A repeated release, or one after a failed acquire, does not end another task's hold.
+        A repeated release, or one after a failed acquire, does not affect another holder.
         """
         return self._release(calling_task())
 

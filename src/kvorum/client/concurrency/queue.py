@@ -1,10 +1,10 @@
-"""The queue that locks and elections are: keys below a name, first come first served.
+"""The FIFO wait queue that locks and elections are built on.
 
-Who wants in puts a key `name/<lease in hex>`, with its lease. Whose key was created first has its
-turn; who goes deletes its key. Each waits only for those before it.
+A waiter puts the key `name/<lease ID in hex>` with its lease. The key with the lowest create
+revision is the holder, and deleting a key leaves the queue. Each waiter watches only its
+predecessor.
 
-Source: etcd client/v3/concurrency (names of the keys, order); docs/facts/client.md, "Locks and
-elections".
+Source: etcd client/v3/concurrency (key names, order); docs/facts/client.md, "Locks and elections".
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def folder_of(name: bytes) -> bytes:
-    """What all keys of the queue begin with."""
+    """Return the key prefix of the queue `name`."""
     return name + b"/"
 
 
@@ -31,7 +31,7 @@ def key_of(name: bytes, lease_id: int) -> bytes:
 
 
 def first_request(name: bytes) -> RangeRequest:
-    """Asks for the key whose turn it is."""
+    """Build the request for the oldest key in the queue."""
     folder = folder_of(name)
     return RangeRequest(
         key=folder,
@@ -47,13 +47,13 @@ def first_operation(name: bytes) -> RequestOp:
 
 
 async def first_in(client: Client, name: bytes) -> tuple[KeyValue | None, ResponseHeader]:
-    """The key whose turn it is, if there is one, and the header that tells at which revision."""
+    """Return the oldest key in the queue, if any, and the response header."""
     response = await client.kv.range(first_request(name), timeout_s=None)
     return (response.kvs[0] if response.kvs else None), response.header
 
 
 async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
-    """Return when no key is left that was created before revision `created`."""
+    """Wait until no key created before revision `created` remains."""
     folder = folder_of(name)
     request = RangeRequest(
         key=folder,
@@ -71,12 +71,12 @@ async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
 
 
 async def wait_deleted(client: Client, key: bytes, from_revision: int) -> None:
-    """Return when `key` may have been deleted, at `from_revision` or later."""
+    """Wait until `key` may have been deleted at or after `from_revision`."""
     await wait_for_event(client, key, Event.DELETE, from_revision)
 
 
 async def wait_for_event(client: Client, key: bytes, kind: int, from_revision: int) -> None:
-    """Return at an event of this kind, or when a compaction may have hidden one."""
+    """Wait for an event of this type, or for a compaction that may have hidden one."""
     with contextlib.suppress(CompactedError):
         async with client.watch(key, start_revision=from_revision) as watcher:
             async for response in watcher:

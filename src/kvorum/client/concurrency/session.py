@@ -1,10 +1,10 @@
-"""A session: a lease that is kept alive as long as its program lives and can reach the cluster.
+"""Sessions: leases that are kept alive for locks and elections.
 
     async with client.session(ttl_s=10) as session:
         async with session.lock(b"job"):
             ...
 
-What is put with the session's lease goes with it: the locks it holds, the elections it has won.
+When the lease expires or is revoked, the session's locks and leaderships are released.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ REVOKE_TIMEOUT_S: Final = 5.0
 
 
 class Session:
-    """Keeps a lease alive for locks and elections, until `close` or as long as `async with` lasts.
+    """A lease that is kept alive for locks and elections. Create it with `Client.session`.
 
-    `Client.session` makes it. It begins with `start`, or with `async with`.
+    Use `async with`, or `start` and `close`.
     """
 
     def __init__(self, client: Client, ttl_s: int) -> None:
@@ -40,7 +40,7 @@ class Session:
         self._ttl_s = ttl_s if ttl_s > 0 else TTL_S
         self._kept: KeepAlive | None = None
         self._claims: LeaseClaims | None = None
-        """The client refers to them weakly: they last as long as the session."""
+        """A strong reference: the client holds the claims only weakly."""
         self.lease_id = 0
 
     async def __aenter__(self) -> Self:
@@ -51,12 +51,12 @@ class Session:
         await self.close()
 
     async def start(self, *, timeout_s: float | None = None) -> None:
-        """Get the lease; waits for a member as long as it takes, or `timeout_s`."""
+        """Grant the lease and start keeping it alive. Without `timeout_s`, wait indefinitely."""
         deadline = Deadline(timeout_s)
         response = await self._client.leases.grant(self._ttl_s, timeout_s=timeout_s)
         kept = self._client.leases.keep_alive(response.ID)
         try:
-            # The grant may have waited long for a member. Only a renewal dates the lease's end.
+            # The grant may have been slow. Only a renewal gives a reliable expiry time.
             async with asyncio.timeout(deadline.left_s()):
                 await anext(kept)
         except BaseException as error:
@@ -69,7 +69,7 @@ class Session:
         self._claims.keep_alive = self._kept = kept
 
     async def wait_done(self) -> WireError:
-        """Return the reason when the lease has ended, or cannot be kept alive any more."""
+        """Wait until the lease expires or can no longer be kept alive, and return the reason."""
         if self._kept is None:
             return ClientClosedError()
         return await self._kept.wait_done()
@@ -77,7 +77,7 @@ class Session:
     wait_over = Alias("wait_done")
 
     async def close(self) -> None:
-        """End the lease, and what hangs on it. If no member can be told, it ends by its time."""
+        """Revoke the lease, deleting its keys. If no member is reachable, it expires instead."""
         kept, self._kept = self._kept, None
         if kept is None:
             return
@@ -86,9 +86,9 @@ class Session:
             await self._client.leases.revoke(self.lease_id, timeout_s=REVOKE_TIMEOUT_S)
 
     def lock(self, name: bytes) -> Mutex:
-        """The lock of this name, for this session; it is not held yet."""
+        """Return the lock `name` for this session, without acquiring it."""
         return Mutex(self._client, self.lease_id, name)
 
     def election(self, name: bytes) -> Election:
-        """The election of this name, for this session to take part in."""
+        """Return the election `name` for this session, without campaigning."""
         return Election(self._client, self.lease_id, name)

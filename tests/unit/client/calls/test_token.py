@@ -188,7 +188,7 @@ async def test_a_token_from_elsewhere_is_sent_as_it_is() -> None:
         with pytest.raises(InvalidAuthTokenError):
             await client.kv.get(b"k")
     assert AUTHENTICATE.path not in member.calls
-    with pytest.raises(ConfigError, match="give only one of them"):
+    with pytest.raises(ConfigError, match="token cannot be combined with user and password"):
         Client(user="u", password="pw", token="jwt")
 
 
