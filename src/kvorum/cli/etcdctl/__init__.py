@@ -1,20 +1,20 @@
-"""etcdctl: the command line client. Outputs, exit codes and error texts are stock's.
+"""etcdctl, the command-line client, with stock's output, exit codes and error texts.
 
-They are compared with stock etcdctl 3.5.1 and 3.6 step by step (tests/interop/test_etcdctl_*.py).
-Where those two differ, see docs/etcdctl.md. What differs from both on purpose:
+tests/interop/test_etcdctl_*.py compares them with stock etcdctl 3.5.1 and 3.6; docs/etcdctl.md
+covers where those two differ. Deliberate differences from both:
 
-- help and usage are worded differently; log lines of fatal errors have no Go stack trace
-- txn: comparisons of leases work, an unknown operator is an error (stock panics at both), `-h` in
-  an operation is an error (stock waits for ever)
-- txn, watch -i: what stands in single quotes is one word, whole (stock cuts it, or panics)
-- ETCDCTL_COMMAND_TIMEOUT holds for every command (in stock, for some commands it comes too late)
-- lock, elect: the session's lease is revoked at the end (stock leaves it to its time)
-- alarm disarm -w fields prints what was disarmed (stock panics)
-- output that cannot be written ends the command with exit code 6 (stock does not notice)
-- auth enable goes on when there is a role root that the user root does not have
-- user add, passwd: --interactive=false takes the whole line, and refuses an empty one
-- passwords and tokens are in no log (stock prints them with --debug)
-- --discovery-srv asks the name server of KVORUM_DNS_SERVER (address:port), where that is set
+- help and usage are worded differently; fatal log lines have no Go stack trace
+- txn: lease comparisons work and an unknown operator is an error (stock panics on both)
+- txn: `-h` in an operation is an error (stock hangs)
+- txn, watch -i: a single-quoted string is one argument (stock truncates it or panics)
+- ETCDCTL_COMMAND_TIMEOUT applies to every command (stock reads it too late for some)
+- lock, elect: the session's lease is revoked on exit (stock lets it expire)
+- alarm disarm -w fields prints the disarmed alarms (stock panics)
+- a failed write to stdout exits with code 6 (stock ignores it)
+- auth enable succeeds if the role root exists but is not granted to the user root
+- user add, passwd: --interactive=false reads the whole line, and rejects an empty one
+- passwords and tokens are never logged (stock prints them with --debug)
+- --discovery-srv uses the name server in KVORUM_DNS_SERVER (address:port), if set
 """
 
 from kvorum.cli.etcdctl.program import main

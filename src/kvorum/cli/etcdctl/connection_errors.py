@@ -1,9 +1,8 @@
-"""Why a connection failed, in the words of Go's network and TLS packages.
+"""Translates gRPC core's connection errors to the wording of Go's net and TLS packages.
 
-grpcio's reasons are gRPC core's. Those that users meet are turned into what stock etcdctl prints;
-any other is passed on as it is.
+Common errors become what stock etcdctl prints; others pass through unchanged.
 
-Source: what stock etcdctl 3.5.1 prints; grpcio 1.66 to 1.85 for the texts it is made from.
+Source: what stock etcdctl 3.5.1 prints; grpcio 1.66 to 1.85 for the original texts.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ _HANDSHAKES = (
     ("certificate has expired", "x509: certificate has expired or is not yet valid"),
     ("Hostname Verification Check failed", "x509: certificate is valid for other names"),
     ("Handshake read failed", "EOF"),
-    # With TLS 1.3 the member refuses us after our side of the handshake is over.
+    # With TLS 1.3, the server's rejection arrives after the client's handshake has finished.
     ("Unwrap failed", "remote error: tls: handshake failure"),
 )
 
 
 def describe_attempt(error: WireError) -> str:
-    """What the log line about a failed call says of its error."""
+    """Return the `error` field of the log line about a failed call."""
     if isinstance(error, ConnectDeadlineError):
         failure = error.connection_error
         if failure.message != DeadlineExceededError.text:
@@ -44,7 +43,7 @@ def describe_attempt(error: WireError) -> str:
 
 
 def describe_connection(failure: ConnectionFailedError) -> str:
-    """Why no connection could be made."""
+    """Describe a connection failure as grpc-go would."""
     reason, endpoint = failure.message, parse_endpoint(failure.endpoint)
     if endpoint.problem:
         return _quoted(f"transport: Error while dialing dial tcp: {endpoint.problem}")

@@ -1,18 +1,18 @@
-"""`--consistency`: who answers a read."""
+"""`--consistency`: linearizable or serializable reads."""
 
 from __future__ import annotations
 
 from kvorum.cli.shared.exits import CommandError, Exit
 
 CONSISTENCIES = ("l", "s")
-CONSISTENCY_TEXT = "l: as the majority knows it; s: as this member does"
+CONSISTENCY_TEXT = "l for a linearizable read, s for a serializable (local, possibly stale) read"
 
 
 def is_serializable(value: str) -> bool:
-    """Whether one member answers alone.
+    """Return whether `value` selects a serializable read.
 
     Raises:
-        CommandError: the value is neither `l` nor `s`.
+        CommandError: The value is neither `l` nor `s`.
     """
     if value not in CONSISTENCIES:
         raise CommandError(Exit.BAD_FEATURE, f'unknown consistency flag "{value}"')

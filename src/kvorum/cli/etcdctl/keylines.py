@@ -1,10 +1,10 @@
-"""A key and its value as `--write-out=simple` has them, a line each."""
+"""Key and value lines of the simple output format."""
 
 from __future__ import annotations
 
 
 def key_lines(key: bytes, value: bytes, *, is_hex: bool, value_only: bool = False) -> bytes:
-    r"""As they are, or with `is_hex` as `\x61`."""
+    r"""Format a key and value, raw or (with `is_hex`) as `\x61`."""
     last = _shown(value, is_hex) + b"\n"
     return last if value_only else _shown(key, is_hex) + b"\n" + last
 

@@ -1,4 +1,4 @@
-"""etcdctl: from the command line to an exit code."""
+"""The entry point of etcdctl."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from kvorum.cli.shared.stdio import write_error
 
 
 def main() -> None:
-    """Run the command that the process was started with."""
+    """Run the process's command line."""
     main_of(run)
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line; the exit code."""
+    """Run a command line and return the exit code."""
     version = os.environ.get("ETCDCTL_API", "")
     if version not in {"", "3"}:
         write_error(f"unsupported API version: {version}\n")

@@ -1,4 +1,4 @@
-"""The tree of commands and the global flags."""
+"""The command tree and global flags of etcdctl."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _COMMANDS = "kvorum.cli.etcdctl.commands"
 
 ROOT = Group(
     NAME,
-    "Command line client of etcd",
+    "A command-line client for the etcd v3 API",
     {
         "alarm": f"{_HERE}:ALARM",
         "auth": f"{_HERE}:AUTH",
@@ -42,64 +42,84 @@ ROOT = Group(
         "version": "kvorum.cli.shared.program:version",
         "watch": f"{_COMMANDS}.watch:watch",
     },
-    # `comp` is the compaction to scripts that were written for stock before 3.6.
+    # Scripts written for stock before 3.6 may abbreviate `compaction` as `comp`.
     in_full=frozenset({"completion"}),
 )
 
 _GLOBAL_FLAGS = (
-    flag("endpoints", STRINGS, ["127.0.0.1:2379"], "addresses of members, with commas between"),
+    flag("endpoints", STRINGS, ["127.0.0.1:2379"], "comma-separated gRPC endpoints"),
     flag(
         "write-out",
         STRING,
         "simple",
-        "output: simple, json, fields, table, protobuf",
+        "output format: simple, json, fields, table, protobuf",
         shorthand="w",
         choices=("simple", "json", "fields", "table", "protobuf"),
     ),
     flag("hex", BOOL, False, "print keys and values as hexadecimal bytes"),
-    flag("command-timeout", DURATION, 5 * SECOND_NS, "how long a command may take  [default: 5s]"),
-    flag("dial-timeout", DURATION, 2 * SECOND_NS, "how long connecting may take  [default: 2s]"),
+    flag("command-timeout", DURATION, 5 * SECOND_NS, "timeout for a command  [default: 5s]"),
+    flag(
+        "dial-timeout",
+        DURATION,
+        2 * SECOND_NS,
+        "timeout for connecting to an endpoint  [default: 2s]",
+    ),
     flag(
         "keepalive-time",
         DURATION,
         2 * SECOND_NS,
-        "ping a silent connection so often (10s at least)",
+        "idle time before a keepalive ping (at least 10s)",
     ),
     flag(
-        "keepalive-timeout", DURATION, 6 * SECOND_NS, "wait so long for the answer  [default: 6s]"
+        "keepalive-timeout", DURATION, 6 * SECOND_NS, "timeout for a keepalive ping  [default: 6s]"
     ),
-    flag("max-request-bytes", INT64, 0, "send no larger request  [default: 2 MiB]"),
-    flag("max-recv-bytes", INT64, 0, "take no larger answer  [default: 2 GiB]"),
-    flag("user", STRING, "", "name[:password]; asks for the password if it is not given"),
-    flag("password", STRING, "", "password of --user"),
-    flag("auth-jwt-token", STRING, "", "token (JWT) to send in place of --user and --password"),
-    flag("cacert", PATH, "", "file with the CA certificates that members are checked with"),
-    flag("cert", PATH, "", "file with the certificate to show to members"),
-    flag("key", PATH, "", "file with the key of --cert"),
-    flag("insecure-transport", BOOL, True, "no TLS unless an endpoint is https://  [default: on]"),
+    flag("max-request-bytes", INT64, 0, "maximum request size in bytes  [default: 2 MiB]"),
+    flag("max-recv-bytes", INT64, 0, "maximum response size in bytes  [default: 2 GiB]"),
+    flag(
+        "user",
+        STRING,
+        "",
+        "username[:password] for authentication; prompts if the password is omitted",
+    ),
+    flag("password", STRING, "", "password for --user"),
+    flag(
+        "auth-jwt-token", STRING, "", "JWT to authenticate with, instead of --user and --password"
+    ),
+    flag("cacert", PATH, "", "CA bundle for verifying the server's TLS certificate"),
+    flag("cert", PATH, "", "TLS client certificate, for mTLS"),
+    flag("key", PATH, "", "private key for --cert"),
+    flag(
+        "insecure-transport",
+        BOOL,
+        True,
+        "use plaintext unless an endpoint is https://  [default: on]",
+    ),
     flag(
         "insecure-skip-tls-verify",
         BOOL,
         False,
-        "take any certificate of a member: for tests only",
+        "skip verification of the server's certificate (insecure; for tests only)",
     ),
     flag(
-        "insecure-discovery", BOOL, True, "take SRV records of members without TLS  [default: on]"
+        "insecure-discovery",
+        BOOL,
+        True,
+        "accept SRV records of endpoints without TLS  [default: on]",
     ),
     flag(
         "discovery-srv",
         STRING,
         "",
-        "domain whose SRV records name the members",
+        "domain whose DNS SRV records list the endpoints",
         shorthand="d",
     ),
-    flag("discovery-srv-name", STRING, "", "service to look up with --discovery-srv"),
-    flag("debug", BOOL, False, "print the settings and log what the transport does"),
+    flag("discovery-srv-name", STRING, "", "suffix of the SRV service name for --discovery-srv"),
+    flag("debug", BOOL, False, "print the settings and enable gRPC debug logging"),
 )
 for _add in _GLOBAL_FLAGS:
     _add(ROOT)
 
-# Commands that only have others below them
+# Command groups
 
 LEASE = Group(
     "lease",
@@ -124,7 +144,7 @@ ALARM = Group(
 
 CHECK = Group(
     "check",
-    "Commands that check what a cluster can take",
+    "Run load tests against the cluster",
     {
         "datascale": f"{_COMMANDS}.check:datascale",
         "perf": f"{_COMMANDS}.check:perf",
@@ -133,7 +153,7 @@ CHECK = Group(
 
 ENDPOINT = Group(
     "endpoint",
-    "Commands about single members",
+    "Check the health, status and KV hash of endpoints",
     {
         "hashkv": f"{_COMMANDS}.endpoint:hash_kv",
         "health": f"{_COMMANDS}.endpoint:health",
@@ -143,7 +163,7 @@ ENDPOINT = Group(
 
 MEMBER = Group(
     "member",
-    "Membership commands",
+    "Manage the cluster's members",
     {
         "add": f"{_COMMANDS}.member:member_add",
         "list": f"{_COMMANDS}.member:member_list",
@@ -155,7 +175,7 @@ MEMBER = Group(
 
 DOWNGRADE = Group(
     "downgrade",
-    "Take the cluster to a lower version",
+    "Downgrade the cluster to the previous minor version",
     {
         "cancel": f"{_COMMANDS}.downgrade:cancel",
         "enable": f"{_COMMANDS}.downgrade:enable",
@@ -165,7 +185,7 @@ DOWNGRADE = Group(
 
 SNAPSHOT = Group(
     "snapshot",
-    "Commands about snapshot files",
+    "Save, inspect and restore snapshots (backups)",
     {
         "restore": f"{_COMMANDS}.snapshot_deprecated:restore",
         "save": f"{_COMMANDS}.snapshot:save",
@@ -175,7 +195,7 @@ SNAPSHOT = Group(
 
 AUTH = Group(
     "auth",
-    "Turn authentication on and off",
+    "Enable or disable authentication",
     {
         "disable": f"{_COMMANDS}.auth:disable",
         "enable": f"{_COMMANDS}.auth:enable",

@@ -1,4 +1,4 @@
-"""A command with a client: settings, display, connection, and what its errors become."""
+"""Runs a command with a connected client, and maps client errors to exit codes."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from kvorum.client import Client, Failure, describe
 from kvorum.errors import WireError
 
 Body = Callable[["Session"], Awaitable[None]]
-"""What a command does once it has a client."""
+"""The part of a command that runs with a client."""
 
 HEX_FORMS = ("fields", "json")
-"""Forms in which --hex has had another effect since 3.6."""
+"""Output formats in which the effect of --hex changed in 3.6."""
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """What a command works with."""
+    """The settings, printer and client of a running command."""
 
     settings: Settings
     display: Display
@@ -40,26 +40,26 @@ class Session:
 
     @property
     def timeout_s(self) -> float:
-        """The time limit of a call, for the commands that have one."""
+        """The value of `--command-timeout`."""
         return self.settings.command_timeout_s
 
     async def is_new(self) -> bool:
-        """Whether the member in use came with an etcdctl of 3.6 or later.
+        """Return whether to use the output of etcdctl 3.6, by querying the member's version.
 
-        For where it matters and no answer tells; see `kvorum.cli.etcdctl.display.output_version`.
+        For responses that carry no version; see `kvorum.cli.etcdctl.display.output_version`.
         """
         try:
             status = await self.client.maintenance.status(timeout_s=self.timeout_s)
         except WireError:
-            return True  # no reason to fail: it is about words
+            return True  # only the wording depends on it
         return is_new(status.version)
 
 
 def settings_of(call: Call, known_variables: frozenset[str] = frozenset()) -> Settings:
-    """The settings of a run, from its flags and the environment.
+    """Load the settings from flags and the environment, and run SRV discovery.
 
     Raises:
-        CommandError: they contradict each other, or no endpoint is found by DNS.
+        CommandError: The settings conflict, or SRV discovery found no endpoint.
     """
     return with_discovered(load_settings(call, known_variables))
 
@@ -70,16 +70,16 @@ def run(
     *,
     known_variables: frozenset[str] = frozenset(),
 ) -> None:
-    """Connect, run `body`, close.
+    """Connect, run `body`, and close the client.
 
     Raises:
-        CommandError: as `body` does, or for an error of the client: exit code 1 and its text.
+        CommandError: Raised by `body`, or a client error with exit code 1.
     """
     run_with(load_settings(call, known_variables), body)
 
 
 def run_with(settings: Settings, body: Body) -> None:
-    """As `run`, with settings that were read before."""
+    """Connect with already loaded settings, run `body`, and close the client."""
     settings = with_discovered(settings)
     display = display_of(settings)
     settings = ask_password(settings)
@@ -87,7 +87,7 @@ def run_with(settings: Settings, body: Body) -> None:
     try:
         asyncio.run(_run(settings, display, body))
     except UnicodeEncodeError:
-        # Keys may be any bytes, but names and passwords are text.
+        # Keys may be arbitrary bytes, but names and passwords must be text.
         raise CommandError(Exit.ERROR, "a name or password is not valid UTF-8") from None
 
 
@@ -105,10 +105,10 @@ async def _run(settings: Settings, display: Display, body: Body) -> None:
 
 
 async def log_in(client: Client) -> None:
-    """Fetch the token of the user, if there is one.
+    """Authenticate, if a user is configured.
 
     Raises:
-        CommandError: wrong user or password, or nobody answers.
+        CommandError: The credentials are wrong, or no member is reachable.
     """
     try:
         await client.authenticate()
@@ -123,10 +123,10 @@ def make_client(
     logger: str = "etcd-client",
     stamp: Stamp = Stamp.ISO_8601,
 ) -> Client:
-    """A client with the settings' options; failed calls are logged under `logger`.
+    """Create a client that logs failed calls under the name `logger`.
 
     Raises:
-        CommandError: no endpoint, or TLS files that cannot be used.
+        CommandError: There are no endpoints, or a TLS file is unusable.
     """
     if not endpoints:
         raise CommandError(Exit.BAD_CONNECTION, "etcdclient: no available endpoints")
@@ -145,17 +145,17 @@ def make_client(
 
 
 async def endpoints_of(call: Call, session: Session) -> tuple[str, ...]:
-    """The endpoints of a command with the flag --cluster."""
+    """Return all members' client URLs with --cluster, otherwise --endpoints."""
     if call.on("cluster"):
         return await cluster_endpoints(session.client, session.timeout_s)
     return session.settings.endpoints
 
 
 async def cluster_endpoints(client: Client, timeout_s: float) -> tuple[str, ...]:
-    """The client URLs of every member.
+    """Return the client URLs of all members.
 
     Raises:
-        CommandError: nobody tells.
+        CommandError: The member list could not be fetched.
     """
     try:
         response = await client.cluster.member_list(timeout_s=timeout_s)

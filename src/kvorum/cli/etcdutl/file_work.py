@@ -1,4 +1,4 @@
-"""Work on data files: its progress and log on standard error, and what its errors become."""
+"""Progress, logging and error handling for operations on data files."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from kvorum.errors import KvorumError, WireError
 from kvorum.logs.logger import Logger
 
 _OF_THE_SERVER: Final = "etcdserver: "
-"""What the texts of errors begin with that a server would send."""
+"""The prefix of server error texts."""
 POLL_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What a piece of work tells of itself."""
+    """The progress bar and logger of an operation."""
 
     bar: ProgressBar
     log: Logger
@@ -32,10 +32,10 @@ class Work:
 
 @contextmanager
 def working(title: str) -> Iterator[Work]:
-    """Run work of `kvorum.datadir`. Interrupted, it cleans up, and the process dies of the signal.
+    """Wrap a `kvorum.datadir` operation. On a signal, clean up and then die of that signal.
 
     Raises:
-        CommandError: the work failed; exit code 1 and the reason.
+        CommandError: The operation failed (exit code 1).
     """
     from kvorum.cli.shared.console import console_logger  # noqa: PLC0415 - only with work to do
 
@@ -47,22 +47,22 @@ def working(title: str) -> Iterator[Work]:
 
 
 def wait_until_free(call: Call, database: Path, *, to_read: bool = False) -> None:
-    """Wait up to `--timeout` while a member has the database open. What follows may refuse it.
+    """Wait up to `--timeout` for a member to release the database. Does not fail on timeout.
 
-    With `to_read` not for a member of ours: its database can be read meanwhile.
+    With `to_read`, do not wait for a Kvorum member, whose database allows concurrent readers.
     """
     from kvorum.datadir.inputs import is_barred, is_in_use  # noqa: PLC0415 - help needs none of it
 
     is_taken = is_barred if to_read else is_in_use
     limit_s = call.number("timeout") / 1e9 or math.inf
     begun_s = monotonic()
-    with suppress(OSError):  # whoever opens it next says why that cannot be
+    with suppress(OSError):  # opening the file will report the error
         while is_taken(database) and monotonic() - begun_s < limit_s:
             sleep(POLL_S)
 
 
 def describe(error: KvorumError | OSError) -> str:
-    """An error of `kvorum.datadir` in the words that users see."""
+    """Format a `kvorum.datadir` error for the user."""
     if isinstance(error, WireError):
         return error.message.removeprefix(_OF_THE_SERVER)
     if isinstance(error, OSError):

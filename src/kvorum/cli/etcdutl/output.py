@@ -1,4 +1,4 @@
-"""What commands print: a result in the form of `--write-out`, or many lines.
+"""etcdutl's output formats (`--write-out`) and buffered line output.
 
 Source: what etcdutl 3.5.1 and 3.6 print; docs/facts/commands.md, "Forms of output" and "etcdutl".
 """
@@ -16,14 +16,14 @@ from kvorum.cli.shared.stdio import write, write_text
 from kvorum.golang.quote import quote, to_bytes
 
 _BATCH_BYTES: Final = 64 * 1024
-"""So much is written at once: a call for each line would cost more than making the line."""
+"""Output is batched, because one write per line costs more than formatting the line."""
 
 _ESCAPES: Final = {byte: quote(bytes([byte]))[1:-1] for byte in range(256)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """One result in all its forms."""
+    """One result in all output formats."""
 
     cells: Sequence[str]
     """For `simple` and `table`."""
@@ -33,17 +33,17 @@ class Result:
 
 
 def check_form(form: str) -> None:
-    """Refuse a form that no command has.
+    """Reject an unknown output format.
 
     Raises:
-        CommandError: with exit code 4.
+        CommandError: With exit code 4.
     """
     if form not in FORMS:
         raise CommandError(Exit.BAD_FEATURE, "unsupported output format")
 
 
 def refuse_form(form: str) -> CommandError:
-    """The error of a command that does not have this form."""
+    """Return the error for an output format that the command does not support."""
     return CommandError(Exit.BAD_FEATURE, f"{form} not supported as output format")
 
 
@@ -51,7 +51,7 @@ def print_result(form: str, result: Result) -> None:
     """Print a result.
 
     Raises:
-        CommandError: the form is `protobuf`, or cannot be written.
+        CommandError: The format is `protobuf`, or the write failed.
     """
     match form:
         case "simple":
@@ -71,9 +71,9 @@ def print_result(form: str, result: Result) -> None:
 
 
 def quoted(value: bytes) -> str:
-    r"""Bytes as a Go string literal; all of them as `\xff` in what is not text.
+    r"""Format bytes as a Go string literal. In non-UTF-8 data, all high bytes become `\xff`.
 
-    1 KiB of random bytes takes 65 µs, a tenth of what looking at each character would take.
+    1 KiB of random bytes takes 65 µs, a tenth of the time of a per-character loop.
     """
     if not value.isascii():
         try:
@@ -84,7 +84,7 @@ def quoted(value: bytes) -> str:
 
 
 def write_lines(lines: Iterable[str]) -> None:
-    """Write lines; what came before an error is written, too."""
+    """Write lines in batches, flushing the pending ones if `lines` raises."""
     batch = bytearray()
     try:
         for line in lines:
@@ -99,7 +99,7 @@ def write_lines(lines: Iterable[str]) -> None:
 
 
 def readable(value: Any) -> str:
-    r"""A decoded message in one line of JSON; bytes are text, with `\xff` for what is none."""
+    r"""Format a decoded message as one line of JSON, with invalid UTF-8 escaped as `\xff`."""
     return json.dumps(_readable(value), ensure_ascii=False, default=str)
 
 

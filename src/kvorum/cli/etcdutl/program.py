@@ -1,4 +1,4 @@
-"""etcdutl: from the command line to an exit code."""
+"""The entry point of etcdutl."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from kvorum.cli.shared.program import main_of, run_program
 
 
 def main() -> None:
-    """Run the command that the process was started with."""
+    """Run the process's command line."""
     main_of(run)
 
 
 def run(line: Sequence[str]) -> int:
-    """Run a command line; the exit code."""
+    """Run a command line and return the exit code."""
     return run_program(ROOT, line)

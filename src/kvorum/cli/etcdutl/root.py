@@ -1,4 +1,4 @@
-"""The tree of commands and the global flag."""
+"""The command tree and global flags of etcdutl."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _COMMANDS = "kvorum.cli.etcdutl.commands"
 
 ROOT = Group(
     NAME,
-    "Tool for the data files of etcd, ours and stock's, while no member works on them",
+    "Offline tool for the data files of Kvorum and stock etcd",
     {
         "completion": "kvorum.cli.shared.completion:completion",
         "defrag": f"{_COMMANDS}.defrag:defrag",
@@ -32,7 +32,7 @@ flag(
     "write-out",
     STRING,
     "simple",
-    f"output: {', '.join(FORMS)}",
+    f"output format: {', '.join(FORMS)}",
     shorthand="w",
     choices=FORMS,
 )(ROOT)
@@ -40,14 +40,14 @@ flag(
     "timeout",
     DURATION,
     1_000_000_000,
-    "wait so long for a member that stops to let go of its database; 0: for ever  [default: 1s]",
+    "time to wait for the database's file lock (0 waits forever)  [default: 1s]",
 )(ROOT)
 
-# Commands that only have others below them
+# Command groups
 
 SNAPSHOT = Group(
     "snapshot",
-    "Commands about snapshot files",
+    "Inspect and restore snapshots (backups)",
     {
         "restore": f"{_COMMANDS}.snapshot:restore",
         "save": f"{_COMMANDS}.snapshot:save",
@@ -57,10 +57,11 @@ SNAPSHOT = Group(
 
 INSPECT = Group(
     "inspect",
-    "Look into data files",
+    "Dump the contents of WAL and database files",
     {
         "bucket": f"{_COMMANDS}.inspect:bucket",
         "buckets": f"{_COMMANDS}.inspect:buckets",
         "log": f"{_COMMANDS}.inspect:log",
+        "wal": f"{_COMMANDS}.inspect:wal",
     },
 )

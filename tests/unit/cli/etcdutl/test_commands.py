@@ -164,10 +164,11 @@ def test_a_map_that_no_machine_has_is_refused(snapshot: Path, tmp_path: Path) ->
     assert not (tmp_path / "restored").exists()
 
 
-def test_a_directory_goes_to_stock_and_back(snapshot: Path, data_dir: Path) -> None:
+@pytest.mark.parametrize("stock", ["etcd", "stock"])
+def test_a_directory_goes_to_stock_and_back(snapshot: Path, data_dir: Path, stock: str) -> None:
     """What is in it stays; the kind of the file changes."""
     database = data_dir / "member" / "snap" / "db"
-    for form in ("stock", "kvorum"):
+    for form in (stock, "kvorum"):
         done = etcdutl("migrate", "--data-dir", data_dir, "--format", form)
         assert (done.returncode, done.stdout) == (0, ""), done.stderr
         assert output_of("hashkv", database) == output_of("hashkv", snapshot), form
@@ -184,7 +185,7 @@ def test_a_directory_goes_to_stock_and_back(snapshot: Path, data_dir: Path) -> N
         ),
         (["--target-version=x"], 128, 'wrong target version format, expected "X.Y", got "x"'),
         (["--target-version=3.4"], 128, 'target version "3.4" not supported. Minimal "3.5"'),
-        (["--format=xfs"], 1, 'unknown format "xfs", expected one of: kvorum, stock'),
+        (["--format=xfs"], 1, 'unknown format "xfs", expected one of: kvorum, etcd, stock'),
         ([], 1, 'required flag(s) "target-version" not set'),
     ],
 )

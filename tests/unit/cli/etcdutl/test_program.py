@@ -39,7 +39,7 @@ def test_the_help_of_etcdutl_lists_every_command() -> None:
         "help",
         "inspect bucket",
         "inspect buckets",
-        "inspect log",
+        "inspect wal",
         "migrate",
         "snapshot restore",
         "snapshot status",
@@ -68,7 +68,7 @@ def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
             else:
                 seen += 1
                 assert not global_names & {flag.name for flag in flags_of(command)}, name
-    assert seen == 13
+    assert seen == 14
 
 
 @pytest.mark.parametrize("command", ["backup", "check", "bogus"])

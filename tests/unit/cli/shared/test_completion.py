@@ -88,7 +88,8 @@ def test_an_argument_that_may_be_repeated_is_offered_again() -> None:
 def test_what_is_offered_says_what_it_means() -> None:
     offer = dict(candidates(ETCDUTL, "etcdutl ").rows)
     assert (
-        offer["verify"] == "Check that the files of a stopped member are whole and fit each other"
+        offer["verify"]
+        == "Verify the integrity and consistency of a stopped member's data directory"
     )
     assert dict(candidates(ETCDUTL, "etcdutl verify --h").rows)["--help"] == "show this help"
 
@@ -111,7 +112,7 @@ def run(program: str, *line: str) -> subprocess.CompletedProcess[str]:
 def test_the_program_answers_a_script() -> None:
     done = run("etcdutl", "__complete", "etcdutl snapshot st")
     assert done.stdout.splitlines() == [
-        "status\tShow hash, revision, number of keys and size of a snapshot file",
+        "status\tShow the hash, revision, key count and size of a snapshot file",
         ":none",
     ]
 

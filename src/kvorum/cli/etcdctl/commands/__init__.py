@@ -1,1 +1,1 @@
-"""The commands of etcdctl, a module each."""
+"""The etcdctl commands."""

@@ -7,7 +7,7 @@ from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.exits import bad_args
 
 
-@command("list", "", "List the alarms that are raised")
+@command("list", "", "List the active alarms")
 def list_alarms(call: Call) -> None:
     if call.words:
         raise bad_args("alarm list command accepts no arguments")
@@ -18,7 +18,7 @@ def list_alarms(call: Call) -> None:
     run(call, body)
 
 
-@command("disarm", "", "Take back every alarm that is raised")
+@command("disarm", "", "Disarm all active alarms, such as NOSPACE")
 def disarm(call: Call) -> None:
     if call.words:
         raise bad_args("alarm disarm command accepts no arguments")

@@ -1,4 +1,4 @@
-"""`etcdctl auth ...`: authentication of the whole cluster."""
+"""`etcdctl auth enable`, `disable` and `status`."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from kvorum.cli.shared.stdio import write_text
 from kvorum.errors import RoleExistsError, RootRoleNotGrantedError
 
 ROOT = "root"
-"""The user who may do everything, and the role that makes it so."""
+"""The name of the superuser and of its role."""
 
 
 @command(
     "enable",
     "",
-    "Let nobody do anything without a user who may do it",
-    "There must be a user `root` before. It gets the role `root`, if it does not have it.",
+    "Enable authentication",
+    "The user `root` must exist. It is granted the role `root` if it does not have it yet.",
 )
 def enable(call: Call) -> None:
     _refuse_words(call, "enable")
@@ -37,7 +37,7 @@ def enable(call: Call) -> None:
     run(call, body)
 
 
-@command("disable", "", "Let everybody do everything; users and roles stay")
+@command("disable", "", "Disable authentication; users and roles are kept")
 def disable(call: Call) -> None:
     _refuse_words(call, "disable")
 

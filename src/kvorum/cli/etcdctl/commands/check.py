@@ -1,7 +1,4 @@
-"""`etcdctl check ...`: whether a cluster takes a load that users of its size have.
-
-Rates, limits and texts are stock 3.5.1's.
-"""
+"""`etcdctl check perf` and `datascale`: load tests with stock 3.5.1's rates, limits and texts."""
 
 from __future__ import annotations
 
@@ -25,7 +22,7 @@ from kvorum.golang.quote import to_bytes, to_text
 
 SECONDS: Final = 60
 REFRESH_S: Final = 0.2
-"""How often the bar is drawn."""
+"""Redraw interval of the progress bar."""
 SLOWEST_S_MAX: Final = 0.5
 DEVIATION_S_MAX: Final = 0.1
 RATE_SHARE_MIN: Final = 0.9
@@ -33,7 +30,7 @@ METRIC: Final = re.compile(rb"^process_resident_memory_bytes (\S+)$", re.MULTILI
 
 
 class Load(NamedTuple):
-    """How much. `amount`: puts a second of `perf`, puts in all of `datascale`."""
+    """A workload. `amount` is puts per second for `perf`, and total puts for `datascale`."""
 
     amount: int
     clients: int
@@ -53,8 +50,8 @@ DATASCALE: Final = {
 }
 NAMES: Final = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 
-_LOAD = "load of a cluster that is s(mall), m(edium), l(arge) or xl(arge)"
-_COMPACT = "compact after the check, so that what it left can be removed"
+_LOAD = "workload size: s(mall), m(edium), l(arge) or xl(arge)"
+_COMPACT = "compact to the latest revision after the check"
 _DEFRAG = "defragment every endpoint after the check"
 
 
@@ -83,7 +80,7 @@ def perf(call: Call) -> None:
     run(call, body)
 
 
-@command("datascale", "", "Check how much memory the server needs for a given amount of keys")
+@command("datascale", "", "Check the server's memory usage for a given number of keys")
 @flag("load", STRING, "s", _LOAD)
 @flag("prefix", STRING, "/etcdctl-check-datascale/", "prefix of the keys that are written")
 @flag("auto-compact", BOOL, False, _COMPACT)
@@ -135,7 +132,7 @@ def _failed(text: str) -> CommandError:
 
 
 async def _refuse_used(client: Client, prefix: bytes, quotes: str = "") -> None:
-    """Refuse a prefix that somebody uses: the check deletes what is below it."""
+    """Reject a prefix that has keys, since the check deletes everything under it."""
     response = await client.kv.get(*prefix_range(prefix), limit=1, timeout_s=None)
     if response.kvs:
         shown = to_text(prefix)
@@ -147,7 +144,7 @@ async def _refuse_used(client: Client, prefix: bytes, quotes: str = "") -> None:
 
 
 def _paced(per_second: int) -> Iterator[float]:
-    """The moments of the puts: evenly, until the time is over."""
+    """Yield evenly spaced start times for the puts until the run is over."""
     begun_s = perf_counter()
     for number in range(SECONDS * per_second):
         if perf_counter() - begun_s >= SECONDS:
@@ -156,7 +153,7 @@ def _paced(per_second: int) -> Iterator[float]:
 
 
 async def _tick(bar: Bar) -> None:
-    """Count the seconds."""
+    """Advance the progress bar once per second."""
     begun_s = perf_counter()
     while bar.done < SECONDS - 1:
         await asyncio.sleep(REFRESH_S)
@@ -214,7 +211,7 @@ async def _clean_up(call: Call, session: Session, prefix: bytes) -> None:
 
 
 async def _memory_bytes(session: Session) -> int:
-    """Resident memory of all endpoints' processes; 0: none tells."""
+    """Return the total resident memory of the endpoints, or 0 if none reports it."""
     return sum(
         [
             await asyncio.to_thread(_memory_of, session, endpoint)

@@ -1,4 +1,4 @@
-"""Puts by many clients at once, how long they took, and the bar that is drawn meanwhile."""
+"""The load generator and progress bar of `etcdctl check`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ REDRAW_S: Final = 0.2
 
 @dataclass(slots=True)
 class Results:
-    """What came of the puts."""
+    """The latencies and errors of a run."""
 
     seconds: float = 0.0
     latencies_s: list[float] = field(default_factory=list)
@@ -51,7 +51,7 @@ class Results:
 
 @asynccontextmanager
 async def clients(session: Session, count: int) -> AsyncIterator[list[Client]]:
-    """So many clients, with a connection each."""
+    """Open `count` clients, each with its own connection."""
     async with AsyncExitStack() as stack:
         made = []
         for _ in range(count):
@@ -62,14 +62,14 @@ async def clients(session: Session, count: int) -> AsyncIterator[list[Client]]:
 
 
 def random_key(prefix: bytes) -> bytes:
-    """A key of `KEY_BYTES` behind the prefix: a number, and zeros."""
+    """Return the prefix followed by a random number and `KEY_BYTES` of padding."""
     return prefix + b"%x" % random.randrange(_NUMBER_MAX) + bytes(KEY_BYTES)
 
 
 async def put_all(
     senders: list[Client], turns: Iterator[float], prefix: bytes, done: Callable[[], None]
 ) -> Results:
-    """Put once for each turn: a time of the clock before which it is not to be, in order."""
+    """Send one put for each of the ascending start times in `turns`."""
     results = Results()
     begun_s = perf_counter()
 
@@ -93,7 +93,7 @@ async def put_all(
 
 
 class Bar:
-    r"""The line that `check` redraws on standard output, as stock does, also in a pipe.
+    r"""The progress bar of `check`. As in stock, it is drawn on stdout even in a pipe.
 
     \r 12 / 60   20.00% 00m48s
     """
@@ -105,7 +105,7 @@ class Bar:
         self._draw("")
 
     def add(self) -> None:
-        """One more is done."""
+        """Advance the bar by one."""
         self.done += 1
         self.refresh()
 
@@ -117,7 +117,7 @@ class Bar:
             self._draw(f" {_time(left_s)}" if self.done and left_s >= 1 else "")
 
     def finish(self) -> None:
-        """Draw it full, with the time that it took, and end the line."""
+        """Draw the full bar with the elapsed time, and end the line."""
         self.done = self._total
         took_s = round(perf_counter() - self._begun_s)
         minutes, seconds = divmod(took_s, 60)

@@ -10,8 +10,8 @@ from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.values import GoParseError, parse_int
 
 
-@command("compaction", "REVISION", "Forget the history before a revision")
-@flag("physical", BOOL, False, "wait until the old revisions are removed from the database")
+@command("compaction", "REVISION", "Compact the key history before a revision")
+@flag("physical", BOOL, False, "wait until the compacted revisions are physically removed")
 def compaction(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("compaction command needs 1 argument")
@@ -21,7 +21,7 @@ def compaction(call: Call) -> None:
         raise CommandError(Exit.ERROR, str(error)) from None
 
     async def body(session: Session) -> None:
-        # With --physical it takes as long as it takes.
+        # A physical compaction has no timeout.
         timeout_s = None if call.on("physical") else session.timeout_s
         await session.client.kv.compact(revision, physical=call.on("physical"), timeout_s=timeout_s)
         write_text(f"compacted revision {revision}\n")

@@ -14,11 +14,11 @@ from kvorum.errors import KvorumError, WireError
 @command(
     "defrag",
     "",
-    "Have each endpoint write its database anew, without free space",
-    "With --data-dir the database of a member that does not run is written anew here.",
+    "Defragment the database of each endpoint to release free space",
+    "With --data-dir, defragment a stopped member's database offline.",
 )
-@flag("cluster", BOOL, False, "every member of the cluster, not only --endpoints")
-@flag("data-dir", STRING, "", "data directory of a member that does not run")
+@flag("cluster", BOOL, False, "use all members of the cluster instead of --endpoints")
+@flag("data-dir", STRING, "", "data directory of a stopped member")
 def defrag(call: Call) -> None:
     if call.text("data-dir"):
         _defrag_stopped(call.text("data-dir"))

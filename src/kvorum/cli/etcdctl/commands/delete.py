@@ -25,10 +25,10 @@ PAUSE_S = 2
     "KEY [RANGE_END]",
     "Delete a key, or the keys in [KEY, RANGE_END)",
 )
-@flag("from-key", BOOL, False, "delete KEY and every key after it")
-@flag("prefix", BOOL, False, "delete every key that begins with KEY")
-@flag("prev-kv", BOOL, False, "print what was deleted")
-@flag("range", BOOL, False, "delete up to RANGE_END at once (else a terminal is warned before)")
+@flag("from-key", BOOL, False, "delete all keys greater than or equal to KEY")
+@flag("prefix", BOOL, False, "delete all keys with the prefix KEY")
+@flag("prev-kv", BOOL, False, "print the deleted key-value pairs")
+@flag("range", BOOL, False, "delete a range without the warning and pause on a terminal")
 def delete(call: Call) -> None:
     request = delete_request(call.words, call.flag_set.values)
     if len(call.words) == KEY_WORDS_MAX and not call.on("range"):
@@ -42,21 +42,21 @@ def delete(call: Call) -> None:
 
 
 def _warn(words: Sequence[str]) -> None:
-    """Leave a person, and no script, time to see that the second word is no second key."""
+    """On a terminal, warn and pause: the second argument is a range end, not a second key."""
     if sys.stderr is None or not sys.stderr.isatty():
         return
     write_error(
-        f"Warning: Keys between {quote(words[0])} and {quote(words[1])} will be deleted in"
-        f" {PAUSE_S} seconds. Ctrl-C prevents it; with --range there is no pause.\n"
+        f"Warning: Keys between {quote(words[0])} and {quote(words[1])} will be deleted in "
+        f"{PAUSE_S} seconds. Press Ctrl-C to abort, or use --range to skip this pause.\n"
     )
     sleep(PAUSE_S)
 
 
 def delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> DeleteRangeRequest:
-    """The request that the arguments and flags of a del stand for.
+    """Build the request from the arguments and flags of `del`.
 
     Raises:
-        CommandError: they stand for none.
+        CommandError: They are invalid.
     """
     if not 1 <= len(words) <= KEY_WORDS_MAX:
         raise bad_args(

@@ -1,4 +1,4 @@
-"""`etcdctl downgrade ...`: take the cluster to the version before its own."""
+"""`etcdctl downgrade validate`, `enable` and `cancel`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from kvorum.cli.shared.cobra import Call, command
 from kvorum.cli.shared.exits import bad_args
 
 
-@command("validate", "VERSION", "Ask whether the cluster could be taken to VERSION (X.Y)")
+@command("validate", "VERSION", "Check whether the cluster can be downgraded to VERSION (X.Y)")
 def validate(call: Call) -> None:
     target = _target(call)
 
@@ -23,8 +23,8 @@ def validate(call: Call) -> None:
 @command(
     "enable",
     "VERSION",
-    "Let the cluster go down to VERSION (X.Y)",
-    "From then on members of that version may take the places of the present ones, one by one.",
+    "Start a downgrade to VERSION (X.Y)",
+    "Then restart the members with that version, one at a time.",
 )
 def enable(call: Call) -> None:
     target = _target(call)
@@ -38,7 +38,7 @@ def enable(call: Call) -> None:
     run(call, body)
 
 
-@command("cancel", "", "Give up taking the cluster to a lower version")
+@command("cancel", "", "Cancel the downgrade in progress")
 def cancel(call: Call) -> None:
     async def body(session: Session) -> None:
         response = await session.client.maintenance.downgrade_cancel(timeout_s=session.timeout_s)

@@ -1,4 +1,4 @@
-"""`etcdctl elect`: stand for an election until Ctrl-C, or look on with --listen."""
+"""`etcdctl elect`: campaign and lead until Ctrl-C, or observe with --listen."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ _ARGUMENTS = "elect takes one election name argument and an optional proposal ar
 @command(
     "elect",
     "NAME [VALUE]",
-    "Stand for an election, or observe it",
-    "Prints the key and the value once elected, and leads until Ctrl-C.",
+    "Campaign in a leader election, or observe it",
+    "Once elected, prints the key and the value, and stays leader until Ctrl-C.",
 )
-@flag("listen", BOOL, False, "print who leads, and each change", shorthand="l")
+@flag(
+    "listen", BOOL, False, "observe the election: print the leader and every change", shorthand="l"
+)
 def elect(call: Call) -> None:
     if len(call.words) not in {1, 2}:
         raise bad_args(_ARGUMENTS)

@@ -27,10 +27,10 @@ from kvorum.golang.text import format_duration
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmResponse
 
-_CLUSTER_TEXT = "ask every member of the cluster, not only --endpoints"
+_CLUSTER_TEXT = "use all members of the cluster instead of --endpoints"
 
 HEALTH_KEY = b"health"
-"""The key that a health check reads; whether it exists does not matter."""
+"""The key that a health check reads. It need not exist."""
 
 
 @command("status", "", "Show the status of each endpoint")
@@ -57,9 +57,9 @@ def status(call: Call) -> None:
     run(call, body)
 
 
-@command("hashkv", "", "Show the hash of each endpoint's keys")
+@command("hashkv", "", "Show the KV history hash of each endpoint")
 @flag("cluster", BOOL, False, _CLUSTER_TEXT)
-@flag("rev", INT64, 0, "hash up to this revision; 0: all")
+@flag("rev", INT64, 0, "hash up to this revision (0 means the current revision)")
 def hash_kv(call: Call) -> None:
     async def body(session: Session) -> None:
         hashes, failure = [], None
@@ -80,7 +80,7 @@ def hash_kv(call: Call) -> None:
     run(call, body)
 
 
-@command("health", "", "Show whether each endpoint serves requests")
+@command("health", "", "Check the health of each endpoint")
 @flag("cluster", BOOL, False, _CLUSTER_TEXT)
 def health(call: Call) -> None:
     settings = settings_of(call)
@@ -94,7 +94,7 @@ def health(call: Call) -> None:
 
 
 async def _healths(call: Call, settings: Settings) -> list[EndpointHealth]:
-    """Ask all endpoints at once; in the order in which they answer."""
+    """Check all endpoints concurrently, and return the results in order of completion."""
     endpoints = settings.endpoints
     if call.on("cluster"):
         async with make_client(settings, endpoints) as client:
@@ -115,7 +115,7 @@ async def _health(settings: Settings, endpoint: str) -> EndpointHealth:
         try:
             await client.kv.get(HEALTH_KEY, timeout_s=settings.command_timeout_s)
         except PermissionDeniedError:
-            pass  # it took a majority to refuse it
+            pass  # the denial itself required quorum
         except WireError as error:
             error_text = describe(error)
         took = format_duration(perf_counter_ns() - start_ns)
@@ -125,7 +125,7 @@ async def _health(settings: Settings, endpoint: str) -> EndpointHealth:
 
 
 async def _alarms(client: Client, timeout_s: float) -> str:
-    """What the alarms of the cluster say against its health; empty when there are none."""
+    """Describe the cluster's active alarms, or return "" if there are none."""
     try:
         response: AlarmResponse = await client.maintenance.alarms(timeout_s=timeout_s)
     except WireError:

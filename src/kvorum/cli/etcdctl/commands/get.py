@@ -28,23 +28,23 @@ _TARGETS = {"": 0, "KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 @command(
     "get",
     "KEY [RANGE_END]",
-    "Read a key, or the keys in [KEY, RANGE_END)",
+    "Get a key, or the keys in [KEY, RANGE_END)",
 )
 @flag("consistency", STRING, "l", CONSISTENCY_TEXT, choices=CONSISTENCIES)
 @flag("count-only", BOOL, False, "print the number of keys (with --write-out=fields)")
-@flag("from-key", BOOL, False, "read KEY and every key after it")
-@flag("keys-only", BOOL, False, "read only the keys")
-@flag("limit", INT64, 0, "read so many keys at most")
-@flag("max-create-rev", INT64, 0, "only keys that were created at this revision or before")
-@flag("max-mod-rev", INT64, 0, "only keys that were last changed at this revision or before")
-@flag("min-create-rev", INT64, 0, "only keys that were created at this revision or later")
-@flag("min-mod-rev", INT64, 0, "only keys that were last changed at this revision or later")
-@flag("order", STRING, "", "ASCEND or DESCEND")
-@flag("prefix", BOOL, False, "read every key that begins with KEY")
+@flag("from-key", BOOL, False, "get all keys greater than or equal to KEY")
+@flag("keys-only", BOOL, False, "get only the keys, without values")
+@flag("limit", INT64, 0, "maximum number of keys to return")
+@flag("max-create-rev", INT64, 0, "maximum create revision")
+@flag("max-mod-rev", INT64, 0, "maximum modification revision")
+@flag("min-create-rev", INT64, 0, "minimum create revision")
+@flag("min-mod-rev", INT64, 0, "minimum modification revision")
+@flag("order", STRING, "", "sort order: ASCEND or DESCEND")
+@flag("prefix", BOOL, False, "get all keys with the prefix KEY")
 @flag("print-value-only", BOOL, False, "print only the values (with --write-out=simple)")
-@flag("rev", INT64, 0, "read as of this revision")
-@flag("stream", BOOL, False, "have the keys sent in pieces (by members of 3.7 on)")
-@flag("sort-by", STRING, "", "CREATE, KEY, MODIFY, VALUE or VERSION")
+@flag("rev", INT64, 0, "read at this revision")
+@flag("stream", BOOL, False, "stream the keys in chunks (requires etcd 3.7 or later)")
+@flag("sort-by", STRING, "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION")
 def get(call: Call) -> None:
     fields = range_fields(call.words, call.flag_set.values)
     settings = load_settings(call)
@@ -52,14 +52,14 @@ def get(call: Call) -> None:
     if _get_directly(call, settings, fields):
         return
     left_s = settings.command_timeout_s - (monotonic() - started_s)
-    # It imports the client library, which does not count as time of the command.
+    # Importing the client library does not count against the command timeout.
     from kvorum.cli.etcdctl.commands.get_client import read  # noqa: PLC0415
 
     read(call, settings.but(command_timeout_s=left_s), fields)
 
 
 def _get_directly(call: Call, settings: Settings, fields: Mapping[str, int | bytes]) -> bool:
-    """Do what most calls want, without the client library; False: nothing was printed."""
+    """Try the fast path without the client library. Return False if nothing was printed."""
     if settings.write_out != "simple" or call.on("stream") or call.on("count-only"):
         return False
     response = ask(settings, b"/etcdserverpb.KV/Range", encode_request(fields))
@@ -76,10 +76,10 @@ def _get_directly(call: Call, settings: Settings, fields: Mapping[str, int | byt
 
 
 def range_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, int | bytes]:
-    """The fields of the RangeRequest that the arguments and flags of a get stand for.
+    """Return the RangeRequest fields for the arguments and flags of `get`.
 
     Raises:
-        CommandError: they stand for none.
+        CommandError: They are invalid.
     """
     if not words:
         raise bad_args(
@@ -120,7 +120,7 @@ def range_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, in
 
 
 def _revisions(flags: Mapping[str, Any], name: str, shown: str) -> tuple[int, int]:
-    """The bounds `--min-NAME-rev` and `--max-NAME-rev`; what is not above 0 is none."""
+    """Return `--min-NAME-rev` and `--max-NAME-rev`. A value of 0 or less means no bound."""
     lowest, highest = (max(flags[f"{end}-{name}-rev"], 0) for end in ("min", "max"))
     if highest and lowest > highest:
         raise CommandError(

@@ -1,4 +1,4 @@
-"""`etcdctl get` with the client library: for what `get_direct` does not do."""
+"""The general path of `etcdctl get`, for everything that `get_direct` cannot handle."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 
 
 def read(call: Call, settings: Settings, fields: Mapping[str, int | bytes]) -> None:
-    """Run the command; `fields` are those of its request."""
+    """Run the RangeRequest with `fields` and print the response."""
     request = request_of(fields)
 
     async def body(session: Session) -> None:
@@ -33,7 +33,7 @@ def read(call: Call, settings: Settings, fields: Mapping[str, int | bytes]) -> N
 
 
 def request_of(fields: Mapping[str, int | bytes]) -> RangeRequest:
-    """The request with these fields."""
+    """Build a RangeRequest from its fields."""
     request = RangeRequest()
     for name, value in fields.items():
         setattr(request, name, value)
@@ -41,7 +41,7 @@ def request_of(fields: Mapping[str, int | bytes]) -> RangeRequest:
 
 
 async def _streamed(session: Session, request: RangeRequest) -> RangeResponse:
-    """The whole answer, put together from its pieces: no message has to hold all of it."""
+    """Merge the chunks of a RangeStream, which avoids the message size limit."""
     whole = RangeResponse()
     pieces = session.client.kv.range_stream(request, timeout_s=session.timeout_s)
     async with aclosing(pieces):

@@ -1,12 +1,9 @@
-"""One read from one member without the client library, for a `get` in a shell's loop.
+"""The fast path of `etcdctl get`: a minimal gRPC client, for calls in shell loops.
 
-asyncio, grpcio and the message classes take 150 ms to import, and the request itself takes 2. This
-writes the few frames of one gRPC call by hand and knows one answer: a good one. Whatever else
-happens (no connection, a refusal, a member that is silent), it answers None, and the caller asks
-again with the client library, which knows about other endpoints, retries and the texts of errors.
-So only what may be done twice can be asked here: reads.
-
-It imports nothing of `rpc` or `proto`, for the same reason.
+Importing asyncio, grpcio and the message classes takes 150 ms; the request takes 2 ms. This module
+writes the HTTP/2 frames of one call itself, and imports nothing from `rpc` or `proto`. It handles
+only success. On any failure it returns None, and the caller repeats the request with the client
+library, which has failover, retries and error texts. It is therefore safe only for reads.
 
 Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK), gRPC over HTTP/2.
 """
@@ -24,10 +21,9 @@ if TYPE_CHECKING:
     from typing import Any
 
 CONNECT_S = 0.5
-"""How long a connection and the first frame of the member may take."""
+"""Timeout for connecting and for the server's first frame."""
 SILENCE_S = 2.0
-"""And how long it may say nothing afterwards, if there is another endpoint. The client library's
-`read_attempt_s` is the same."""
+"""Timeout for later frames if there is another endpoint. Equals the client's `read_attempt_s`."""
 REQUEST_BYTES_MAX = 16_384
 """One frame."""
 ANSWER_BYTES_MAX = 2**31 - 1
@@ -38,16 +34,18 @@ _END_STREAM = _ACK = 1
 _END_HEADERS = 4
 _WINDOW_MAX = 2**31 - 1
 _GOOD = (b"\x0bgrpc-status\x010", b"\x88\x9a\xca\xc8\xb2\x12\x34\xda\x8f\x010")
-"""`grpc-status: 0` in a header block, as it is and in Huffman's code. In the text of an error it
-cannot stand: gRPC escapes control characters there."""
+"""`grpc-status: 0` in a header block, literal and Huffman-coded.
+
+It cannot occur in an error message, where gRPC escapes control characters.
+"""
 
 
 def ask(settings: Settings, path: bytes, request: bytes) -> bytes | None:
-    """The response to a request, encoded as both are; None: ask with the client library."""
+    """Send an encoded request. Return the encoded response, or None to fall back."""
     address = re.fullmatch(_ADDRESS, settings.endpoints[0]) if settings.endpoints else None
     if address is None or not _is_plain(settings) or len(request) > REQUEST_BYTES_MAX - 5:
         return None
-    # Bytes, for a str would import what encodes international names.
+    # A str host would import the IDNA codec.
     target: Any = address[2].encode(), int(address[3])
     timeout_s = settings.command_timeout_s
     until_s = monotonic() + timeout_s
@@ -56,12 +54,12 @@ def ask(settings: Settings, path: bytes, request: bytes) -> bytes | None:
         with socket.create_connection(target, CONNECT_S) as connection:
             connection.sendall(_call(address[1].encode(), path, request, timeout_s))
             return _answer(connection, until_s, silence_s)
-    except (OSError, OverflowError):  # the port is none
+    except (OSError, OverflowError):  # OverflowError: invalid port
         return None
 
 
 def _is_plain(settings: Settings) -> bool:
-    """Whether nothing is asked for that only the client library can do."""
+    """Return whether the settings need nothing that only the client library supports."""
     return settings.insecure_transport and not (
         settings.cacert
         or settings.cert
@@ -77,7 +75,7 @@ def _is_plain(settings: Settings) -> bool:
 
 
 def _call(authority: bytes, path: bytes, request: bytes, timeout_s: float) -> bytes:
-    """Everything that the client says: its settings, the headers, the message."""
+    """Encode the whole call: preface, settings, headers and message."""
     timeout = b"%dm" % min(max(timeout_s * 1000, 1), 99_999_999)
     headers = b"".join(
         (
@@ -101,7 +99,7 @@ def _call(authority: bytes, path: bytes, request: bytes, timeout_s: float) -> by
 
 
 def _answer(connection: socket.socket, until_s: float, silence_s: float) -> bytes | None:
-    """Read frames until the call has ended."""
+    """Read frames until the call ends."""
     incoming = connection.makefile("rb")
     parts: list[bytes] = []
     size_bytes, patience_s = 0, CONNECT_S
@@ -124,12 +122,12 @@ def _answer(connection: socket.socket, until_s: float, silence_s: float) -> byte
             if flags != _ACK:
                 connection.sendall(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
         elif kind != _WINDOW_UPDATE and (kind != _HEADERS or flags != _END_HEADERS):
-            return None  # the end of the call or of the connection, or what no member sends
+            return None  # a reset, a GOAWAY or an unexpected frame
     return None
 
 
 def _message(data: bytes) -> bytes | None:
-    """The message in the data of a response, if it is one whole message, and not compressed."""
+    """Return the payload if `data` is exactly one uncompressed gRPC message."""
     is_whole = len(data) >= 5 and data[0] == 0 and int.from_bytes(data[1:5], "big") == len(data) - 5
     return data[5:] if is_whole else None
 
@@ -140,5 +138,5 @@ def _frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
 
 
 def _text(value: bytes) -> bytes:
-    """A string in a header block; shorter than 127 bytes."""
+    """Encode an HPACK string of less than 127 bytes."""
     return bytes((len(value),)) + value

@@ -1,4 +1,4 @@
-"""Range requests and responses without their message classes, which take long to import.
+"""Range request and response encoding without the slow-to-import message classes.
 
 Source: kvorum/proto/rpc.proto, kv.proto; the protobuf encoding specification.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 BY_HAND_BYTES_MAX = 64 * 1024
-"""A longer response is read sooner with the classes, import and all."""
+"""Above this size, importing and using the message classes is faster."""
 
 _REQUEST_FIELDS = {
     "key": 1,
@@ -29,10 +29,10 @@ _KVS, _KEY, _VALUE = 2, 1, 5
 
 
 def encode_request(fields: Mapping[str, int | bytes]) -> bytes:
-    """A RangeRequest with these fields.
+    """Encode a RangeRequest.
 
-    Those that are zero or empty are left out, as protobuf does: to stock, an empty `range_end` that
-    is there is not the same as none.
+    Zero and empty fields are omitted, as protobuf does: stock treats an explicit empty `range_end`
+    differently from an absent one.
     """
     parts = []
     for name, value in fields.items():
@@ -46,7 +46,7 @@ def encode_request(fields: Mapping[str, int | bytes]) -> bytes:
 
 
 def keys_and_values(response: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Those of a RangeResponse, in its order."""
+    """Yield the keys and values of an encoded RangeResponse, in order."""
     if len(response) > BY_HAND_BYTES_MAX:
         from kvorum.proto.rpc_pb2 import RangeResponse  # noqa: PLC0415 - see the top
 
@@ -59,7 +59,7 @@ def keys_and_values(response: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _delimited(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """The length-delimited fields of a message that has no others but numbers."""
+    """Yield the length-delimited fields of a message whose other fields are all varints."""
     at = 0
     while at < len(data):
         tag, at = _read_varint(data, at)
@@ -80,7 +80,7 @@ def _varint(value: int) -> bytes:
 
 
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number at `at`, and where it ends."""
+    """Return the varint at offset `at`, and the offset after it."""
     value = shift = 0
     while data[at] > 0x7F:
         value |= (data[at] & 0x7F) << shift

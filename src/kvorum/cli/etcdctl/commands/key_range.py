@@ -1,4 +1,4 @@
-"""The range of keys that a command's arguments and --prefix or --from-key name."""
+"""Builds a key range from positional arguments, --prefix and --from-key."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from kvorum.proto.ranges import from_key_range, prefix_range
 
 
 def key_range(words: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Key and range_end; `words` has a first one.
+    """Return `(key, range_end)`. `words` must not be empty.
 
     Raises:
-        CommandError: both an end and a flag that stands for one.
+        CommandError: A range end is combined with --prefix or --from-key.
     """
     key = to_bytes(words[0])
     if len(words) > 1:

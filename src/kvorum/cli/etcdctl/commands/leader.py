@@ -11,8 +11,8 @@ from kvorum.golang.values import GoParseError, parse_uint
 @command(
     "move-leader",
     "ID",
-    "Make another member the leader",
-    "The leader itself must be among --endpoints: no other member does this.",
+    "Transfer leadership to another member",
+    "The current leader must be among --endpoints.",
 )
 def move_leader(call: Call) -> None:
     if len(call.words) != 1:

@@ -15,7 +15,7 @@ from kvorum.errors import WireError
 from kvorum.golang.values import GoParseError, parse_int
 
 
-@command("grant", "TTL", "Make a lease of TTL seconds")
+@command("grant", "TTL", "Grant a lease with a TTL in seconds")
 def grant(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("lease grant command needs TTL argument")
@@ -34,7 +34,7 @@ def grant(call: Call) -> None:
     run(call, body)
 
 
-@command("revoke", "ID", "End a lease and delete its keys")
+@command("revoke", "ID", "Revoke a lease and delete its keys")
 def revoke(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("lease revoke command needs 1 argument")
@@ -50,8 +50,8 @@ def revoke(call: Call) -> None:
     run(call, body)
 
 
-@command("timetolive", "ID", "Show how long a lease has left")
-@flag("keys", BOOL, False, "show the keys of the lease too")
+@command("timetolive", "ID", "Show the remaining TTL of a lease")
+@flag("keys", BOOL, False, "also list the keys attached to the lease")
 def time_to_live(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("lease timetolive command needs lease ID as argument")
@@ -78,8 +78,8 @@ def list_leases(call: Call) -> None:
     run(call, body)
 
 
-@command("keep-alive", "ID", "Keep a lease alive until it ends or etcdctl does")
-@flag("once", BOOL, False, "keep it alive once, and end")
+@command("keep-alive", "ID", "Renew a lease until it is lost or etcdctl exits")
+@flag("once", BOOL, False, "renew the lease once and exit")
 def keep_alive(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("lease keep-alive command needs lease ID as argument")
@@ -103,7 +103,7 @@ def _keep_alive(lease_id: int) -> Body:
                 async for response in kept:
                     session.display.keep_alive(response)
             except WireError:
-                # Stock says the same whatever the reason was.
+                # Stock prints this for every error.
                 write_text(f"lease {lease_id:016x} expired or revoked.\n")
 
     return body
@@ -111,7 +111,7 @@ def _keep_alive(lease_id: int) -> Body:
 
 @contextmanager
 def _connected() -> Iterator[None]:
-    """Like stock, some commands wait for a member as long as it takes, and end in their own way."""
+    """Map errors to BAD_CONNECTION, as stock does for the commands without a timeout."""
     try:
         yield
     except WireError as error:

@@ -1,6 +1,6 @@
 """`etcdctl lock`: hold a lock until Ctrl-C, or while a command runs.
 
-The lock is let go of in either case, and so is the session's lease (stock leaves that to its time).
+On exit the lock is released and the session's lease is revoked (stock lets the lease expire).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvorum.golang.quote import to_bytes, to_text
 
 TTL_S = 10
 NO_EXIT_CODE = 255
-"""Of a command that was ended by a signal."""
+"""The exit code if the command was killed by a signal."""
 SIGNAL_NAMES = {
     signal.SIGHUP: "hangup",
     signal.SIGINT: "interrupt",
@@ -32,17 +32,17 @@ SIGNAL_NAMES = {
     signal.SIGPIPE: "broken pipe",
     signal.SIGTERM: "terminated",
 }
-"""As Go writes them."""
+"""Go's names for the signals."""
 
 
 @command(
     "lock",
     "NAME [COMMAND ARGUMENT...]",
-    "Acquire a lock",
-    "Without a command the lock is held, and its key printed, until Ctrl-C. With one it is held "
-    "while the command runs, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment.",
+    "Acquire a distributed lock",
+    "Without a command, prints the lock's key and holds the lock until Ctrl-C. With a command, "
+    "holds it while the command runs, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment.",
 )
-@flag("ttl", INT64, TTL_S, "seconds after which the lock is lost if etcdctl vanishes")
+@flag("ttl", INT64, TTL_S, "session TTL: seconds until the lock expires if etcdctl dies")
 def lock(call: Call) -> None:
     if not call.words:
         raise bad_args("lock takes a lock name argument and an optional command to execute")

@@ -1,7 +1,7 @@
-"""`etcdctl make-mirror`: copy keys to another cluster, and every change after them, until Ctrl-C.
+"""`etcdctl make-mirror`: copy keys to another cluster and replicate changes until Ctrl-C.
 
-Changes of one revision are one transaction at the destination. Every 30 s the number of keys that
-were written there is printed.
+The changes of one revision become one transaction at the destination. The number of keys written is
+printed every 30 s.
 """
 
 from __future__ import annotations
@@ -24,36 +24,48 @@ from kvorum.proto.rpc_pb2 import RequestOp, WatchResponse
 
 REPORT_S: Final = 30.0
 OPERATIONS: Final = 128
-"""In a transaction: what a member takes unless it is told otherwise."""
+"""The server's default `--max-txn-ops`."""
 
 
 _DESTINATION_FLAGS: Final = frozenset(
     f"dest-{name}" for name in ("cacert", "cert", "insecure-transport", "key", "password", "user")
 )
-"""They have variables (`ETCDCTL_DEST_PASSWORD`): everybody can read a command line."""
+"""These also read variables (`ETCDCTL_DEST_PASSWORD`), since command lines are public."""
 
 
 @command(
     "make-mirror",
     "[options] DESTINATION",
-    "Copy keys to another cluster, and go on with every change",
+    "Mirror keys to another cluster, and keep replicating changes",
 )
-@flag("prefix", STRING, "", "only keys that begin with this")
+@flag("prefix", STRING, "", "mirror only the keys with this prefix")
 @flag(
     "rev",
     INT64,
     0,
-    "copy no keys, but every change from this revision on: where an earlier mirror ended",
+    "skip the initial copy and replicate from this revision, to resume a mirror",
 )
-@flag("max-txn-ops", UINT64, OPERATIONS, "so many changes in a transaction there; 0: any number")
-@flag("dest-prefix", STRING, "", "what keys begin with there in place of --prefix")
-@flag("no-dest-prefix", BOOL, False, "leave --prefix away there")
-@flag("dest-cert", PATH, "", "file with the certificate to show to the destination")
-@flag("dest-key", PATH, "", "file with the key of --dest-cert")
-@flag("dest-cacert", PATH, "", "file with the CA certificates to check the destination with")
-@flag("dest-insecure-transport", BOOL, True, "no TLS to the destination  [default: on]")
-@flag("dest-user", STRING, "", "name[:password] there; asks for the password if it is not given")
-@flag("dest-password", STRING, "", "password of --dest-user")
+@flag(
+    "max-txn-ops",
+    UINT64,
+    OPERATIONS,
+    "maximum operations per destination transaction (0 is unlimited)",
+)
+@flag("dest-prefix", STRING, "", "prefix that replaces --prefix in the destination")
+@flag("no-dest-prefix", BOOL, False, "strip --prefix from the keys in the destination")
+@flag("dest-cert", PATH, "", "TLS client certificate for the destination")
+@flag("dest-key", PATH, "", "private key for --dest-cert")
+@flag("dest-cacert", PATH, "", "CA bundle for verifying the destination")
+@flag(
+    "dest-insecure-transport", BOOL, True, "connect to the destination without TLS  [default: on]"
+)
+@flag(
+    "dest-user",
+    STRING,
+    "",
+    "username[:password] for the destination; prompts if the password is omitted",
+)
+@flag("dest-password", STRING, "", "password for --dest-user")
 def make_mirror(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("make-mirror takes one destination argument")
@@ -87,7 +99,7 @@ def make_mirror(call: Call) -> None:
 
 
 def _destination(call: Call, settings: Settings) -> Settings:
-    """The settings, for the other cluster: its own user and certificates."""
+    """Return the settings for the destination cluster, which has its own credentials."""
     return settings.but(
         endpoints=(call.words[0],),
         cert=call.text("dest-cert"),
@@ -97,7 +109,7 @@ def _destination(call: Call, settings: Settings) -> Settings:
         user=call.text("dest-user"),
         password=call.text("dest-password"),
         auth_jwt_token="",
-        insecure_skip_tls_verify=False,  # it was said of the source
+        insecure_skip_tls_verify=False,  # that flag applies only to the source
     )
 
 
@@ -112,13 +124,13 @@ class _Copying:
         self._written = 0
 
     async def tell(self) -> None:
-        """Print how many keys were written, now and then."""
+        """Periodically print the number of keys written."""
         while True:
             await asyncio.sleep(REPORT_S)
             write_text(f"{self._written}\n")
 
     async def run(self, mirror: Mirror, first_revision: int) -> None:
-        """Copy the keys and then their changes; from revision 2 on, the changes alone."""
+        """Copy the keys, unless `first_revision` is above 1, and then replicate changes."""
         if first_revision > 1:
             mirror.revision = first_revision - 1
         else:
@@ -134,7 +146,7 @@ class _Copying:
                 self._written += 1
 
     async def _apply(self, response: WatchResponse) -> None:
-        """Do the changes of each revision together, and in their order."""
+        """Apply the events in order, with one transaction per revision."""
         operations: list[RequestOp] = []
         revision = 0
         for event in response.events:

@@ -38,11 +38,11 @@ def member_list(call: Call) -> None:
     "add",
     "NAME",
     "Add a member to the cluster",
-    "Do this before the member is started. With --write-out=simple the settings to start it with "
-    "are printed.",
+    "Run this before starting the member. With --write-out=simple, prints the environment "
+    "variables to start it with.",
 )
-@flag("peer-urls", STRING, "", "peer URLs of the new member, with commas between")
-@flag("learner", BOOL, False, "the new member does not vote until it is promoted")
+@flag("peer-urls", STRING, "", "comma-separated peer URLs of the new member")
+@flag("learner", BOOL, False, "add the member as a learner, which does not vote until promoted")
 def member_add(call: Call) -> None:
     if not call.words:
         raise bad_args("member name not provided")
@@ -75,8 +75,8 @@ def member_remove(call: Call) -> None:
     run(call, body)
 
 
-@command("update", "ID", "Tell the cluster new peer URLs of a member")
-@flag("peer-urls", STRING, "", "the member's peer URLs, with commas between")
+@command("update", "ID", "Update the peer URLs of a member")
+@flag("peer-urls", STRING, "", "comma-separated new peer URLs")
 def member_update(call: Call) -> None:
     member_id = _member_id(call)
     given = call.text("peer-urls")
@@ -92,7 +92,7 @@ def member_update(call: Call) -> None:
     run(call, body)
 
 
-@command("promote", "ID", "Make a learner a voting member")
+@command("promote", "ID", "Promote a learner to a voting member")
 def member_promote(call: Call) -> None:
     member_id = _member_id(call)
 
@@ -115,7 +115,7 @@ def _member_id(call: Call) -> int:
 
 
 def _too_many(words: Sequence[str]) -> str:
-    # Who writes the URL where the flag should be is told so, as stock tells it.
+    # Like stock, suggest --peer-urls if an extra argument looks like a URL.
     hints = [f", did you mean --peer-urls={word}" for word in words if _is_url(word)]
     return "too many arguments" + "".join(hints)
 
@@ -125,7 +125,7 @@ def _is_url(word: str) -> bool:
 
 
 def _checked(given: str) -> list[str]:
-    """The URLs, once they have been found well-formed; in the order in which they were given."""
+    """Validate comma-separated URLs and return them in the given order."""
     urls = given.split(",")
     try:
         check_urls(urls)

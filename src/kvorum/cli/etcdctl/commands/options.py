@@ -7,6 +7,6 @@ from kvorum.cli.shared.helptext import global_options
 from kvorum.cli.shared.stdio import write_text
 
 
-@command("options", "", "Show the flags that every command has")
+@command("options", "", "Show the global flags")
 def options(call: Call) -> None:
     write_text(global_options(call.root))

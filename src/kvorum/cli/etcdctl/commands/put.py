@@ -20,15 +20,15 @@ _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 @command(
     "put",
     "KEY [VALUE]",
-    "Write a key",
+    "Set a key to a value",
     "Without VALUE the value is read from standard input.\n\n"
     "A value that begins with '-' would be taken for a flag: write '--' before it, as in "
     "`put KEY -- -VALUE`.",
 )
-@flag("lease", STRING, "0", "ID of the lease that the key ends with (hexadecimal)")
-@flag("prev-kv", BOOL, False, "print what the key was before")
-@flag("ignore-value", BOOL, False, "keep the key's value")
-@flag("ignore-lease", BOOL, False, "keep the key's lease")
+@flag("lease", STRING, "0", "lease ID (hexadecimal) to attach the key to")
+@flag("prev-kv", BOOL, False, "print the previous key-value pair")
+@flag("ignore-value", BOOL, False, "keep the key's current value")
+@flag("ignore-lease", BOOL, False, "keep the key's current lease")
 def put(call: Call) -> None:
     request = put_request(call.words, call.flag_set.values, may_read_stdin=True)
 
@@ -42,10 +42,10 @@ def put(call: Call) -> None:
 def put_request(
     words: Sequence[str], flags: Mapping[str, Any], *, may_read_stdin: bool
 ) -> PutRequest:
-    """The request that the arguments and flags of a put stand for.
+    """Build the request from the arguments and flags of `put`.
 
     Raises:
-        CommandError: they stand for none.
+        CommandError: They are invalid.
     """
     if not words:
         raise bad_args(_ARGUMENTS)

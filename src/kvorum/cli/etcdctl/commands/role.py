@@ -18,11 +18,11 @@ _KINDS = {
     "WRITE": Permission.WRITE,
     "READWRITE": Permission.READWRITE,
 }
-_PREFIX = "every key that begins with KEY"
-_FROM_KEY = "KEY and every key after it"
+_PREFIX = "apply to all keys with the prefix KEY"
+_FROM_KEY = "apply to all keys greater than or equal to KEY"
 
 
-@command("add", "ROLE", "Add a role, which may do nothing yet")
+@command("add", "ROLE", "Add a role without permissions")
 def add(call: Call) -> None:
     name = _name(call, "add")
 
@@ -33,7 +33,7 @@ def add(call: Call) -> None:
     run(call, body)
 
 
-@command("delete", "ROLE", "Delete a role, and take it from all users")
+@command("delete", "ROLE", "Delete a role and revoke it from all users")
 def delete(call: Call) -> None:
     name = _name(call, "delete")
 
@@ -44,7 +44,7 @@ def delete(call: Call) -> None:
     run(call, body)
 
 
-@command("get", "ROLE", "Show what a role may do")
+@command("get", "ROLE", "Show the permissions of a role")
 def get(call: Call) -> None:
     name = _name(call, "get")
 
@@ -69,7 +69,7 @@ def list_roles(call: Call) -> None:
 @command(
     "grant-permission",
     "ROLE read|write|readwrite KEY [RANGE_END]",
-    "Let a role read or write a key, or the keys in [KEY, RANGE_END)",
+    "Grant a role permission on a key, or on the keys in [KEY, RANGE_END)",
 )
 @flag("prefix", BOOL, False, _PREFIX)
 @flag("from-key", BOOL, False, _FROM_KEY)
@@ -97,8 +97,8 @@ def grant_permission(call: Call) -> None:
 @command(
     "revoke-permission",
     "ROLE KEY [RANGE_END]",
-    "Take a permission from a role",
-    "The range must be the one that was granted: a part of it cannot be taken.",
+    "Revoke a permission from a role",
+    "The range must be exactly the one that was granted.",
 )
 @flag("prefix", BOOL, False, _PREFIX)
 @flag("from-key", BOOL, False, _FROM_KEY)
@@ -128,9 +128,10 @@ def _name(call: Call, action: str) -> str:
 
 
 def _key_range(call: Call, words: Sequence[str]) -> tuple[bytes, bytes]:
-    """The range that is meant by `KEY [RANGE_END]`, --prefix and --from-key.
+    """Return the range for `KEY [RANGE_END]`, --prefix and --from-key.
 
-    Not that of `key_range`: stock has other texts here, and passes over the end of an empty KEY.
+    Unlike `key_range`, this has stock's error texts for roles, and ignores RANGE_END if KEY is
+    empty.
     """
     key, prefix, from_key = to_bytes(words[0]), call.on("prefix"), call.on("from-key")
     if key and len(words) > 1 and (prefix or from_key):

@@ -1,7 +1,7 @@
 """`etcdctl snapshot save`.
 
-Like stock it has no time limit unless --command-timeout is given (or its variable): then for all of
-it. Its log and its texts are stock's; its exit code for whatever fails is 5.
+As in stock, there is no timeout unless --command-timeout or its variable is set; it then covers the
+whole download. Log lines and texts are stock's, and every failure exits with code 5.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _CLIENT: Final = "client"
 _UNITS: Final = ((3600, "hour"), (60, "minute"), (1, "second"))
 
 
-@command("save", "FILE", "Save a snapshot of one member's database")
+@command("save", "FILE", "Save a snapshot (backup) of one member's database to a file")
 def save(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("snapshot save expects one argument")
@@ -52,7 +52,7 @@ def save(call: Call) -> None:
 
 
 async def _save(session: Session, file: SnapshotFile, timeout_s: float | None) -> str:
-    """Save the snapshot; the version that it is of, where the member tells it (from 3.6 on)."""
+    """Download the snapshot and return its storage version (empty before 3.6)."""
     (endpoint,) = session.settings.endpoints
     _log(68, "created temporary db file", path=file.part_name)
     begin_s = monotonic()
@@ -95,7 +95,7 @@ def _log(line_number: int, message: str, *, logger: str = "", **fields: str) -> 
 
 
 def _how_long(seconds: float) -> str:
-    """A time that has passed as stock tells it: `now`, `1 second ago`, `5 minutes ago`.
+    """Format an elapsed time as stock does: `now`, `1 second ago`, `5 minutes ago`.
 
     Source: dustin/go-humanize, Time.
     """

@@ -1,4 +1,4 @@
-"""`etcdctl snapshot status` and `restore`: deprecated names of what etcdutl does."""
+"""`etcdctl snapshot status` and `restore`: deprecated aliases of the etcdutl commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kvorum.cli.shared.stdio import write_error
 @command(
     "status",
     "FILE",
-    "Show hash, revision, number of keys and size of a snapshot file (now etcdutl's)",
+    "Show the status of a snapshot file (deprecated: use etcdutl)",
 )
 def status(call: Call) -> None:
     _tell_deprecated("status")
@@ -20,7 +20,7 @@ def status(call: Call) -> None:
 @command(
     "restore",
     "FILE",
-    "Make the data directory of a member of a new cluster from a snapshot file (now etcdutl's)",
+    "Restore a snapshot to a new data directory (deprecated: use etcdutl)",
 )
 @restore_flags(data_dir_required=False)
 def restore(call: Call) -> None:

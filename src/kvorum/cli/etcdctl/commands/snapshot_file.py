@@ -1,8 +1,7 @@
-"""The file that a snapshot is saved to: it has its name only when it is whole and durable.
+"""Atomic, checksum-verified writing of a downloaded snapshot.
 
-Pieces are written to `NAME.part`. `finish` checks the SHA-256 behind the database, flushes, and
-gives the file its name, in place of one that had it. Whatever goes wrong before, the part is
-removed and a file that was there stays as it was. (Stock etcdctl leaves the part.)
+Chunks go to `NAME.part`. `finish` verifies the trailing SHA-256, fsyncs and renames the file. On
+failure the partial file is removed (stock etcdctl leaves it), and an existing `NAME` is untouched.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ SUFFIX: Final = ".part"
 MODE: Final = 0o600
 TRAILER_BYTES: Final = sha256().digest_size
 SECTOR_BYTES: Final = 512
-"""A database is whole pages, so that a file with a checksum behind it shows by its length."""
+"""A database is a whole number of pages, so the file size reveals a trailing checksum."""
 
 
 class SnapshotFile:
-    """A file that gets its name when `finish` has checked it. A context manager removes the rest.
+    """A snapshot being written. As a context manager, it removes an unfinished file.
 
     Raises:
-        CommandError: the part cannot be made.
+        CommandError: The partial file cannot be created.
     """
 
     def __init__(self, name: str) -> None:
@@ -48,10 +47,10 @@ class SnapshotFile:
         self._there = True
 
     def write(self, piece: bytes) -> None:
-        """Take the next piece.
+        """Append a chunk.
 
         Raises:
-            CommandError: the disk does not.
+            CommandError: The write failed.
         """
         try:
             rest = memoryview(piece)
@@ -60,16 +59,16 @@ class SnapshotFile:
         except OSError as error:
             raise _failed(_reason("write", self.part_name, error)) from error
         self.size_bytes += len(piece)
-        # The last bytes that have come may be the checksum, so they wait for the next piece.
+        # The last bytes may be the checksum, so hash them only when more data arrives.
         piece = self._tail + piece
         self._hash.update(memoryview(piece)[:-TRAILER_BYTES])
         self._tail = piece[-TRAILER_BYTES:]
 
     def finish(self) -> None:
-        """Check what was written, and give it its name.
+        """Verify the checksum, fsync the file and rename it.
 
         Raises:
-            CommandError: it is not a whole snapshot, or the disk failed.
+            CommandError: The snapshot is incomplete or corrupt, or an I/O operation failed.
         """
         self._check()
         step = "fsync"
@@ -95,8 +94,8 @@ class SnapshotFile:
             )
         if self._hash.digest() != self._tail:
             raise _failed(
-                f"the snapshot was damaged on its way: expected sha256 {self._tail.hex()}, got"
-                f" {self._hash.hexdigest()}; nothing was saved"
+                f"the snapshot was corrupted in transit: expected sha256 {self._tail.hex()}, got "
+                f"{self._hash.hexdigest()}; nothing was saved"
             )
 
     def _close(self) -> None:
@@ -119,5 +118,5 @@ def _failed(text: str) -> CommandError:
 
 
 def _reason(act: str, name: str, error: OSError) -> str:
-    """An error of the system as Go words it."""
+    """Format an OS error as Go does."""
     return f"{act} {name}: {(error.strerror or str(error)).lower()}"

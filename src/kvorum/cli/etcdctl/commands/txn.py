@@ -1,7 +1,7 @@
 """`etcdctl txn`: a transaction read from standard input.
 
-Three sections, each ended by an empty line: comparisons, what is done when they hold, what is done
-when they do not.
+The input has three sections, each ended by an empty line: comparisons, success operations and
+failure operations.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ _OPERATIONS: dict[str, Command] = {"del": delete, "get": get, "put": put}
 @command(
     "txn",
     "",
-    "Run a transaction that is read from standard input",
-    "Comparisons, one a line, then an empty line; operations for when they hold, then an empty "
-    "line; operations for when they do not, then an empty line.\n\n"
-    'A comparison is TARGET("KEY") OP "VALUE" with the targets version (ver), create (c), mod (m), '
-    "value (val), lease, and one of = != < >. An operation is a get, put or del command.",
+    "Run a transaction read from standard input",
+    "The input has three sections, each ended by an empty line: comparisons (one per line), the "
+    "operations to run on success, and the operations to run on failure.\n\nA comparison is "
+    'TARGET("KEY") OP "VALUE" with the targets version (ver), create (c), mod (m), value (val), '
+    "lease, and one of = != < >. An operation is a get, put or del command.",
 )
-@flag("interactive", BOOL, False, "ask for each part", shorthand="i")
+@flag("interactive", BOOL, False, "prompt for each section", shorthand="i")
 def txn(call: Call) -> None:
     if call.words:
         raise bad_args("txn command does not accept argument")
 
     async def body(session: Session) -> None:
         request = _read_transaction(interactive=call.on("interactive"))
-        # Like stock: no time limit.
+        # No timeout, as in stock.
         response = await session.client.kv.commit(request, timeout_s=None)
         session.display.txn(response)
 
@@ -83,7 +83,7 @@ def _read_section(parse: Callable[[bytes], ItemT]) -> list[ItemT]:
 def _parse_operation(line: bytes) -> RequestOp:
     words = typed_words(line)
     if len(words) < 2:
-        # Stock's words: it means the operation.
+        # Stock says "compare" here although the line is an operation.
         raise CommandError(Exit.INVALID_INPUT, f"invalid txn compare request: {to_text(line)}")
     name = _operation_name(words[0])
     if name is None:
@@ -111,7 +111,7 @@ def _operation(name: str, flag_set: FlagSet) -> RequestOp:
 
 
 def _operation_name(word: str) -> str | None:
-    """The operation that `word` names, in full or by its beginning."""
+    """Return the operation that `word` names, exactly or as a unique prefix."""
     names = [word] if word in _OPERATIONS else [n for n in _OPERATIONS if n.startswith(word)]
     return names[0] if len(names) == 1 else None
 

@@ -1,7 +1,7 @@
-"""Reading the comparisons of `txn`: `mod("key") > "0"`.
+"""The parser for `txn` comparisons such as `mod("key") > "0"`.
 
-Source: Go 1.16 fmt.Sscanf with the format `%q) %s %q`, which is how etcdctl reads what follows the
-opening parenthesis; and the errors it prints about that.
+Source: Go 1.16 fmt.Sscanf with the format `%q) %s %q`, which etcdctl applies after the opening
+parenthesis, and the errors that it prints.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ _WORD = re.compile(rb"[^\t\n\v\f\r ]+")
 
 
 def parse_comparison(line: bytes) -> Compare:
-    """The comparison that a line stands for.
+    """Parse a comparison.
 
     Raises:
-        CommandError: it stands for none.
+        CommandError: The line is malformed.
     """
     target, parenthesis, rest = line.partition(b"(")
     text = to_text(line)
@@ -65,7 +65,7 @@ def _compare(text: str, target: str, key: bytes, operator: str, value: bytes) ->
             return compare_create(key, relation, number)
         case "m" | "mod":
             return compare_mod(key, relation, number)
-    # Stock 3.5.1 panics at every comparison of a lease. IDs are hexadecimal, as everywhere.
+    # Stock 3.5.1 panics on any lease comparison. Lease IDs are hexadecimal, as elsewhere.
     return compare_lease(key, relation, number)
 
 
@@ -81,7 +81,7 @@ def _malformed(text: str) -> CommandError:
 
 
 class _Scanner:
-    """Reads from the front of a line, until something is not what it should be."""
+    """A scanner that consumes a line up to the first mismatch."""
 
     __slots__ = ("_line", "_position", "complete")
 
@@ -91,7 +91,7 @@ class _Scanner:
         self.complete = False
 
     def comparison(self) -> tuple[bytes, bytes, bytes]:
-        """Key, operator and value; what could not be read is empty."""
+        """Return key, operator and value. Parts that could not be read are empty."""
         key = self._quoted()
         if key is None:
             return b"", b"", b""
@@ -124,7 +124,7 @@ class _Scanner:
         return found
 
     def _space(self) -> bool:
-        """At least one space."""
+        """Consume whitespace, and return whether there was any."""
         spaces = self._match(_SPACES)
         return spaces is not None and bool(spaces[0])
 

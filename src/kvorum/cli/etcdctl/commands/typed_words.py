@@ -1,10 +1,10 @@
-"""Words of a line that was typed into `txn` or `watch -i`.
+"""Argument splitting for the input lines of `txn` and `watch -i`.
 
-    put k "two words"      double quotes: a Go string literal, with its escapes
-    put k 'two words'      single quotes: as it stands
-    put k it's             a quote inside a word is a letter
+    put k "two words"      double quotes: a Go string literal, with escapes
+    put k 'two words'      single quotes: verbatim
+    put k it's             a quote inside a word is literal
 
-Stock 3.5.1 cuts what stands in single quotes at a wrong place, or panics; here it is kept whole.
+Stock 3.5.1 truncates single-quoted strings or panics; here they are kept intact.
 
 Source: etcdctl's argify, as seen from its results.
 """
@@ -20,10 +20,10 @@ _WORD = re.compile(rb"""(?:"(?:[^"\\]|\\.)*"|'[^']*'|[^'"\t\n\f\r ][^\t\n\f\r ]*
 
 
 def typed_words(line: bytes) -> list[str]:
-    """Split a line into words.
+    """Split a line into arguments.
 
     Raises:
-        CommandError: a word in double quotes is no string literal.
+        CommandError: A double-quoted argument is not a valid string literal.
     """
     words = []
     for word in _WORD.findall(line):

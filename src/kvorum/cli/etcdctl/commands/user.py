@@ -9,19 +9,19 @@ from kvorum.cli.shared.passwords import ask_twice, read_piped
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import write_text
 
-_INTERACTIVE = "off: read the password from standard input, without asking  [default: on]"
+_INTERACTIVE = "prompt for the password; if false, read it from standard input  [default: on]"
 
 
 @command(
     "add",
     "NAME[:PASSWORD]",
     "Add a user",
-    "Without a password in the command line etcdctl asks for it. (Everybody on the machine can "
-    "read the command line of a program that runs.)",
+    "If no password is given, etcdctl prompts for it. A password on the command line is visible "
+    "to other users of the machine.",
 )
 @flag("interactive", BOOL, True, _INTERACTIVE)
-@flag("new-user-password", STRING, "", "the password; NAME may have a colon then")
-@flag("no-password", BOOL, False, "no password: the user is known by a certificate alone")
+@flag("new-user-password", STRING, "", "password of the new user; NAME may then contain a colon")
+@flag("no-password", BOOL, False, "create a user who authenticates only by TLS certificate CN")
 def add(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("user add command requires user name as its argument")
@@ -35,7 +35,7 @@ def add(call: Call) -> None:
 
 
 def _new_user(call: Call) -> tuple[str, str | None]:
-    """Name and password; None: the user has none."""
+    """Return the new user's name and password (None with --no-password)."""
     word = call.words[0]
     if call.on("no-password"):
         return word, None
@@ -54,7 +54,7 @@ def _new_password(call: Call, hint: str = "") -> str:
         return ask_twice(call.words[0])
     if password := read_piped():
         return password
-    # Stock takes it for an empty password, which anybody can guess.
+    # Stock would silently set an empty password.
     raise bad_args(f"empty password{hint}")
 
 
@@ -70,7 +70,7 @@ def delete(call: Call) -> None:
 
 
 @command("get", "NAME", "Show the roles of a user")
-@flag("detail", BOOL, False, "show what each role may do")
+@flag("detail", BOOL, False, "also show the permissions of each role")
 def get(call: Call) -> None:
     name = _name(call, "get")
 
@@ -114,7 +114,7 @@ def passwd(call: Call) -> None:
     run(call, body)
 
 
-@command("grant-role", "NAME ROLE", "Let a user do what a role may do")
+@command("grant-role", "NAME ROLE", "Grant a role to a user")
 def grant_role(call: Call) -> None:
     if len(call.words) != 2:
         raise bad_args("user grant command requires user name and role name as its argument")
@@ -129,7 +129,7 @@ def grant_role(call: Call) -> None:
     run(call, body)
 
 
-@command("revoke-role", "NAME ROLE", "Take a role from a user")
+@command("revoke-role", "NAME ROLE", "Revoke a role from a user")
 def revoke_role(call: Call) -> None:
     if len(call.words) != 2:
         raise bad_args("user revoke-role requires user name and role name as its argument")

@@ -14,18 +14,23 @@ from kvorum.cli.shared.pflag import BOOL, INT64
 @command(
     "watch",
     "[KEY [RANGE_END]] [-- COMMAND ...]",
-    "Print what happens to keys, as it happens",
+    "Watch a key or a range for changes",
     "COMMAND is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, "
-    "ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment; the last three are quoted.\n\n"
-    "ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END may stand for the arguments.\n\n"
-    "With --interactive, lines `watch [flags] KEY [RANGE_END] [-- COMMAND ...]` and `progress` "
-    "are read from standard input.",
+    "ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment; the last three are "
+    "quoted.\n\nETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END can replace the arguments.\n\nWith "
+    "--interactive, lines `watch [flags] KEY [RANGE_END] [-- COMMAND ...]` and `progress` are "
+    "read from standard input.",
 )
 @flag("interactive", BOOL, False, "read watch commands from standard input", shorthand="i")
-@flag("prefix", BOOL, False, "watch every key that begins with KEY")
-@flag("prev-kv", BOOL, False, "print what each key was before")
-@flag("progress-notify", BOOL, False, "print how far the member is when nothing happens")
-@flag("rev", INT64, 0, "begin with this revision; 0: now")
+@flag("prefix", BOOL, False, "watch all keys with the prefix KEY")
+@flag("prev-kv", BOOL, False, "print the previous key-value pair of each event")
+@flag(
+    "progress-notify",
+    BOOL,
+    False,
+    "print periodic progress notifications while there are no events",
+)
+@flag("rev", INT64, 0, "revision to start watching from (0 means now)")
 def watch(call: Call) -> None:
     if call.on("interactive"):
         run(call, _interactive, known_variables=WATCH_VARIABLES)

@@ -1,4 +1,4 @@
-"""What a watch command line asks for: keys, and a command to run.
+"""Parsing of the `watch` command line: the key range and the command to run.
 
 Source: etcdctl's parseWatchArgs and getWatchChan, as seen from their results.
 """
@@ -22,7 +22,7 @@ KEY_AND_END = 2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchArguments:
-    """A watch as it was asked for. `command` is empty when there is none to run."""
+    """The parsed arguments of a watch. `command` is empty if there is none to run."""
 
     words: tuple[str, ...]
     command: tuple[str, ...]
@@ -33,7 +33,7 @@ class WatchArguments:
 
     @property
     def problem(self) -> str:
-        """Why it cannot be watched; empty when it can."""
+        """The error message if the arguments are invalid, otherwise empty."""
         if not self.words:
             return "bad number of arguments"
         if len(self.words) == KEY_AND_END and self.prefix:
@@ -41,19 +41,19 @@ class WatchArguments:
         return ""
 
     def key_range(self) -> tuple[bytes, bytes]:
-        """Key and range_end."""
+        """Return `(key, range_end)`."""
         key = to_bytes(self.words[0])
         if self.prefix:
             return prefix_range(key)
-        # Stock passes over the range_end when there are more words than two.
+        # Stock ignores the range end if there are more than two arguments.
         return key, to_bytes(self.words[1]) if len(self.words) == KEY_AND_END else b""
 
 
 def watch_arguments(flag_set: FlagSet) -> WatchArguments:
-    """Read the arguments of a watch, and the variables that may stand for them.
+    """Parse the arguments of a watch, or the environment variables that replace them.
 
     Raises:
-        CommandError: they contradict each other.
+        CommandError: They conflict.
     """
     words, command = flag_set.arguments, []
     if flag_set.arguments_count_at_dash is not None:

@@ -1,4 +1,4 @@
-"""Following watches: printing their responses and running commands for their events."""
+"""Prints watch responses and runs the user's command for each event."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from kvorum.proto.rpc_pb2 import ResponseHeader, WatchResponse
 
 
 class WatchEndedError(Exception):
-    """The member ended a watch. It has been printed."""
+    """The server cancelled the watch. The reason has already been printed."""
 
 
 def begin(session: Session, arguments: WatchArguments) -> Watcher:
-    """Begin a watch."""
+    """Start a watch that requires a leader."""
     key, range_end = arguments.key_range()
     return session.client.watch(
         key,
@@ -38,10 +38,10 @@ def begin(session: Session, arguments: WatchArguments) -> Watcher:
 
 
 async def follow(session: Session, watcher: Watcher, command: Sequence[str]) -> None:
-    """Print what a watch brings, and run `command` for each event, until it ends.
+    """Print the responses of a watch and run `command` for each event.
 
     Raises:
-        WatchEndedError: the member ended it.
+        WatchEndedError: The server cancelled the watch.
         CommandError: `command` failed.
     """
     try:
@@ -82,7 +82,7 @@ async def _run_command(command: Sequence[str], event: Event, revision: int) -> N
 
 
 def _run_process(command: Sequence[str], environment: dict[str, str]) -> str:
-    """Run a process to its end; how it failed, in the words of Go's os/exec."""
+    """Run a process. Return its failure in the words of Go's os/exec, or "" on success."""
     encoded = {name: to_bytes(value) for name, value in environment.items()}
     try:
         result = subprocess.run(command, env=encoded, stdin=subprocess.DEVNULL, check=False)

@@ -1,10 +1,10 @@
-"""`etcdctl watch --interactive`: watches that are begun by lines of standard input.
+"""`etcdctl watch --interactive`: reads watch commands from standard input.
 
     watch [--rev N] [--prefix] [--prev-kv] KEY [RANGE_END] [-- COMMAND ...]
     progress
 
-Lines that cannot be understood are complained of and passed over; a watch that the member ends
-leaves the others going. The end of the input is an error, as in stock.
+Invalid lines are reported and skipped. A cancelled watch does not affect the others. EOF is an
+error, as in stock.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ READ_BYTES = 4096
 
 
 class WatchShell:
-    """The watches that were begun so far. `flags` makes what reads the flags of a line."""
+    """The interactive loop and the watches that it has started."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -113,10 +113,10 @@ def _arguments(words: list[str]) -> WatchArguments:
 
 
 class StdinLines:
-    """Lines of standard input, read by a thread of its own.
+    """Lines of standard input, read by a daemon thread.
 
-    The thread reads the descriptor and not `sys.stdin`: it is still in that read when the process
-    ends, and would hold the lock that the interpreter wants to flush and close the stream.
+    The thread reads the file descriptor, not `sys.stdin`: it is still blocked at exit, and would
+    hold the lock that the interpreter needs to close the stream.
     """
 
     def __init__(self) -> None:
@@ -127,7 +127,7 @@ class StdinLines:
         threading.Thread(target=self._read, name="etcdctl-stdin", daemon=True).start()
 
     async def next(self) -> bytes | None:
-        """The next line, without its newline; None at the end. A line without one is none."""
+        """Return the next line without its newline, or None at EOF. A partial line is dropped."""
         while not self._lines:
             if self._ended:
                 return None
@@ -137,8 +137,8 @@ class StdinLines:
 
     def _read(self) -> None:
         rest = b""
-        with contextlib.suppress(RuntimeError):  # the command has ended, and its loop with it
-            with contextlib.suppress(OSError):  # it may be closed; that is its end too
+        with contextlib.suppress(RuntimeError):  # the event loop is already closed
+            with contextlib.suppress(OSError):  # a closed stdin counts as EOF
                 while data := os.read(STDIN, READ_BYTES):
                     *lines, rest = (rest + data).split(b"\n")
                     self._loop.call_soon_threadsafe(self._take, lines)

@@ -1,4 +1,4 @@
-"""The forms of output (`--write-out`)."""
+"""The output formats (`--write-out`), which etcdctl calls printers."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ __all__ = ["Display", "EndpointHash", "EndpointHealth", "EndpointStatus", "displ
 
 
 def display_of(settings: Settings) -> Display:
-    """What prints the results of a command.
+    """Return the printer for `--write-out`.
 
     Raises:
-        CommandError: there is no such form.
+        CommandError: The format is unknown.
     """
-    # Each is imported when it is asked for: tables and JSON cost time that a put need not pay.
+    # Import lazily: tables and JSON would slow down the startup of a simple put.
     match settings.write_out:
         case "simple":
             from kvorum.cli.etcdctl.display.simple import SimpleDisplay  # noqa: PLC0415

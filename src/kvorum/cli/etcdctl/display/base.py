@@ -1,4 +1,4 @@
-"""What a form of output can print; what it does not override it does not support."""
+"""The base class of the output formats. A method that is not overridden is unsupported."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class Changed(Protocol):
-    """A response that tells nothing but that it is done."""
+    """A response that has only a header."""
 
     @property
     def header(self) -> ResponseHeader: ...
@@ -46,7 +46,7 @@ class Changed(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointHealth:
-    """Whether an endpoint answers. `took` is a duration as Go prints it."""
+    """The result of a health check. `took` is a duration in Go's format."""
 
     endpoint: str
     healthy: bool
@@ -64,18 +64,18 @@ class EndpointStatus:
 
 @dataclass(frozen=True, slots=True)
 class EndpointHash:
-    """The hash of one endpoint's keys."""
+    """The KV hash of one endpoint."""
 
     endpoint: str
     response: HashKVResponse
 
 
 class Display:
-    """Prints results to standard output. Base of all forms."""
+    """Prints command results to standard output in one format."""
 
     name = ""
     hex_ids = False
-    """`--hex` is given, and the member is one whose etcdctl writes ids so too."""
+    """Whether to print IDs in hex: `--hex` is set and the member is 3.6 or later."""
 
     def _unsupported(self) -> NoReturn:
         raise CommandError(Exit.BAD_FEATURE, f"{self.name} not supported as output format")
@@ -93,7 +93,7 @@ class Display:
         self._unsupported()
 
     def watch(self, response: WatchResponse, *, refused: bool = False) -> None:
-        """Print a watch response; `refused`: it stands for a watch that never began."""
+        """Print a watch response. `refused` means that the watch was never created."""
         self._unsupported()
 
     def grant(self, response: LeaseGrantResponse) -> None:
@@ -120,13 +120,13 @@ class Display:
     def member_add(
         self, name: str, peer_urls: str, response: MemberAddResponse, *, as_learner: bool = False
     ) -> None:
-        """Print the addition of a member.
+        """Print the result of `member add`.
 
         Args:
-            name: its name.
-            peer_urls: as they were given, with commas between.
-            response: of the member that added it.
-            as_learner: say that it is a learner.
+            name: The new member's name.
+            peer_urls: The comma-separated URLs as given.
+            response: The server's response.
+            as_learner: Mention that the member is a learner.
         """
         self._unsupported()
 
@@ -143,7 +143,7 @@ class Display:
         self._unsupported()
 
     def downgrade(self, action: str, response: DowngradeResponse) -> None:
-        """Print what came of `etcdctl downgrade ACTION`."""
+        """Print the result of `etcdctl downgrade ACTION`."""
         self._unsupported()
 
     def endpoint_health(self, healths: Sequence[EndpointHealth]) -> None:
@@ -156,7 +156,7 @@ class Display:
         self._unsupported()
 
     def changed(self, text: str, response: Changed) -> None:
-        """Print that a change of users or roles is done; `text` is a sentence that says so."""
+        """Confirm a change of users or roles. `text` is the message for the simple format."""
         self._unsupported()
 
     def auth_status(self, response: AuthStatusResponse) -> None:

@@ -1,4 +1,4 @@
-"""`--write-out=fields`: a line `"Name" : value` for each field, strings quoted as Go does."""
+"""`--write-out=fields`: one `"Name" : value` line per field, with Go-quoted strings."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ _ID: Final = re.compile(r'"(ClusterID|MemberID|ID|Lease|PrevLease)" : ([0-9]+)')
 
 
 class FieldsDisplay(Display):
-    """Every field on a line of its own."""
+    """Prints one field per line."""
 
     name = "fields"
 
     def _print(self, lines: Lines, *, of_lease: bool = False) -> None:
-        """`of_lease`: the "ID" in these lines is a lease's, which stock pads in hexadecimal."""
+        """Print the lines. With `of_lease`, "ID" is a lease ID, which stock zero-pads in hex."""
         if self.hex_ids:
             lines = [_in_hex(line, of_lease=of_lease) for line in lines]
         write_text("".join(f"{line}\n" for line in lines))
@@ -103,7 +103,7 @@ class FieldsDisplay(Display):
         self._print([*_header(response.header), *ids], of_lease=True)
 
     def alarm(self, response: AlarmResponse) -> None:
-        # Of all alarms that are disarmed at once there is no header; stock 3.5.1 panics then.
+        # Disarming all alarms yields no header; stock 3.5.1 panics on that.
         lines = _header(response.header) if response.HasField("header") else []
         for alarm in response.alarms:
             lines += [f'"MemberID" : {alarm.memberID}']
@@ -169,7 +169,7 @@ class FieldsDisplay(Display):
 
 
 def _in_hex(line: str, *, of_lease: bool) -> str:
-    """A line with its number in hexadecimal, if that is an id."""
+    """Return the line with its number in hexadecimal if it is an ID."""
     found = _ID.fullmatch(line)
     if found is None:
         return line

@@ -88,7 +88,7 @@ class JsonDisplay(ResponseDisplay):
         )
 
     def _hex_member(self, member: Member) -> dict[str, Any]:
-        # Stock's own struct for --hex has no isLearner, and in 3.5 a name of its own for the URLs.
+        # Stock's struct for --hex lacks isLearner, and 3.5 spells the client URLs differently.
         return {
             "ID": f"{member.ID:x}",
             "name": member.name,
@@ -117,5 +117,5 @@ class JsonDisplay(ResponseDisplay):
 
 
 def _flat(response: Message) -> dict[str, Any]:
-    """The fields of a response's header: Go's client embeds it in its own lease responses."""
+    """Return the header's fields, which Go's client embeds in its lease responses."""
     return fields_of(getattr(response, "header"))  # noqa: B009 - every response has one

@@ -1,8 +1,7 @@
-"""Which of stock's two forms a result has: that of the etcdctl that came with the member.
+"""Chooses between the output of etcdctl 3.5 and 3.6 by the server's version.
 
-etcdctl 3.6 prints some results with columns and fields that 3.5 does not have, some of them in the
-midst of the others. A script goes by the version of its cluster, so the member decides. All
-differences are told in docs/etcdctl.md.
+etcdctl 3.6 adds columns and fields, some between existing ones. Scripts are written for their
+cluster's version, so the server decides. docs/etcdctl.md lists the differences.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ NEW_FROM: Final = Version(3, 6)
 
 
 def is_new(version: str) -> bool:
-    """Whether a member of this version came with an etcdctl of 3.6 or later."""
+    """Return whether a server of this version gets the output of etcdctl 3.6."""
     try:
         return parse_version(version) >= NEW_FROM
     except ConfigError:

@@ -1,4 +1,4 @@
-"""`--write-out=protobuf`: the response message as it is encoded, nothing before or after it."""
+"""`--write-out=protobuf`: the encoded response message, without framing."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class ProtobufDisplay(ResponseDisplay):
-    """Raw messages."""
+    """Writes raw protobuf messages."""
 
     name = "protobuf"
 
@@ -29,7 +29,7 @@ class ProtobufDisplay(ResponseDisplay):
         write(message.SerializeToString())
 
     def watch(self, response: WatchResponse, *, refused: bool = False) -> None:
-        # Built from what Go's client keeps of a response: no watch id, no reason.
+        # Go's client drops the watch ID and the cancel reason.
         self.show(
             WatchResponse(
                 header=ResponseHeader() if refused else response.header,
@@ -39,8 +39,8 @@ class ProtobufDisplay(ResponseDisplay):
             )
         )
 
-    # Go's client embeds the header in its own lease responses, and with it the header's encoder:
-    # what is printed is the header alone.
+    # Go's client embeds the header in its lease responses, which inherit the header's encoder. So
+    # only the header is printed.
 
     def grant(self, response: LeaseGrantResponse) -> None:
         self.show(response.header)
@@ -55,8 +55,8 @@ class ProtobufDisplay(ResponseDisplay):
         self.show(response.header)
 
     def revoke(self, lease_id: int, response: LeaseRevokeResponse) -> None:
-        # This one is a type of its own there, which has no encoder. The lease is revoked all the
-        # same; the text is Go's %v of the response.
+        # In Go this type has no encoder. The lease is still revoked; the text is Go's %v of the
+        # response.
         header = " ".join(f"{name}:{value}" for name, value in fields_of(response.header).items())
         raise CommandError(
             Exit.BAD_FEATURE,

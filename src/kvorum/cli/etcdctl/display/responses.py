@@ -1,4 +1,4 @@
-"""What the forms have in common that show a response as it came."""
+"""The base class of the formats that print whole responses: JSON and protobuf."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class ResponseDisplay(Display):
-    """Shows whole responses; what Go's client makes of the others is up to the form."""
+    """Prints responses unchanged. Subclasses handle those that Go's client transforms."""
 
     @abstractmethod
     def show(self, value: Any) -> None:
-        """Write one message, or what stands for it."""
+        """Write one message or value."""
 
     def get(self, response: RangeResponse, *, value_only: bool = False) -> None:
         self.show(response)

@@ -1,4 +1,4 @@
-"""What a role may do, as `--write-out=simple` has it: the keys to read, then those to write."""
+"""A role's read and write permissions in the simple output format."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _KINDS = (
 
 
 def role_text(name: str, response: AuthRoleGetResponse) -> bytes:
-    """A role and its permissions."""
+    """Format a role and its permissions."""
     parts = [b"Role " + to_bytes(name) + b"\n"]
     for heading, kinds in _KINDS:
         parts.append(heading)
@@ -31,7 +31,7 @@ def _line(permission: Permission) -> bytes:
 
 
 def range_text(key: bytes, range_end: bytes) -> bytes:
-    """A key, or a range of them."""
+    """Format a key or a key range."""
     if not range_end:
         return key
     if range_end == EVERYTHING_AFTER:

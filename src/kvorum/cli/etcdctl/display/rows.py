@@ -1,4 +1,4 @@
-"""Rows that the simple form and tables have in common."""
+"""Rows shared by the simple and table formats."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvorum.proto.rpc_pb2 import NONE, AlarmMember, Member, StatusResponse
 
 
 def truth(value: bool) -> str:
-    """A truth value as Go prints it."""
+    """Format a boolean as Go does."""
     return "true" if value else "false"
 
 
@@ -29,7 +29,7 @@ def member_row(member: Member) -> list[str]:
 
 
 Column = tuple[str, Callable[[StatusResponse], str], bool]
-"""Heading, what stands below it, and whether only 3.6 has it."""
+"""The header, the cell formatter, and whether the column is new in 3.6."""
 
 STATUS_COLUMNS: Final[Sequence[Column]] = (
     ("ID", lambda one: f"{one.header.member_id:x}", False),
@@ -51,7 +51,7 @@ STATUS_COLUMNS: Final[Sequence[Column]] = (
 
 
 def status_table(statuses: Sequence[EndpointStatus]) -> tuple[list[str], list[list[str]]]:
-    """Headings and rows; those of 3.6 when every member that answered is of 3.6 or later."""
+    """Return headers and rows, with 3.6's columns if every member is 3.6 or later."""
     new = bool(statuses) and all(is_new(status.response.version) for status in statuses)
     columns = [column for column in STATUS_COLUMNS if new or not column[2]]
     rows = [[one.endpoint, *(show(one.response) for _, show, _ in columns)] for one in statuses]
@@ -63,7 +63,7 @@ def _unused_percent(response: StatusResponse) -> int:
 
 
 def hash_table(hashes: Sequence[EndpointHash]) -> tuple[list[str], list[list[str]]]:
-    """Headings and rows; with the revision of each hash where every member tells it."""
+    """Return headers and rows, with the hash revision if every member reports one."""
     rows = [[one.endpoint, str(one.response.hash)] for one in hashes]
     if not hashes or not all(one.response.hash_revision for one in hashes):
         return ["endpoint", "hash"], rows
@@ -73,7 +73,7 @@ def hash_table(hashes: Sequence[EndpointHash]) -> tuple[list[str], list[list[str
 
 
 def alarm_text(alarm: AlarmMember) -> str:
-    """An alarm as Go prints the message; a zero is not printed."""
+    """Format an alarm as Go prints the message, omitting zero fields."""
     parts = [f"memberID:{alarm.memberID} "] if alarm.memberID else []
     if alarm.alarm != NONE:
         parts.append(f"alarm:{alarm_name(alarm.alarm)} ")

@@ -1,4 +1,4 @@
-"""`--write-out=simple`: for eyes and for `cut`."""
+"""`--write-out=simple`: the default, line-oriented format."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ from kvorum.proto.rpc_pb2 import (
 
 
 class SimpleDisplay(Display):
-    r"""Keys and values as they are, a line each; or as `\x61` with `is_hex`."""
+    r"""Prints keys and values one per line, raw or (with `is_hex`) as `\x61`."""
 
     name = "simple"
 
@@ -122,7 +122,7 @@ class SimpleDisplay(Display):
     def member_add(
         self, name: str, peer_urls: str, response: MemberAddResponse, *, as_learner: bool = False
     ) -> None:
-        # What to start the new member with: the names that the others have, and its own.
+        # The new member's `--initial-cluster`. The response has no name for it yet.
         cluster = ",".join(
             f"{name if member.ID == response.member.ID else member.name}={url}"
             for member in response.members

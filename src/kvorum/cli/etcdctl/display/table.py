@@ -1,4 +1,4 @@
-"""`--write-out=table`: grids, for members and endpoints only."""
+"""`--write-out=table`, for the member and endpoint commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEALTH_HEADINGS = ("endpoint", "health", "took", "error")
 
 
 class TableDisplay(Display):
-    """One grid for each result."""
+    """Prints one table per result."""
 
     name = "table"
 

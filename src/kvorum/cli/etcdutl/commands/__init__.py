@@ -1,1 +1,1 @@
-"""The commands of etcdutl, a module each."""
+"""The etcdutl commands."""

@@ -16,8 +16,8 @@ from kvorum.golang.text import format_size
 @command(
     "defrag",
     "",
-    "Write the database of a stopped member anew, without free pages",
-    "Needs room for a second copy beside the first.",
+    "Defragment the database of a stopped member",
+    "Requires free disk space for a second copy of the database.",
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
 def defrag(call: Call) -> None:

@@ -15,11 +15,11 @@ HEADINGS = ("hash", "hash revision", "compact revision")
 @command(
     "hashkv",
     "FILE",
-    "Show the hash of a file's keys, as a member with it would answer",
+    "Show the KV history hash of a database file",
     "FILE is a snapshot, or member/snap/db of a stopped member.",
     words_count=1,
 )
-@flag("rev", INT64, 0, "hash up to this revision; 0: all")
+@flag("rev", INT64, 0, "hash up to this revision (0 means the latest revision)")
 def hash_kv(call: Call) -> None:
     from kvorum.datadir.hashkv import file_hash_kv  # noqa: PLC0415 - help needs none of it
 

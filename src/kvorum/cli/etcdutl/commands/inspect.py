@@ -1,11 +1,12 @@
-"""`etcdutl inspect ...`: what is in a log or a database file, for people and for programs.
+"""`etcdutl inspect ...`: dumps of the WAL and of database buckets.
 
-Source: the idea is that of etcd's tools etcd-dump-logs and etcd-dump-db; the forms are ours.
+Modeled on etcd-dump-logs and etcd-dump-db, with Kvorum's own output formats.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from copy import copy
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -26,31 +27,31 @@ BUCKET_HEADINGS = ("bucket", "rows", "key bytes", "value bytes")
 
 
 @command(
-    "log",
+    "wal",
     "DIR",
-    "Show the records of a log",
-    "DIR is a data directory, or a directory of *.wal files. A line holds file, offset, type of"
-    " record, term, index, what the entry asks for, and the size of its data; with --decode also"
-    " the data. Passwords and tokens are never shown.",
+    "Dump the records of a WAL",
+    "DIR is a data directory, or a directory of *.wal files. Each line has the file, offset, "
+    "record type, term, index, request type and data size; --decode adds the data. Passwords and "
+    "tokens are never shown.",
     words_count=1,
 )
-@flag("decode", BOOL, False, "show the data of records, field by field")
-@flag("end-index", UINT64, 0, "no entries after this index; 0: to the end")
+@flag("decode", BOOL, False, "decode the data of each record")
+@flag("end-index", UINT64, 0, "last entry index to show (0 means no limit)")
 @flag(
     "entry-type",
     STRINGS,
     [],
-    "only entries that ask for this: put, txn, delete_range, lease_grant, conf_change, ...",
+    "show only these request types: put, txn, delete_range, lease_grant, conf_change, ...",
 )
 @flag(
     "record-type",
     STRINGS,
     [],
-    f"only records of this type: {', '.join(RECORD_TYPES)}  [default: all but crc]",
+    f"show only these record types: {', '.join(RECORD_TYPES)}  [default: all but crc]",
     choices=RECORD_TYPES,
 )
-@flag("start-index", UINT64, 0, "no entries before this index")
-def log(call: Call) -> None:
+@flag("start-index", UINT64, 0, "first entry index to show")
+def wal(call: Call) -> None:
     from kvorum.datadir.dump import LogFilter, dump_log  # noqa: PLC0415 - help needs none of it
 
     form = _form(call)
@@ -64,13 +65,18 @@ def log(call: Call) -> None:
     wanted = LogFilter(
         first_index=call.number("start-index"),
         last_index=call.number("end-index") or None,
-        # Who asks for some entries does not ask for records that are none.
+        # --entry-type implies --record-type=entry.
         kinds=frozenset(kinds or (["entry"] if methods else [])),
         methods=frozenset(methods),
     )
     with working("Reading"):
         lines = dump_log(Path(call.words[0]), wanted)
         write_lines(_log_lines(lines, is_json=form == "json", decode=call.on("decode")))
+
+
+log = copy(wal)
+"""The old name of `inspect wal`."""
+log.name, log.hidden = "log", True
 
 
 def _log_lines(lines: Iterable[LogLine], *, is_json: bool, decode: bool) -> Iterator[str]:
@@ -99,14 +105,14 @@ def _log_lines(lines: Iterable[LogLine], *, is_json: bool, decode: bool) -> Iter
 @command(
     "bucket",
     "FILE BUCKET",
-    "Show the rows of a bucket of a database file",
-    "FILE is a snapshot, or member/snap/db. Keys and values are quoted as Go quotes them; with"
-    " --decode they are shown field by field. Password hashes are never shown.",
+    "Dump the rows of a bucket in a database file",
+    "FILE is a snapshot, or member/snap/db. Keys and values are quoted as Go quotes them; "
+    "--decode shows their fields instead. Password hashes are never shown.",
     words_count=2,
 )
-@flag("decode", BOOL, False, "show keys and values field by field")
-@flag("limit", UINT64, 0, "show so many rows at most; 0: all")
-@flag("start", STRING, "", "show rows from this key on")
+@flag("decode", BOOL, False, "decode the keys and values")
+@flag("limit", UINT64, 0, "maximum number of rows (0 is unlimited)")
+@flag("start", STRING, "", "first key to show")
 def bucket(call: Call) -> None:
     from kvorum.datadir.dump import dump_bucket  # noqa: PLC0415 - help needs none of it
 
@@ -135,7 +141,7 @@ def _bucket_lines(rows: Iterable[BucketRow], *, is_json: bool, decode: bool) -> 
 @command(
     "buckets",
     "FILE",
-    "Show the buckets of a database file, with their numbers of rows and bytes",
+    "List the buckets of a database file with their row counts and sizes",
     words_count=1,
 )
 def buckets(call: Call) -> None:

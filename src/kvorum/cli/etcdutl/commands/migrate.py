@@ -12,23 +12,26 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError
 from kvorum.proto.versions import OLDEST_STOCK
 
-FORMATS = ("kvorum", "stock")
+FORMATS = ("kvorum", "etcd", "stock")
+"""`stock` is an alias of `etcd`."""
 
 
 @command(
     "migrate",
     "",
-    "Take the data directory of a stopped member to another version, or to stock's format",
-    "With --format=stock a stock member of --target-version (when that is missing, of the"
-    " cluster's version) starts on the directory afterwards; with --format=kvorum one of ours"
-    " does. Without --format the directory keeps its format, and --target-version is needed.",
+    "Migrate a stopped member's data directory to another storage version or format",
+    "--format=etcd converts the directory so that stock etcd of --target-version (default: the "
+    "cluster version) can start from it. --format=kvorum converts it to Kvorum's format. Without "
+    "--format, the format is kept and --target-version is required.",
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
-@flag("force", BOOL, False, "go on where the log or the cluster's version speak against it")
-@flag("format", STRING, "", "format to convert to: kvorum or stock", choices=FORMATS)
-@flag("skip-v2-check", BOOL, False, "convert to kvorum although there is version-2 data")
-@flag("target-version", STRING, "", "version to take the directory to, as X.Y")
-@flag("wal-dir", PATH, "", "directory of the log, if the member has --wal-dir")
+@flag(
+    "force", BOOL, False, "migrate even if the WAL or the cluster version is too new for the target"
+)
+@flag("format", STRING, "", "format to convert to: kvorum, or etcd (alias: stock)", choices=FORMATS)
+@flag("skip-v2-check", BOOL, False, "convert to kvorum even if there is v2 data")
+@flag("target-version", STRING, "", "target version, as X.Y")
+@flag("wal-dir", PATH, "", "WAL directory, if the member uses --wal-dir")
 def migrate(call: Call) -> None:
     from kvorum.datadir import migrate as ops  # noqa: PLC0415 - help needs none of it
     from kvorum.datadir.wal_version import V3_5  # noqa: PLC0415
@@ -39,6 +42,8 @@ def migrate(call: Call) -> None:
         raise CommandError(
             Exit.ERROR, f'unknown format "{wanted}", expected one of: {", ".join(FORMATS)}'
         )
+    if wanted == "etcd":
+        wanted = "stock"
     lowest = OLDEST_STOCK if wanted == "stock" else V3_5
     try:
         target = ops.parse_target_version(version, lowest=lowest) if version else None

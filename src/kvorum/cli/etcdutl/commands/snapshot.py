@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 STATUS_HEADINGS = ("hash", "revision", "total keys", "total size")
 
 
-@command("status", "FILE", "Show hash, revision, number of keys and size of a snapshot file")
+@command("status", "FILE", "Show the hash, revision, key count and size of a snapshot file")
 def status(call: Call) -> None:
     show_status(call)
 
 
 def show_status(call: Call) -> None:
-    """Check the file and print its status."""
+    """Verify a snapshot file and print its status."""
     from kvorum.datadir.status import snapshot_status  # noqa: PLC0415 - help needs none of it
 
     if len(call.words) != 1:
@@ -39,7 +39,7 @@ def show_status(call: Call) -> None:
 
 
 def _status_result(found: SnapshotStatus) -> Result:
-    """In the form of the etcdutl of the file's version; see docs/etcdctl.md."""
+    """Format the status like the etcdutl of the file's version; see docs/etcdctl.md."""
     hash_, revision, size_bytes = found.hash, found.revision, found.total_size_bytes
     keys = found.living_keys if found.version else found.total_keys
     cells = (f"{hash_:x}", str(revision), str(keys), format_size(size_bytes))
@@ -56,19 +56,19 @@ def _status_result(found: SnapshotStatus) -> Result:
 
 
 def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Decorator with the flags of `snapshot restore`."""
+    """Return a decorator that adds the flags of `snapshot restore`."""
     flags = (
         flag(
             "bump-revision",
             UINT64,
             0,
-            "raise the newest revision by so much (with --mark-compacted)",
+            "amount to add to the latest revision (requires --mark-compacted)",
         ),
         flag(
             "data-dir",
             PATH,
             "",
-            "data directory to make" + ("" if data_dir_required else "  [default: NAME.etcd]"),
+            "data directory to create" + ("" if data_dir_required else "  [default: NAME.etcd]"),
             required=data_dir_required,
         ),
         flag(
@@ -81,29 +81,35 @@ def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], 
             "initial-cluster",
             STRING,
             "default=http://localhost:2380",
-            "NAME=URL of each member of the new cluster  [default: default=http://localhost:2380]",
+            "initial members of the new cluster, as NAME=URL  [default: "
+            "default=http://localhost:2380]",
         ),
         flag(
             "initial-cluster-token",
             STRING,
             "etcd-cluster",
-            "what tells the new cluster from others  [default: etcd-cluster]",
+            "unique token of the new cluster  [default: etcd-cluster]",
         ),
         flag(
             "initial-memory-map-size",
             UINT64,
             0,
-            "bytes of address space to write the database with at first; 0: as many as usual",
+            "initial size of the database's memory map in bytes (0 means the default)",
         ),
-        flag("mark-compacted", BOOL, False, "make watchers of older revisions begin anew"),
+        flag(
+            "mark-compacted",
+            BOOL,
+            False,
+            "mark the bumped revision as compacted, so that watchers list again",
+        ),
         flag("name", STRING, "default", "name of this member  [default: default]"),
         flag(
             "skip-hash-check",
             BOOL,
             False,
-            "take a file without a hash (a copy of member/snap/db), or with a wrong one",
+            "accept a missing or wrong hash, as needed for a copy of member/snap/db",
         ),
-        flag("wal-dir", PATH, "", "directory for the log  [default: in --data-dir]"),
+        flag("wal-dir", PATH, "", "WAL directory  [default: in --data-dir]"),
     )
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -117,10 +123,10 @@ def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], 
 @command(
     "restore",
     "FILE",
-    "Make the data directory of a member of a new cluster from a snapshot file",
-    "Every member of the new cluster is made from the same file, with the same --initial-cluster"
-    " and --initial-cluster-token and its own --name. The file may also be a copy of member/snap/db"
-    " of a stopped member, ours or stock's (with --skip-hash-check).",
+    "Restore a snapshot to a new data directory",
+    "Restore every member of the new cluster from the same file, with the same --initial-cluster "
+    "and --initial-cluster-token and its own --name. With --skip-hash-check, the file may also "
+    "be a copy of member/snap/db of a stopped Kvorum or stock member.",
 )
 @restore_flags(data_dir_required=True)
 def restore(call: Call) -> None:
@@ -128,7 +134,7 @@ def restore(call: Call) -> None:
 
 
 def run_restore(call: Call) -> None:
-    """Make the data directory."""
+    """Restore a snapshot to a new data directory."""
     from kvorum.datadir.restore import RestoreOptions  # noqa: PLC0415 - help needs none of it
     from kvorum.datadir.restore import restore as restore_snapshot  # noqa: PLC0415
     from kvorum.storage.environment import MAP_BYTES_DEFAULT  # noqa: PLC0415

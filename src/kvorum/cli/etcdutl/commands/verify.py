@@ -15,12 +15,12 @@ from kvorum.cli.shared.stdio import write_text
 @command(
     "verify",
     "",
-    "Check that the files of a stopped member are whole and fit each other",
-    "Looks at the database, the log and the raft snapshots. Changes nothing. The exit code is 1"
-    " when there is a problem.",
+    "Verify the integrity and consistency of a stopped member's data directory",
+    "Checks the database, the WAL and the Raft snapshots without changing them. Exits with code "
+    "1 if there is a problem.",
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
-@flag("wal-dir", PATH, "", "directory of the log, if the member has --wal-dir")
+@flag("wal-dir", PATH, "", "WAL directory, if the member uses --wal-dir")
 def verify(call: Call) -> None:
     from kvorum.datadir.verify import verify_data_dir  # noqa: PLC0415 - help needs none of it
 

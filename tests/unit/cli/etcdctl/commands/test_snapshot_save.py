@@ -52,8 +52,8 @@ def test_the_file_is_whole_however_it_comes(tmp_path: Path, size: int) -> None:
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (DATABASE + bytes(32), "damaged on its way: expected sha256 0000"),
-        (b"x" + DATABASE[1:] + TRAILER, "damaged on its way"),
+        (DATABASE + bytes(32), "corrupted in transit: expected sha256 0000"),
+        (b"x" + DATABASE[1:] + TRAILER, "corrupted in transit"),
         (DATABASE, "checksum not found"),
         (DATABASE + TRAILER[:-1], "checksum not found"),
         (b"", "checksum not found"),
@@ -170,7 +170,7 @@ async def test_a_snapshot_is_saved(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("blobs", "words"),
     [
-        ([DATABASE, bytes(32)], "damaged on its way"),
+        ([DATABASE, bytes(32)], "corrupted in transit"),
         ([DATABASE[:5000]], "too early"),
         ([], "checksum not found"),
     ],

@@ -74,6 +74,10 @@ def test_a_bucket_that_is_not_there_is_told_with_those_that_are(snapshot: Path) 
     assert "has no bucket 'keys'; it has alarm, auth," in done.stderr
 
 
+def test_inspect_log_is_an_alias_of_inspect_wal(data_dir: Path) -> None:
+    assert output_of("inspect", "log", data_dir) == output_of("inspect", "wal", data_dir) != ""
+
+
 def test_records_of_a_log_are_shown_in_order(data_dir: Path) -> None:
     lines = [line.split() for line in output_of("inspect", "log", data_dir).splitlines()]
     kinds = [line[2] for line in lines]
