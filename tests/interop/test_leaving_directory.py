@@ -39,7 +39,7 @@ def test_stock_3_5_starts_on_a_directory_after_a_downgrade_and_kvorum_again() ->
         downgrade(server, "enable", "3.5")
         assert server.terminate() == -signal.SIGTERM
         assert is_stocks(server)
-        assert "the data directory is stock etcd's" in server.log_text()
+        assert "exported the data directory to etcd's format" in server.log_text()
         run_as(server, stock)
         assert seen(state_of(server)) == seen(before)
         write(server, "stock", 40)

@@ -28,8 +28,8 @@ KEYS = 20_000
 VALUE = b"v" * 1024
 DEADLINE_S = 60.0
 POLL_S = 0.001
-BEGUN = "adopting it: its database is copied"
-DONE = "adopted the data directory of stock etcd"
+BEGUN = "importing it: the database is rewritten"
+DONE = "imported the data directory of stock etcd"
 GIVE_BACK = """
 import sys
 from pathlib import Path

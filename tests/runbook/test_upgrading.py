@@ -342,7 +342,7 @@ def test_U15_version_2_data_is_recognised_named_and_never_silently_dropped(versi
         server.start()
         assert server.wait_exit() != 0
         text = server.log_text()
-        assert "holds version 2 data, which Kvorum does not serve: 2 keys (/new, /old/key)" in text
+        assert "contains v2 data, which Kvorum does not serve: 2 keys (/new, /old/key)" in text
         assert "nothing was changed" in text
         assert "--v2-deprecation=write-only-skip-check" in text
         assert (folder / "db").read_bytes() == before

@@ -1,1 +1,1 @@
-"""A data directory at rest: adopted, restored, checked, given back. No loop runs here."""
+"""Offline operations on data directories: import, export, restore, verify, defragment and dump."""

@@ -1,4 +1,4 @@
-"""Writes a database of either kind as a bbolt file beside it, which then takes its place."""
+"""Rewrites an LMDB or bbolt database as a temporary bbolt file that then replaces it."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ def write_beside(
     replaced: Mapping[Bucket, Sequence[Row]],
     progress: Progress | None,
 ) -> Path:
-    """Write the rows of `source` into a bbolt file in the same directory; durable on return.
+    """Copy `source` to a temporary bbolt file in the same directory, and fsync it.
 
     Args:
-        source: the database.
-        replaced: rows of buckets that are to have others than in `source`.
-        progress: told of the bytes written.
+        source: The database.
+        replaced: Rows to write instead of the source's, by bucket.
+        progress: Called with the bytes written.
 
     Returns:
-        The new file. A member that starts removes it.
+        The path of the temporary file, which a starting member would delete.
 
     Raises:
-        CorruptionError: `source` is damaged.
-        ConfigError: there is no room.
+        CorruptionError: `source` is corrupt.
+        ConfigError: The file cannot be written, usually for lack of disk space.
     """
     path = source.path.with_name(MIGRATING)
     buckets = [(bucket.name, _rows(source, bucket, replaced)) for bucket in BUCKETS]
@@ -44,7 +44,8 @@ def write_beside(
             done = 0
             for done in write_bolt(file, buckets):
                 if progress is not None:
-                    progress(done, max(done, source.size_bytes))  # which is about as large
+                    # The source's size estimates the total
+                    progress(done, max(done, source.size_bytes))
             if progress is not None:
                 progress(done, done)
             file.flush()
@@ -62,7 +63,7 @@ def write_beside(
 
 
 def take_place(path: Path, database: Path) -> None:
-    """Give the new file the database's name. Durable on return."""
+    """Atomically and durably rename `path` to `database`."""
     path.rename(database)
     fsync_directory(database.parent)
 

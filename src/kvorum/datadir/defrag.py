@@ -1,7 +1,7 @@
-"""Defragmentation of a stopped member's database: written anew without free pages.
+"""Offline defragmentation: rewrites a stopped member's database without its free pages.
 
-The new file is built beside the old one (`db.tmp.<pid>`, a name that members remove at start) and
-takes its place when it is whole and on the disk. A crash at any point leaves one of the two.
+The copy is written to `db.tmp.<pid>` (which members delete at startup), fsynced and renamed. A
+crash at any point leaves either the old or the new database.
 
 Source: docs/facts/disk.md, "Defragmentation".
 """
@@ -34,19 +34,19 @@ _MIB: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DefragResult:
-    """Sizes of the database file."""
+    """The database file's size before and after."""
 
     before_bytes: int
     after_bytes: int
 
 
 def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
-    """Defragment the database in `data_dir`; a bbolt file stays one.
+    """Defragment the database in `data_dir`, keeping its format (LMDB or bbolt).
 
     Raises:
-        ConfigError: there is none, a member runs on it, or the disk has no room for another copy.
-        CorruptionError: it is damaged; it was left as it is.
-        OSError: the new file cannot be written; the old one was left as it is.
+        ConfigError: There is no database, it is in use, or there is no disk space for the copy.
+        CorruptionError: The database is corrupt. It is unchanged.
+        OSError: The copy cannot be written. The database is unchanged.
     """
     with StoppedMember(data_dir) as member:
         path = member.database
@@ -70,15 +70,15 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
 
 
 def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> None:
-    """Write the database anew if so many bytes of it are free.
+    """Defragment at startup if at least `threshold_bytes` are free; 0 disables it.
 
-    That is `--bootstrap-defrag-threshold-megabytes`; 0 switches it off. A disk that has no room for
-    the copy is told in the log, and the member starts without.
-
-    Raises:
-        CorruptionError: the database is damaged.
+    Implements `--bootstrap-defrag-threshold-megabytes`. If the copy cannot be written, the error is
+    logged and the member starts anyway.
 
     Source: etcd server (maybeDefragBackend): its rule and its text.
+
+    Raises:
+        CorruptionError: The database is corrupt.
     """
     if threshold_bytes == 0:
         return
@@ -96,7 +96,7 @@ def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> 
     log.info("defragmenting", path=str(backend.path), **sizes)
     copy = backend.path.with_name(_COPY_AT_START)
     try:
-        # Nobody writes yet, so the file can be read as it is.
+        # There are no writers yet, so the file can be read directly.
         with LmdbFile.open(backend.path) as source:
             copy_database(source, copy, takes_place=True)
     except OSError as error:
@@ -115,8 +115,8 @@ def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> 
 
 
 def _check(source: DatabaseFile) -> None:
-    """Refuse what cannot be copied whole."""
-    # The first pass over a bbolt file meets all pages, and nothing has been written before it ends.
+    """Fail if the database is corrupt or the disk cannot hold a copy."""
+    # bbolt needs no separate check: the layout pass reads every page before anything is written.
     problems = source.check() if source.kind == "lmdb" else []
     if problems:
         raise CorruptionError(
@@ -129,8 +129,9 @@ def _check(source: DatabaseFile) -> None:
     free = found.f_bavail * found.f_frsize
     if free < source.size_bytes:
         raise ConfigError(
-            f"not enough room beside {source.path}: defragmenting needs up to"
-            f" {source.size_bytes // _MIB} MiB and {free // _MIB} MiB are free; make room first"
+            f"not enough disk space next to {source.path}: defragmenting needs up to "
+            f"{source.size_bytes // _MIB} MiB and {free // _MIB} MiB are free; free some space "
+            "first"
         )
 
 

@@ -1,7 +1,7 @@
-"""Looking into a log or a database file, ours or stock's: every record and row, decoded.
+"""Read-only dumps of WAL records and database buckets, in Kvorum's or stock etcd's format.
 
-Nothing is changed, and nothing secret is shown: passwords, their hashes and tokens are replaced by
-`REDACTED`. A log may be looked at while its member runs; its newest records may be missing then.
+Passwords, password hashes and tokens are replaced by `REDACTED`. The WAL of a running member can be
+dumped, but its latest records may be missing.
 
 Source: docs/facts/disk.md, "Log records", "Contents of an entry" and "Buckets"; docs/facts/peer.md,
 "Requests in the log".
@@ -42,46 +42,47 @@ KINDS: Final = {
     CRC: "crc",
     SNAPSHOT: "snapshot",
 }
-"""Names of the types of records."""
+"""Names of the WAL record types."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogFilter:
-    """Which records of a log to show."""
+    """Selects the WAL records to dump."""
 
     first_index: int = 0
-    """Entries from this index on; records that are no entries are not filtered by it."""
+    """The first entry index. Other record types are not affected."""
     last_index: int | None = None
-    """... up to this one, included. None: to the end."""
+    """The last entry index, inclusive, or None for no limit."""
     kinds: frozenset[str] = frozenset()
-    """Values of `KINDS`; empty: all but `crc`."""
+    """Values of `KINDS`. If empty, all but `crc`."""
     methods: frozenset[str] = frozenset()
-    """Entries whose `LogLine.method` is one of these; empty: all."""
+    """Values of `WalRecord.method` that entries must have. If empty, all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogLine:
-    """One record of a log."""
+    """A decoded WAL record."""
 
     segment: str
-    """Name of the file."""
+    """The WAL file's name."""
     offset: int
-    """Where the record's frame begins in it."""
+    """The offset of the record's frame in that file."""
     kind: str
     term: int = 0
     index: int = 0
     method: str = ""
-    """Of an entry: `put`, `txn`, … (fields of InternalRaftRequest), `conf_change`, `v2_request`,
-    `empty`, or `unknown`."""
+    """For entries: `put`, `txn`, … (the fields of InternalRaftRequest), `conf_change`,
+    `v2_request`, `empty` or `unknown`.
+    """
     size_bytes: int = 0
-    """Of the record's data."""
+    """The size of the record's data."""
     fields: dict[str, Any] = field(default_factory=dict)
-    """The message, field by field; messages in it are dictionaries too."""
+    """The message's fields, with nested messages as dictionaries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BucketInfo:
-    """One bucket of a database file."""
+    """The row count and sizes of a bucket."""
 
     name: str
     rows: int
@@ -95,35 +96,37 @@ class BucketRow:
 
     key: bytes
     value: bytes
-    """As it is stored; empty where it holds a secret."""
+    """The stored value, or empty if it contains a secret."""
     shown_key: str
-    """The key as people read it: a revision, an id, a name."""
+    """The key in readable form: a revision, an ID or a name."""
     fields: dict[str, Any]
-    """The value, decoded; `{"error": …}` where it cannot be."""
+    """The decoded value, or `{"error": …}` if decoding failed."""
 
 
 def log_directory(path: Path) -> Path:
-    """The directory of segments in a data directory, a member's directory, or `path` itself.
+    """Find the WAL directory, given itself, a member directory or a data directory.
 
     Raises:
-        ConfigError: there is no log.
+        ConfigError: There is no WAL.
     """
     for candidate in (path, path / "wal", path / "member" / "wal"):
         if candidate.is_dir() and list_segments(candidate):
             return candidate
-    raise ConfigError(f"{path} has no log: no *.wal files in it, in wal/ or in member/wal/")
+    raise ConfigError(
+        f"{path} has no WAL: there are no *.wal files in it, in wal/ or in member/wal/"
+    )
 
 
 def dump_log(path: Path, wanted: LogFilter = LogFilter()) -> Iterator[LogLine]:
-    """The records of a log in the order of the file; entries that were replaced later, too.
+    """Yield the WAL records in file order, including entries that were later overwritten.
 
     Args:
-        path: a data directory, a member's directory, or a directory of segments.
-        wanted: which records.
+        path: A data directory, a member directory or a WAL directory.
+        wanted: Selects the records.
 
     Raises:
-        ConfigError: there is no log.
-        CorruptionError: a record is damaged; what stands before it has been given.
+        ConfigError: There is no WAL.
+        CorruptionError: A record is corrupt. All earlier records have been yielded.
     """
     for segment, offset, kind, data in _records(log_directory(path)):
         name = KINDS.get(kind, f"type {kind}")
@@ -176,9 +179,9 @@ def _line(segment: Path, offset: int, kind: int, name: str, data: bytes) -> LogL
 
 
 def _records(directory: Path) -> Iterator[tuple[Path, int, int, bytes]]:
-    """`(segment, offset, type, data)` of each record.
+    """Yield `(segment, offset, type, data)` for each record.
 
-    `wal.reader` reads the same for a start, which wants to know of a torn end; here it is left out.
+    Unlike `wal.reader`, this does not distinguish a torn write from other corruption.
     """
     crc = 0
     segments = all_segments(directory, ADVICE)
@@ -212,11 +215,11 @@ def _next_crc(kind: int, crc: int, stored: int, body: bytes) -> int:
 
 
 def list_buckets(path: Path) -> list[BucketInfo]:
-    """The buckets of a database file or snapshot, ascending by name.
+    """Return the buckets of a database or snapshot file, sorted by name.
 
     Raises:
-        ConfigError: there is no such file, or it is no database.
-        CorruptionError: it is damaged.
+        ConfigError: The file is missing or is not a database.
+        CorruptionError: The file is corrupt.
     """
     check_readable(path)
     found = []
@@ -239,11 +242,11 @@ def list_buckets(path: Path) -> list[BucketInfo]:
 
 
 def dump_bucket(path: Path, bucket: str, *, start: bytes = b"") -> Iterator[BucketRow]:
-    """The rows of a bucket, ascending, from the key `start` on.
+    """Yield the rows of a bucket in key order, beginning at `start`.
 
     Raises:
-        ConfigError: there is no such file or bucket, or it is no database.
-        CorruptionError: it is damaged.
+        ConfigError: The file or the bucket is missing, or the file is not a database.
+        CorruptionError: The file is corrupt.
     """
     check_readable(path)
     with open_input(path) as database:

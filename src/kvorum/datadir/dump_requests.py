@@ -1,4 +1,4 @@
-"""The data of log entries, field by field and without secrets."""
+"""Decodes the payloads of WAL records for display, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _SECRETS: Final = frozenset({"password", "hashedPassword", "simple_token"})
 
 
 def decoded_metadata(data: bytes) -> dict[str, Any]:
-    """Whose log it is.
+    """Return the member ID and cluster ID in a WAL metadata record.
 
     Raises:
-        DecodeError: the record cannot be read.
+        DecodeError: The record is malformed.
     """
     try:
         metadata = Metadata.FromString(data)
@@ -31,7 +31,7 @@ def decoded_metadata(data: bytes) -> dict[str, Any]:
 
 
 def decoded_entry(entry: Entry) -> tuple[str, dict[str, Any]]:
-    """What an entry asks for, and its fields; `unknown` where it cannot be read."""
+    """Return an entry's request type (`unknown` if it is malformed) and its fields."""
     if not entry.data:
         return "empty", {}
     if entry.type != EntryType.NORMAL:
@@ -54,7 +54,7 @@ def decoded_entry(entry: Entry) -> tuple[str, dict[str, Any]]:
 
 def _conf_change(entry: Entry) -> dict[str, Any]:
     if entry.type != EntryType.CONF_CHANGE:
-        return {"error": "a change of the second form, which etcd does not write"}
+        return {"error": "a ConfChangeV2, which etcd does not write"}
     try:
         change = ConfChange.decode(entry.data or b"")
     except DecodeError as error:
@@ -70,7 +70,7 @@ def _conf_change(entry: Entry) -> dict[str, Any]:
 
 
 def message_fields(message: Message) -> dict[str, Any]:
-    """The fields that are set, by name; secrets are blanked; enums are names."""
+    """Return the fields that are set, with secrets redacted and enums as names."""
     return {field.name: _shown(field, value) for field, value in message.ListFields()}
 
 

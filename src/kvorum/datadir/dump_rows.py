@@ -1,4 +1,4 @@
-"""The rows of a database's buckets, decoded for people."""
+"""Decodes the rows of the database's buckets for display."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _JSON: Final = frozenset({CONF_STATE, DOWNGRADE})
 
 
 def decoded_row(bucket: bytes, key: bytes, value: bytes) -> tuple[str, dict[str, Any], bool]:
-    """`(key for people, fields of the value, whether the value holds a secret)`."""
+    """Return the readable key, the value's fields, and whether the value contains a secret."""
     decode = _DECODERS.get(bucket, _text_row)
     try:
         shown, fields = decode(key, value)

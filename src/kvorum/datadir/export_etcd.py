@@ -1,29 +1,28 @@
-"""Gives the directory of a stopped member of ours to stock etcd.
+"""Exports a stopped member's data directory, in place, to stock etcd's format (LMDB to bbolt).
 
-The database is written as bbolt. Stock etcd up to 3.5 reads the membership from the raft snapshot,
-so a fresh one is made at the database's consistent index: then nothing that our presented version
-wrote into the log needs to be read by an older etcd. The order, and what a crash leaves:
+etcd up to 3.5 reads the membership from the Raft snapshot, so a new one is written at the
+database's consistent index. An older etcd then never has to read the WAL entries that the emulated
+version wrote. The steps, and the state that a crash after each leaves:
 
-    1. `db.tmp.migrating`, the bbolt file, is written beside and durable
-       leaves: ours, unchanged
-    2. the log's state says that what is applied is committed; then the raft snapshot is written,
-       and the log's record of it
-       leaves: ours, with one raft snapshot more
-    3. the bbolt file takes the name `db` (one rename)
-       leaves: stock's
+    1. Write and fsync the bbolt file `db.tmp.migrating`.
+       State: Kvorum's format, unchanged.
+    2. Raise the WAL's commit index to the consistent index, write the Raft snapshot, and record it
+        in the WAL.
+       State: Kvorum's format, with one more Raft snapshot.
+    3. Rename the bbolt file to `db`.
+       State: etcd's format.
 
-A member of ours starts on it before 3 and has everything; a stock one after 3.
+Before step 3 Kvorum starts with all data; after it, stock etcd does.
 
-The cluster's version is data too: stock etcd does not run below it. In a cluster of one it can be
-lowered on the spot. In a larger one the other members would still go by the higher one, so it must
-be lowered through the log; this is refused unless forced. Where a downgrade is allowed, that is
-under way: version and permission stay as they are, and etcd from 3.5 on starts by the permission.
+Stock etcd does not run below the stored cluster version. In a single-member cluster that version is
+lowered in place. In a larger cluster it must be lowered through Raft, so the export fails unless
+forced. If a downgrade is enabled, the version and the downgrade info are left unchanged, and etcd
+3.5 or later starts on that basis.
 
-`etcdutl migrate` does it by command, a member that is stopped by itself
-(`kvorum.embed.export_on_stop`).
+Used by `etcdutl migrate` and `kvorum.embed.export_on_stop`.
 
 Source: docs/facts/disk.md, "Reading the log", "Version-2 store", "Buckets" and "Versions of a
-directory"; refusals of stock tried with 3.4.23 and 3.5.1.
+directory"; stock's startup errors checked with 3.4.23 and 3.5.1.
 """
 
 from __future__ import annotations
@@ -79,7 +78,7 @@ _WITHOUT_V2_DATA: Final = (
 
 @dataclass(slots=True)
 class _Opened:
-    """The parts of the directory."""
+    """The opened parts of a data directory."""
 
     source: DatabaseFile
     wal: Wal
@@ -87,7 +86,7 @@ class _Opened:
     files: SnapshotFiles
     cluster: Cluster
     index: int
-    """What the database has applied."""
+    """The database's consistent index."""
     snapshot: Snapshot | None
 
 
@@ -100,20 +99,20 @@ def give_back(
     log: Logger,
     progress: Progress | None,
 ) -> None:
-    """Turn the directory of a stopped member of ours into one that stock etcd starts from.
+    """Convert a stopped member's data directory in place to stock etcd's format.
 
     Args:
-        data_dir: of a member that does not run; its database is ours.
-        wal_dir: its log.
-        target: the version of the etcd that is going to run; None: the cluster's.
-        force: lower the cluster's version in a cluster of several members, and go on though the
-            log has entries that `target` does not know.
-        log: what is done is told here.
-        progress: told of the bytes written.
+        data_dir: A data directory in Kvorum's format.
+        wal_dir: Its WAL directory.
+        target: The etcd version that will run on it. Defaults to the cluster version.
+        force: Lower the cluster version even in a multi-member cluster, and ignore WAL entries that
+            `target` does not support.
+        log: Receives progress messages.
+        progress: Called with the bytes written.
 
     Raises:
-        ConfigError: a member runs on it, or it cannot be done; nothing was changed.
-        CorruptionError: something in the directory is damaged.
+        ConfigError: The directory is in use or cannot be exported. Nothing was changed.
+        CorruptionError: The directory is corrupt.
     """
     begun_s = monotonic_s()
     with StoppedMember(data_dir) as member, member.open_database() as source:
@@ -124,8 +123,8 @@ def give_back(
         try:
             version = _target(opened.cluster, target)
             log.info(
-                "giving the data directory to stock etcd: its database is written as bbolt into a"
-                " file beside, which then takes its place",
+                "exporting the data directory to etcd's format: the database is rewritten as "
+                "bbolt and then replaced atomically",
                 path=str(member.database),
                 size_bytes=source.size_bytes,
                 target_version=version.short,
@@ -145,9 +144,9 @@ def give_back(
         for name in ("db-lock", saved_index.NAME, MARKER):
             member.database.with_name(name).unlink(missing_ok=True)
         for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
-            log.warn("version 2 data stays in its file; it is not put back", path=str(kept))
+            log.warn("saved v2 data is not restored; it stays in its file", path=str(kept))
         log.info(
-            "the data directory is stock etcd's",
+            "exported the data directory to etcd's format",
             path=str(member.database),
             size_bytes=member.database.stat().st_size,
             took=f"{monotonic_s() - begun_s:.3f}s",
@@ -187,7 +186,7 @@ def _open(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> _Opened:
 
 
 def _target(cluster: Cluster, target: Version | None) -> Version:
-    """The version that is going to run."""
+    """Validate the target version, or derive it from the cluster version."""
     if target is None:
         return min(max((cluster.version or V3_5).cluster, OLDEST_STOCK), NEWEST_STOCK)
     if target < OLDEST_STOCK:
@@ -202,7 +201,7 @@ def _target(cluster: Cluster, target: Version | None) -> Version:
 
 
 def _check_log(opened: _Opened, target: Version, force: bool, log: Logger) -> None:
-    """Whether the entries that are not in the database yet are known to `target`."""
+    """Fail, unless forced, if `target` cannot read the entries that are not applied yet."""
     tail = [entry for entry in opened.contents.entries if entry.index > opened.index]
     needed = oldest_reader(tail, of_values=True)
     if needed <= target:
@@ -213,29 +212,28 @@ def _check_log(opened: _Opened, target: Version, force: bool, log: Logger) -> No
     )
     if not force:
         raise ConfigError(
-            f"{text}; start the member once more and stop it with SIGTERM: then they are in the"
-            " database"
+            f"{text}; start the member once more and stop it with SIGTERM to apply them"
         )
-    log.warn("going on, for it is forced", reason=text)
+    log.warn("continuing because of --force", reason=text)
 
 
 def _lower_cluster_version(cluster: Cluster, target: Version, force: bool, log: Logger) -> bool:
-    """Bring the cluster's version to `target` if it is above; whether that was so."""
+    """Lower the cluster version to `target` if necessary, and return whether it changed."""
     version = cluster.version
     if version is None or version <= target:
         return False
     if cluster.downgrade_target == target >= V3_5:
-        return False  # the leader does it
+        return False  # the leader will lower it
     count = len(cluster.members())
     if count > 1 and not force:
         follow = ""
         if version < LOWERED_FIRST_SINCE:
             follow = f" and a restart of each with --emulated-version={target.short}"
         raise ConfigError(
-            f"the cluster is at version {version.short}, and etcd {target.short} does not run in"
-            f" it: its {count} members must agree on lowering it, by `etcdctl downgrade enable"
-            f" {target.short}` while they run{follow}. If all of them are stopped and all of them"
-            " are going to be given back before one is started, --force lowers it here"
+            f"the cluster is at version {version.short}, and etcd {target.short} does not run in "
+            f"it: its {count} members must agree on lowering it, by `etcdctl downgrade enable "
+            f"{target.short}` while they run{follow}. If all members are stopped and will all be "
+            "exported before any is started, --force lowers it here"
         )
     log.info("lowering the cluster version", from_=version.short, to=target.short, members=count)
     cluster.set_version(target)
@@ -256,7 +254,7 @@ def _meta_rows(opened: _Opened, target: Version) -> list[Row]:
     if target < V3_6:
         rows.pop(STORAGE_VERSION, None)
     if target < V3_5:
-        # It would not keep them up to date, and whoever reads them later would believe them.
+        # etcd before 3.5 would not update these, and a later version would trust stale values.
         rows.pop(TERM, None)
         rows.pop(CONF_STATE, None)
     return sorted(rows.items())
@@ -267,16 +265,16 @@ def _rows(source: DatabaseFile, bucket: Bucket) -> dict[bytes, bytes]:
 
 
 def _write_snapshot(opened: _Opened) -> None:
-    """A raft snapshot of the membership as it is in the database, known to the log."""
+    """Write a Raft snapshot of the database's membership, and record it in the WAL."""
     index = opened.index
     if not index:
-        return  # nothing is applied; all of the log is
+        return  # nothing is applied, so the whole WAL is replayed
     stored = decode_conf_state(opened.source.get(META.name, CONF_STATE))
     state = stored if stored.voters else opened.cluster.conf_state()
     term = _term(opened)
     written = opened.contents.hard_state
     if written.commit < index:
-        # The log's record of a snapshot counts only up to the commit index that the log knows.
+        # A snapshot record is valid only up to the WAL's commit index.
         opened.wal.save(HardState(written.term, written.vote, index), (), must_sync=True)
     metadata = SnapshotMetadata(state, index, term)
     opened.files.save(Snapshot(opened.cluster.encode_v2(), metadata))
@@ -284,7 +282,7 @@ def _write_snapshot(opened: _Opened) -> None:
 
 
 def _term(opened: _Opened) -> int:
-    """Of the entry at the consistent index."""
+    """Return the term of the entry at the consistent index."""
     entries = opened.contents.entries
     if entries and opened.index >= entries[0].index:
         return entries[opened.index - entries[0].index].term

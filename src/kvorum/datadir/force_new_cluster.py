@@ -1,13 +1,12 @@
-"""`--force-new-cluster`: a member of a cluster that is lost becomes a cluster of one with its data.
+"""`--force-new-cluster`: turns one member of a lost cluster into a single-member cluster.
 
-Entries that remove every other member are put behind the log as if they had been agreed on. They
-are applied like any others, so that the log, the database and every later reader tell the same
-story. Nobody else may be running: members that are still a majority would go on without this one,
-and both sides would have the same cluster id.
+Configuration changes that remove every other member are appended to the WAL as committed entries.
+They are applied normally, so the WAL and the database stay consistent. No other member may be
+running: a remaining quorum would carry on with the same cluster ID.
 
-The whole log counts as committed. (Stock drops what is behind the last known commit index, which
-after a crash can be a write that a client was told is done: the index is written with the next
-entry. A cluster of one would commit these entries anyway.)
+The whole WAL counts as committed. Stock drops the entries after the last stored commit index, but
+after a crash those can include an acknowledged write, because the commit index is only written with
+the next entry. A single-member cluster would commit them anyway.
 
 Source: etcd server (restartAsStandaloneNode); seen on 3.5.1.
 """
@@ -41,12 +40,12 @@ def force_new_cluster(
     applied: int,
     log: Logger,
 ) -> HardState:
-    """Write the entries, durably, and add them to `contents`. Returns the state with them.
+    """Append and fsync the removal entries, add them to `contents`, and return the HardState.
 
-    `known` is the configuration at `applied`; None: there is none before the first entry.
+    `known` is the ConfState at `applied`, or None if there is none before the first entry.
 
     Raises:
-        ConfigError: this is not a member that could be a cluster.
+        ConfigError: This member is not in its own WAL's membership.
     """
     commit = max(state.commit, applied)
     last = contents.entries[-1].index if contents.entries else commit
@@ -62,8 +61,8 @@ def force_new_cluster(
         changes.insert(0, promote_change(0, member_id))
     elif member_id not in voters:
         raise ConfigError(
-            f"--force-new-cluster: member {hex_id(member_id)} is not in the membership that its "
-            "own log tells of; it was removed, or has not caught up since it was added"
+            f"--force-new-cluster: member {hex_id(member_id)} is not in the membership recorded "
+            "in its own WAL; it was removed, or has not caught up since it was added"
         )
     entries = [
         Entry(
@@ -89,7 +88,7 @@ def force_new_cluster(
 def _members(
     known: ConfState | None, entries: Iterable[Entry], applied: int
 ) -> tuple[set[int], set[int]]:
-    """Voters and learners behind the last entry."""
+    """Return the voters and learners after the last entry."""
     voters = set(known.voters) if known is not None else set()
     learners = set(known.learners) if known is not None else set()
     for entry in entries:

@@ -1,10 +1,10 @@
-"""HashKV of a database file: equal to what the member that wrote it answers.
+"""Offline HashKV of a database file, equal to what the member that wrote it would return.
 
-A running member has an index of all keys to tell which old rows are still seen. For a file it is
-enough to know the newest row of each key at the revision, and only where something was compacted.
-That index is kept in a temporary file, so memory does not grow with the database.
+A running member uses its key index to find the old revisions that are still visible. Offline, only
+each key's latest row is needed, and only if there was a compaction. That index is kept in a
+temporary file, so memory does not grow with the database.
 
-Source: docs/facts/disk.md, "Hashes"; `kvorum.mvcc.hashing` is the member's side of it.
+Source: docs/facts/disk.md, "Hashes"; `kvorum.mvcc.hashing` is the online counterpart.
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ _INDEX_CACHE_KIB: Final = 32 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileHash:
-    """What `etcdutl hashkv` tells."""
+    """The result of `etcdutl hashkv`."""
 
     hash: int
     hash_revision: int
     compact_revision: int
-    """-1: never compacted."""
+    """-1 if the database was never compacted."""
 
 
 def file_hash_kv(path: Path, revision: int = 0) -> FileHash:
-    """HashKV of the database file `path` at `revision` (0: its newest), by the rules of 3.6.
+    """Return the HashKV of a database file at `revision` (0: the latest), by the rules of 3.6.
 
     Raises:
-        FutureRevisionError: the file does not have the revision yet.
-        CompactedError: the revision is below the compaction revision.
-        ConfigError: there is no such file, or it is no database.
-        CorruptionError: it is damaged.
+        FutureRevisionError: `revision` is greater than the file's latest revision.
+        CompactedError: `revision` has been compacted.
+        ConfigError: The file is missing or is not a database.
+        CorruptionError: The file is corrupt.
     """
     check_readable(path)
     with open_input(path) as database:
@@ -70,10 +70,10 @@ def file_hash_kv(path: Path, revision: int = 0) -> FileHash:
 
 
 def hash_at(database: DatabaseFile, revision: int, compacted: int) -> int:
-    """HashKV at a revision that `database` has.
+    """Return the HashKV at a revision that `database` contains.
 
-    `compacted` may be above the database's own: then it is the hash of a member that has the same
-    keys and was compacted since.
+    If `compacted` exceeds the database's own compact revision, the result is the hash of a member
+    that has the same keys and has been compacted since.
     """
     crc = int(google_crc32c.extend(0, KEY.name))
     if revision > 0:
@@ -83,18 +83,18 @@ def hash_at(database: DatabaseFile, revision: int, compacted: int) -> int:
 
 
 def has_keys(database: DatabaseFile, revision: int) -> bool:
-    """Whether a key is alive at a revision."""
+    """Return whether any key is live at `revision`."""
     return next(live_rows(database, revision), None) is not None
 
 
 def live_rows(database: DatabaseFile, revision: int) -> Iterator[bytes]:
-    """Yield, in order, the row keys of the keys that are alive at a revision.
+    """Yield, in order, the row keys of the keys that are live at `revision`.
 
     Raises:
-        OSError: the temporary directory has no room for the index.
+        OSError: The temporary directory has no space for the index.
     """
     try:
-        # With an empty name SQLite spills into a private file that has no name either.
+        # With an empty name, SQLite spills to an unlinked temporary file.
         with closing(sqlite3.connect("", check_same_thread=False)) as index:
             index.execute(f"PRAGMA cache_size = -{_INDEX_CACHE_KIB}")
             index.execute("CREATE TABLE newest (key BLOB PRIMARY KEY, row BLOB) WITHOUT ROWID")
@@ -108,7 +108,7 @@ def live_rows(database: DatabaseFile, revision: int) -> Iterator[bytes]:
 
 
 def compact_revision(database: DatabaseFile) -> int:
-    """The revision below which nothing can be read; `NEVER_COMPACTED`: nothing was compacted."""
+    """Return the compact revision, or `NEVER_COMPACTED`."""
     found = [
         database.get(META.name, name) for name in (FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV)
     ]
@@ -116,13 +116,13 @@ def compact_revision(database: DatabaseFile) -> int:
 
 
 def newest_revision(database: DatabaseFile, compacted: int) -> int:
-    """The revision that a member which starts on the file has."""
+    """Return the current revision of a member that starts from this database."""
     last = database.last(KEY.name)
     return max(FIRST_REVISION, compacted, 0 if last is None else main_of(last[0]))
 
 
 def _kept(database: DatabaseFile, revision: int, compacted: int) -> Iterator[list[Row]]:
-    """The rows that count, in order."""
+    """Yield the rows that the hash covers, in order."""
     live = live_rows(database, revision) if compacted >= 0 else iter(())
     next_live = next(live, None)
     some_alive = next_live is not None
@@ -134,7 +134,7 @@ def _kept(database: DatabaseFile, revision: int, compacted: int) -> Iterator[lis
         old = [row for row in rows if row[0] < boundary]
         new = rows[len(old) :]
         old = [row for row in old if not (is_tombstone(row[0]) and main_of(row[0]) == compacted)]
-        # An empty set of what is kept is taken for no set at all, by stock as well.
+        # As in stock, an empty keep set filters nothing.
         if some_alive:
             candidates, old = old, []
             for row in candidates:
@@ -145,7 +145,7 @@ def _kept(database: DatabaseFile, revision: int, compacted: int) -> Iterator[lis
 
 
 def _until(database: DatabaseFile, end: bytes) -> Iterator[list[Row]]:
-    """The rows of `key` before `end`."""
+    """Yield the rows of the `key` bucket before `end`."""
     for rows in database.rows(KEY.name):
         for row, _ in (rows[0], rows[-1]):
             check_row(row)

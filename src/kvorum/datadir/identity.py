@@ -1,7 +1,7 @@
-"""A database as a member of a new cluster starts from it: the backup's, with another identity.
+"""Gives a snapshot's database the identity of a new cluster during a restore.
 
-What changes is a handful of rows. They are changed on the way from the backup to the new file, so
-that this is written once, front to back.
+Only a few rows change. They are substituted while copying, so the new file is written once,
+sequentially.
 
 Source: docs/facts/disk.md, "Buckets" and "Restored directories".
 """
@@ -35,24 +35,22 @@ _REVISION_MAX: Final = (1 << 63) - 1
 
 
 class NewIdentity:
-    """`source` with the membership, raft position and revision of a new cluster's first start.
+    """A view of `source` with a new cluster's membership, Raft position and revision.
 
-    Leases, alarms, users and roles, and the cluster version stay as they are. So does the rest of
-    `meta`.
+    Leases, alarms, users, roles, the cluster version and the rest of `meta` are unchanged.
     """
 
     def __init__(self, source: DatabaseFile, founded: Bootstrap, bump_revision: int) -> None:
-        """Begin.
+        """Create the view.
 
         Args:
-            source: the backup.
-            founded: the new cluster.
-            bump_revision: how far to raise the newest revision, and to mark all as compacted; 0:
-                leave both.
+            source: The snapshot.
+            founded: The new cluster.
+            bump_revision: If not 0, add this to the latest revision and mark the result compacted.
 
         Raises:
-            ConfigError: the raised revision would not be a revision.
-            CorruptionError: the backup's newest row is none of etcd's.
+            ConfigError: The bumped revision would overflow.
+            CorruptionError: The snapshot's last row has an invalid key.
         """
         self._source = source
         self.path: Path = source.path
@@ -64,11 +62,11 @@ class NewIdentity:
             check_row(last[0])
             main, suffix = main_of(last[0]), last[0][8:17]
         self.revision = main + bump_revision
-        """The newest revision afterwards."""
+        """The latest revision after the bump."""
         if self.revision > _REVISION_MAX:
             raise ConfigError(
-                f"--bump-revision {bump_revision}: the backup is at revision {main}, and revisions"
-                f" end at {_REVISION_MAX}"
+                f"--bump-revision {bump_revision}: the backup is at revision {main}, and the "
+                f"maximum revision is {_REVISION_MAX}"
             )
         self._bump: list[Row] = []
         if bump_revision:

@@ -1,20 +1,18 @@
-"""Takes a data directory over that stock etcd wrote, before anything in it is opened.
+"""Imports a stock etcd data directory in place (bbolt to LMDB), before the member opens it.
 
-Log and raft snapshots have the same format with us; only the database `member/snap/db` is bbolt
-there and LMDB here. So adopting a directory is making one new file and giving it the old one's
-name. What a crash at any point must find:
+The WAL and the Raft snapshots have the same format in both; only `member/snap/db` differs. The
+import is atomic:
 
-    1. nothing that stock etcd wrote has been changed; `db.tmp.adopting` is being written beside
-    2. the new file is complete and durable; stock's directory is still as it was
-    3. the new file has the name `db` (one rename): the directory is ours
+    1. Write `db.tmp.adopting`. Nothing that stock etcd wrote is changed.
+    2. fsync it.
+    3. Rename it to `db`. The directory is now in Kvorum's format.
 
-Before 3 stock etcd starts on the directory, and it removes the file beside by itself (its name is
-that of stock's own work files); after 3 we do. There is nothing in between. Everything that could
-make the start fail afterwards is looked at before 1, so that a directory which we cannot serve
-stays stock's.
+After a crash before step 3, stock etcd still starts, and deletes the temporary file as one of its
+own. Everything that could make Kvorum's startup fail is checked before step 1, so a directory that
+Kvorum cannot serve stays in etcd's format.
 
-A stock member that waits for the flock on the old database gets one on a file without a name. It
-goes no further while the caller has the log: see `adopt`.
+A stock member that waits for the flock on the old database gets it on an unlinked file. It cannot
+proceed while the caller holds the WAL lock: see `adopt`.
 
 Source: docs/facts/disk.md, "Data directory", "Buckets", "Membership on the disk" and "Versions of a
 directory".
@@ -70,22 +68,24 @@ from kvorum.wal import SnapshotFiles, WalSnapshot, read_wal
 from kvorum.wal.segments import list_segments
 
 WORK_PREFIX: Final = "db.tmp"
-"""Files beside the database that are being made; stock etcd removes what begins so when it starts,
-and so do we."""
+"""The prefix of temporary files next to the database.
+
+Both stock etcd and Kvorum delete such files at startup.
+"""
 ADOPTING: Final = f"{WORK_PREFIX}.adopting"
 LOG_INTERVAL_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdoptionOptions:
-    """What to adopt, and on which terms."""
+    """The directory to import, and the checks to apply."""
 
     data_dir: Path
     wal_dir: Path
     version: Version | None = None
-    """What the member will present itself as; None: nothing is going to run now."""
+    """The version that the member will emulate, or None for an offline import."""
     skip_v2_check: bool = False
-    """Go on though there is version-2 data; it is kept in a file beside the database."""
+    """Import despite v2 data, saving it to a file next to the database."""
     lock_wait_s: float = LOCK_WAIT_S
 
     @property
@@ -99,7 +99,7 @@ class AdoptionOptions:
 
 @dataclass(slots=True)
 class _Plan:
-    """What the new database will say where it does not say what the old one says."""
+    """The rows that differ between the old and the new database."""
 
     rows: dict[Bucket, list[Row]]
     state: StockState
@@ -108,19 +108,19 @@ class _Plan:
 
 
 def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = None) -> None:
-    """Adopt the directory if stock etcd wrote it; does nothing to one of ours or a new one.
+    """Convert a stock etcd data directory. Do nothing if it is new or in Kvorum's format.
 
-    The caller has the lock of the log, where there is one.
+    The caller must hold the WAL lock if there is a WAL.
 
     Args:
-        options: what to adopt.
-        log: what happens is told here.
-        progress: told of the bytes copied; None: the log is told.
+        options: The directory to import.
+        log: Receives progress messages.
+        progress: Called with the bytes copied. By default, progress is logged.
 
     Raises:
-        ConfigError: it is in use, there is no room, or it holds what Kvorum does not serve.
-        DowngradeError: its cluster is at a higher version than the member is to be.
-        CorruptionError: something in it is damaged or missing.
+        ConfigError: The directory is in use, the disk is full, or it has unsupported data.
+        DowngradeError: The cluster version is higher than the emulated version.
+        CorruptionError: A file is corrupt or missing.
     """
     database = options.database
     if not (is_bolt(database) or _is_left_with_received(options)):
@@ -128,7 +128,7 @@ def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = 
     lock = FileLock(database, wait_s=options.lock_wait_s) if database.exists() else None
     try:
         if lock is not None and not is_bolt(database):
-            return  # somebody else has just adopted it
+            return  # another process has just imported it
         remove_work_files(options.snap_dir)
         _adopt(options, log, progress)
     finally:
@@ -137,13 +137,13 @@ def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = 
 
 
 def remove_work_files(snap_dir: Path) -> None:
-    """Remove what a process that was killed left beside the database. The caller has its lock."""
+    """Delete temporary files left by a killed process. The caller holds the database lock."""
     for path in snap_dir.glob(f"{WORK_PREFIX}*"):
         path.unlink(missing_ok=True)
 
 
 def _is_left_with_received(options: AdoptionOptions) -> bool:
-    """Whether there is no database but one that a leader sent to a stock member."""
+    """Return whether the only database is a snapshot that a stock member had received."""
     if options.database.exists():
         return False
     return any(is_bolt(path) for path in options.snap_dir.glob("*.snap.db"))
@@ -164,11 +164,11 @@ def _adopt(options: AdoptionOptions, log: Logger, progress: Progress | None) -> 
         if plan.state.v2.keys():
             _keep_v2_data(options, plan, log)
         try:
-            _copy(source, target, plan, progress or logged(log, "adopting the database"))
+            _copy(source, target, plan, progress or logged(log, "importing the database"))
         except OSError as error:
             raise ConfigError(
-                f"{options.database} could not be adopted: {error}; nothing was changed. Make room"
-                f" for about {source.size_bytes} bytes and start again"
+                f"{options.database} could not be imported: {error}; nothing was changed. Free "
+                f"about {source.size_bytes} bytes of disk space and start again"
             ) from error
         size_bytes = source.size_bytes
     target.rename(options.database)
@@ -176,7 +176,7 @@ def _adopt(options: AdoptionOptions, log: Logger, progress: Progress | None) -> 
     if path != options.database:
         path.unlink(missing_ok=True)
     log.info(
-        "adopted the data directory of stock etcd",
+        "imported the data directory of stock etcd",
         path=str(options.database),
         from_bytes=size_bytes,
         to_bytes=options.database.stat().st_size,
@@ -185,10 +185,12 @@ def _adopt(options: AdoptionOptions, log: Logger, progress: Progress | None) -> 
 
 
 def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
-    """The database to adopt: the one that a leader sent, where it is the newer one.
+    """Return the database to import: `db`, or a received snapshot if that is newer.
 
-    A member that was behind got it as a file beside, and a crash came before it had taken the
-    database's name. Raises CorruptionError where there is neither.
+    The latter exists if the member crashed between receiving a snapshot and renaming it.
+
+    Raises:
+        CorruptionError: Neither exists.
     """
     database = options.database
     if snapshot is None:
@@ -203,13 +205,13 @@ def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
         return received
     if not database.exists():
         raise missing_database(database, wanted)
-    return database  # which is refused, in words, when its index is looked at
+    return database  # `check_indexes` will reject it
 
 
 def _plan(
     options: AdoptionOptions, source: BoltFile, snapshot: Snapshot | None, *, has_log: bool
 ) -> _Plan:
-    """Look at everything that there is, and refuse what cannot be served."""
+    """Validate the whole directory, and compute the rows that must change."""
     known = {bucket.name for bucket in BUCKETS}
     for name in source.bucket_names():
         if name not in known:
@@ -247,7 +249,7 @@ def _plan(
 
 
 def _authority(source: BoltFile) -> MemoryBuckets | None:
-    """The membership's rows where they can be trusted: from 3.6 on."""
+    """Return the membership buckets if they are authoritative, which they are from 3.6 on."""
     return None if source.get(META.name, STORAGE_VERSION) is None else _membership_rows(source)
 
 
@@ -262,22 +264,22 @@ def _membership_rows(source: BoltFile) -> MemoryBuckets:
 
 def _check_servable(options: AdoptionOptions, state: StockState, stored: MemoryBuckets) -> None:
     if options.version is not None:
-        # The permission is nowhere but in the database, whoever wrote it.
+        # In every version, the downgrade info is stored only in the database.
         target = MembershipReader(stored).downgrade_target()
         check_not_downgraded(options.version, state.cluster.version, target)
     if state.unknown:
         raise ConfigError(
-            f"{options.wal_dir}: the log holds requests that are not applied yet and that this"
-            f" version of Kvorum does not know ({', '.join(sorted(set(state.unknown)))}); nothing"
-            " was changed. Start the etcd that wrote it once more and stop it with SIGTERM: then"
-            " they are in the database"
+            f"{options.wal_dir}: the WAL has unapplied requests that this version of Kvorum does "
+            f"not support ({', '.join(sorted(set(state.unknown)))}); nothing was changed. Start "
+            "the etcd that wrote it once more and stop it with SIGTERM to apply them"
         )
     if state.v2.keys() and not options.skip_v2_check:
         raise ConfigError(
-            f"{options.data_dir} holds version 2 data, which Kvorum does not serve:"
-            f" {state.v2.summary()}; nothing was changed. Export and delete it with the etcd that"
-            " wrote it (3.5 or older with --enable-v2, and `ETCDCTL_API=2 etcdctl`), or start with"
-            " --v2-deprecation=write-only-skip-check: then it is kept in a file beside the database"
+            f"{options.data_dir} contains v2 data, which Kvorum does not serve: "
+            f"{state.v2.summary()}; nothing was changed. Export and delete it with the etcd that "
+            "wrote it (3.5 or older with --enable-v2, and `ETCDCTL_API=2 etcdctl`), or start "
+            "with --v2-deprecation=write-only-skip-check to save it to a file next to the "
+            "database"
         )
 
 
@@ -313,7 +315,7 @@ def _copy(source: BoltFile, target: Path, plan: _Plan, progress: Progress) -> No
 
 
 def _keep_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
-    """Write version-2 data to a file beside the database; durable on return."""
+    """Durably save the v2 data to a file next to the database."""
     path = options.snap_dir / f"v2-data-{plan.consistent_index:016x}.json"
     temporary = path.with_name(f"{WORK_PREFIX}.v2-data")
     with open(temporary, "wb", opener=_private) as file:
@@ -323,7 +325,7 @@ def _keep_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
     temporary.rename(path)
     fsync_directory(options.snap_dir)
     log.warn(
-        "version 2 data is not served; it is kept in a file",
+        "v2 data is not served; it was saved to a file",
         path=str(path),
         found=plan.state.v2.summary(),
     )
@@ -335,8 +337,8 @@ def _private(path: str, flags: int) -> int:
 
 def _tell_begin(log: Logger, options: AdoptionOptions, source: BoltFile, plan: _Plan) -> None:
     log.info(
-        "found a data directory of stock etcd, adopting it: its database is copied into a file of"
-        " Kvorum's format, which then takes its place; the log and the raft snapshots stay",
+        "found a data directory of stock etcd; importing it: the database is rewritten in "
+        "Kvorum's format and replaced atomically; the WAL and the Raft snapshots are unchanged",
         path=str(source.path),
         size_bytes=source.size_bytes,
         storage_version=storage_version(source.get),
@@ -345,12 +347,12 @@ def _tell_begin(log: Logger, options: AdoptionOptions, source: BoltFile, plan: _
         members=[hex_id(member.id) for member in plan.state.cluster.members()],
         consistent_index=plan.consistent_index,
         snapshot_index=plan.snapshot_index,
-        back=f"etcdutl migrate --data-dir {options.data_dir} --format stock",
+        back=f"etcdutl migrate --data-dir {options.data_dir} --format etcd",
     )
 
 
 def storage_version(get: Callable[[bytes, bytes], bytes | None]) -> str:
-    """The version of etcd by which a database is written: `3.4` stands for that and older ones."""
+    """Detect a database's storage version. `3.4` also stands for older versions."""
     stored = get(META.name, STORAGE_VERSION)
     if stored is not None:
         return stored.decode(errors="replace")
@@ -359,7 +361,7 @@ def storage_version(get: Callable[[bytes, bytes], bytes | None]) -> str:
 
 
 def logged(log: Logger, message: str) -> Progress:
-    """Tells the log by `message` how far it is, at most once in `LOG_INTERVAL_S`."""
+    """Return a progress callback that logs `message` at most once per `LOG_INTERVAL_S`."""
     last_s = monotonic_s()
 
     def tell(done: int, total: int) -> None:

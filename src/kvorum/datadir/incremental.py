@@ -1,15 +1,14 @@
-"""Changes of a cluster in a file, and a database that is continued by them to any revision.
+"""The file format of incremental backups, and their replay for point-in-time restore.
 
-A file of changes is a row of records; each has a head, a key and a value:
+A file is a sequence of records, each with a header, a key and a value:
 
-    TIME    key: milliseconds since 1970. What follows was seen then
-    LATE    key: the same. The next revision was made at some time since then, not when it was seen
-    KEY     a row of the bucket `key`, as every member has it
-    GRANT   a row of the bucket `lease`
-    LEASE   the same in format 1, where the TTL may be a guess: the database's own row counts more
+    TIME    key: Unix time in ms at which the following records were observed
+    LATE    key: Unix time in ms. The next revision was written at some time since then
+    KEY     a row of the `key` bucket, identical on all members
+    GRANT   a row of the `lease` bucket
+    LEASE   the same in format 1, whose TTL may be a guess: the database's own row wins
 
-Revisions ascend, and so do times. Files put one behind the other are a file of changes again; what
-comes twice counts once.
+Revisions and times ascend. Concatenated files form a valid file; duplicates are ignored.
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ GRANT_KIND: Final = 3
 LATE_KIND: Final = 4
 
 LEASE_TTL_S: Final = 60
-"""Of a lease that keys name and no row describes. Its owner, if alive, renews it."""
+"""The TTL given to a lease that keys refer to but that has no row. A live owner renews it."""
 
 LIST_BYTES: Final = 1 << 20
-"""Rows are handed on in lists of about this size."""
+"""The approximate size of the row batches that are yielded."""
 
 _HEAD = Struct(">BBI")
 
@@ -45,31 +44,31 @@ Record = tuple[int, bytes, bytes]
 
 
 def encode(kind: int, key: bytes, value: bytes = b"") -> bytes:
-    """One record."""
+    """Encode one record."""
     return _HEAD.pack(kind, len(key), len(value)) + key + value
 
 
 def encode_time(unix_ms: int) -> bytes:
-    """The record that dates those behind it."""
+    """Encode the TIME record that dates the records after it."""
     return encode(TIME_KIND, encode_u64(unix_ms))
 
 
 def read_changes(path: Path) -> Iterator[Record]:
-    """The records of a file: kind, key, value.
+    """Yield the records of a file as `(kind, key, value)`.
 
     Raises:
-        CorruptionError: it is cut off, or no such file.
+        CorruptionError: The file is truncated or not in this format.
     """
     with path.open("rb") as file:
         while head := file.read(_HEAD.size):
             if len(head) < _HEAD.size:
-                raise _damaged(path, file, "the last record is cut off")
+                raise _damaged(path, file, "the last record is truncated")
             kind, key_bytes, value_bytes = _HEAD.unpack(head)
             if kind > LATE_KIND:
-                raise _damaged(path, file, f"there is no record of kind {kind}")
+                raise _damaged(path, file, f"unknown record kind {kind}")
             key, value = file.read(key_bytes), file.read(value_bytes)
             if len(value) < value_bytes or len(key) < key_bytes:
-                raise _damaged(path, file, "the last record is cut off")
+                raise _damaged(path, file, "the last record is truncated")
             if kind == KEY_KIND:
                 check_row(key)
             yield kind, key, value
@@ -80,7 +79,7 @@ def _damaged(path: Path, file: BinaryIO, reason: str) -> CorruptionError:
 
 
 def revision_at(path: Path, unix_ms: int) -> int:
-    """The newest revision that had been seen at a time; 0: none."""
+    """Return the latest revision observed by `unix_ms`, or 0 if there is none."""
     newest = 0
     for kind, key, _ in read_changes(path):
         if kind == TIME_KIND and decode_u64(key) > unix_ms:
@@ -91,7 +90,7 @@ def revision_at(path: Path, unix_ms: int) -> int:
 
 
 def unobserved_since(path: Path, revision: int, unix_ms: int) -> int | None:
-    """If the revision after this one may have been made by a time, return the earliest it was."""
+    """Return the next revision's earliest possible time, if that is before `unix_ms`."""
     since_ms = None
     for kind, key, _ in read_changes(path):
         if kind == LATE_KIND:
@@ -104,7 +103,7 @@ def unobserved_since(path: Path, revision: int, unix_ms: int) -> int | None:
 
 
 def last_contiguous(path: Path, revision: int) -> int:
-    """Return how far the changes go on from a revision without skipping one."""
+    """Return the last revision that is reachable from `revision` without a gap."""
     for kind, key, _ in read_changes(path):
         if kind == KEY_KIND:
             if main_of(key) > revision + 1:
@@ -114,23 +113,23 @@ def last_contiguous(path: Path, revision: int) -> int:
 
 
 class Continued:
-    """`source` as it would be at `revision`, which may be before or behind its newest.
+    """A view of `source` at `revision`: truncated, or extended by incremental changes.
 
-    Revisions that a compaction has removed since stay readable. Users, roles and alarms are those
-    of `source`.
+    Revisions that were compacted later stay readable. Users, roles and alarms are those of
+    `source`.
     """
 
     def __init__(self, source: DatabaseFile, changes: Path | None, revision: int) -> None:
-        """Begin.
+        """Create the view.
 
         Args:
-            source: a database.
-            changes: what came behind it; may begin with what `source` has already.
-            revision: the last one to have.
+            source: The full backup.
+            changes: The incremental backup that follows it. The two may overlap.
+            revision: The last revision to include.
 
         Raises:
-            ConfigError: the changes do not reach so far.
-            CorruptionError: they are damaged.
+            ConfigError: The changes end before `revision`.
+            CorruptionError: The changes are corrupt.
         """
         self._source = source
         self._changes = changes
@@ -138,7 +137,7 @@ class Continued:
         self._revision = revision
         newest = newest_revision(source, compact_revision(source))
         self._joint = first_row(newest + 1)
-        """Rows from here on come from the changes."""
+        """The first row key that comes from the changes."""
         self.path: Path = source.path
         self.kind: Literal["lmdb", "bbolt"] = source.kind
         self.size_bytes: int = source.size_bytes
@@ -152,9 +151,9 @@ class Continued:
             raise ConfigError(f"revision {revision} is not in the backup, which ends at {newest}")
 
     def add_missing_leases(self) -> int:
-        """Give a row to each lease that a live key names and that has none; return how many.
+        """Add a row for each missing lease that a live key refers to, and return the count.
 
-        Nothing would ever delete such a key.
+        Such a key would otherwise never expire.
         """
         missing = {
             row: lease_id

@@ -1,7 +1,7 @@
-"""Opens what a user hands us as a backup: the one place where other forms of it would be added.
+"""Opens a user-supplied backup file of any supported format.
 
-Today: a snapshot file (bbolt and 32 bytes of SHA-256), and a bare copy of `member/snap/db`, of
-stock etcd (bbolt) or of ours (LMDB).
+The formats are a snapshot (bbolt followed by a SHA-256), and a plain copy of `member/snap/db` from
+stock etcd (bbolt) or Kvorum (LMDB).
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from kvorum.storage.files import DatabaseFile, open_database
 from kvorum.storage.lmdb_file import LmdbFile
 
 HASH_BYTES: Final = 32
-"""SHA-256 behind the database in a snapshot file."""
+"""The size of the SHA-256 at the end of a snapshot file."""
 SECTOR_BYTES: Final = 512
-"""Pages have a multiple of it. Source: etcd etcdutl/snapshot (hasChecksum)."""
+"""Page sizes are multiples of this. Source: etcd etcdutl/snapshot (hasChecksum)."""
 
 
 def check_readable(path: Path, *, first_act: str = "open", act: str = "open") -> None:
-    """Refuse what is not a file that can be read, as Go words it.
+    """Fail with Go's error text unless `path` is a readable regular file.
 
     Args:
-        path: the file.
-        first_act: what stock does first with it: `stat` or `open`.
-        act: at what stock fails for a directory: `open` or `read`.
+        path: The file.
+        first_act: The call that stock fails at for a missing file: `stat` or `open`.
+        act: The call that stock fails at for a directory: `open` or `read`.
     """
     try:
         mode = path.stat().st_mode
@@ -37,7 +37,7 @@ def check_readable(path: Path, *, first_act: str = "open", act: str = "open") ->
                 f"{act} {path}: is a directory (the database of a data directory is"
                 " member/snap/db in it)"
             )
-        if not S_ISREG(mode):  # opening a pipe would wait for its writer
+        if not S_ISREG(mode):  # opening a FIFO would block
             raise ConfigError(f"open {path}: not a regular file; save it to one first")
         with path.open("rb"):
             return
@@ -48,13 +48,13 @@ def check_readable(path: Path, *, first_act: str = "open", act: str = "open") ->
 
 
 def open_input(path: Path) -> DatabaseFile:
-    """The database that the backup `path` holds. The file is never written.
+    """Open the database in a backup file, read-only.
 
-    A database that a running member of ours has open is read as of its newest transaction.
+    The database of a running Kvorum member is read as of its latest transaction.
 
     Raises:
-        ConfigError: it is no backup of any kind we know, or a running stock member has it open.
-        CorruptionError: it is damaged.
+        ConfigError: The format is unknown, or a running stock member has the file open.
+        CorruptionError: The file is corrupt.
     """
     in_use = is_in_use(path)
     if in_use and _has_lock_table(path):
@@ -71,12 +71,12 @@ def open_input(path: Path) -> DatabaseFile:
 
 
 def has_hash(path: Path) -> bool:
-    """Whether the file has the length of one with a SHA-256 behind the database."""
+    """Return whether the file size indicates a trailing SHA-256."""
     return path.stat().st_size % SECTOR_BYTES == HASH_BYTES
 
 
 def is_in_use(path: Path) -> bool:
-    """Whether a member has the database open: it holds an exclusive flock on the file then."""
+    """Return whether a member holds its exclusive flock on the database."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -88,10 +88,10 @@ def is_in_use(path: Path) -> bool:
 
 
 def is_barred(path: Path) -> bool:
-    """Whether a running member has the database open, and it cannot even be read: stock's."""
+    """Return whether a running stock member has the database open, which rules out reading."""
     return is_in_use(path) and not _has_lock_table(path)
 
 
 def _has_lock_table(path: Path) -> bool:
-    """Whether LMDB's table of readers stands beside the file: only ours has one."""
+    """Return whether LMDB's lock file exists, which marks a Kvorum database."""
     return path.with_name(path.name + "-lock").exists()

@@ -1,12 +1,11 @@
-"""Takes a stopped member's directory to another version, or to and from stock etcd's format.
+"""`etcdutl migrate`: changes the storage version or the format of a data directory.
 
-    migrate(…, target_version=V)      the row `storageVersion`, as stock's `etcdutl migrate` does
-    migrate(…, format="kvorum")       adopts a directory of stock etcd
-    (`kvorum.datadir.import_etcd`)
-    migrate(…, format="stock")        gives one of ours back (`kvorum.datadir.export_etcd`)
+    migrate(…, target_version=V)    sets `storageVersion`, as stock's `etcdutl migrate` does
+    migrate(…, format="kvorum")     imports from stock etcd (`kvorum.datadir.import_etcd`)
+    migrate(…, format="stock")      exports to stock etcd (`kvorum.datadir.export_etcd`)
 
-A bbolt file is never changed in place: it is written anew beside and renamed. So a crash leaves the
-old file or the new one.
+A bbolt file is never modified in place. It is rewritten and renamed, so a crash leaves either the
+old or the new file.
 
 Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/facts/disk.md,
 "Versions of a directory"; docs/facts/commands.md, "etcdutl".
@@ -39,14 +38,14 @@ LOCK_WAIT_S: Final = 1.0
 
 
 def parse_target_version(text: str, *, lowest: Version = V3_5) -> Version:
-    """The version in `--target-version`.
+    """Parse `--target-version`.
 
     Args:
         text: `X.Y`.
-        lowest: the oldest that is taken: 3.5 for stock's migration, 3.2 for an export.
+        lowest: The minimum: 3.5 for stock's migration, 3.2 for an export.
 
     Raises:
-        ConfigError: in stock's words.
+        ConfigError: With stock's text.
     """
     if text.count(".") != 1:
         raise ConfigError(f'wrong target version format, expected "X.Y", got "{text}"')
@@ -73,22 +72,22 @@ def migrate(
     skip_v2_check: bool = False,
     progress: Progress | None = None,
 ) -> None:
-    """Take the directory of a stopped member to another version, or to another format.
+    """Migrate a stopped member's data directory to another storage version or format.
 
     Args:
-        data_dir: of a member that does not run.
-        log: what is done is told here.
-        target_version: needed without `format`; for "stock" the version of etcd that is going to
-            run, and the cluster's version when None.
-        force: go on where the log or the cluster's version speak against it.
-        format: whose format the directory is to have; None: it keeps the one it has.
-        wal_dir: of the log where it is not in `data_dir`.
-        skip_v2_check: for "kvorum": adopt in spite of version-2 data, which goes into a file.
-        progress: told of the bytes copied.
+        data_dir: The data directory.
+        log: Receives progress messages.
+        target_version: Required without `format`. For "stock", it is the etcd version that will
+            run, and defaults to the cluster version.
+        force: Proceed even if the WAL or the cluster version is too new.
+        format: The format to convert to, or None to keep the current one.
+        wal_dir: The WAL directory, if it is outside `data_dir`.
+        skip_v2_check: For "kvorum", import despite v2 data and save that to a file.
+        progress: Called with the bytes copied.
 
     Raises:
-        ConfigError: the member runs, or this migration cannot be done; nothing was changed.
-        CorruptionError: something in the directory is damaged.
+        ConfigError: The member is running or the migration is impossible. Nothing was changed.
+        CorruptionError: The directory is corrupt.
     """
     wal_dir = wal_dir or data_dir / "member" / "wal"
     try:
@@ -118,7 +117,7 @@ def _migrate(
     if target_version is None:
         if format is None:
             raise ConfigError('required flag(s) "target-version" not set')
-        log.info("the data directory has stock etcd's format already", path=str(data_dir))
+        log.info("the data directory is already in etcd's format", path=str(data_dir))
         return
     _migrate_version(data_dir, wal_dir, target_version, force, log, progress)
 
@@ -134,9 +133,9 @@ def _adopt(
     options = AdoptionOptions(
         data_dir=data_dir, wal_dir=wal_dir, skip_v2_check=skip_v2_check, lock_wait_s=LOCK_WAIT_S
     )
-    # Without a database there may still be one that a leader has sent.
+    # Even without `db`, there may be a received snapshot to import.
     if options.database.exists() and _kind(data_dir) == "lmdb":
-        log.info("the data directory has Kvorum's format already", path=str(data_dir))
+        log.info("the data directory is already in Kvorum's format", path=str(data_dir))
         return
     lock = lock_newest(wal_dir, wait_s=LOCK_WAIT_S)
     try:
@@ -145,7 +144,7 @@ def _adopt(
         if lock is not None:
             os.close(lock)
     if not options.database.exists():
-        StoppedMember(data_dir)  # says what is missing
+        StoppedMember(data_dir)  # raises an error that names the missing file
 
 
 def _migrate_version(
@@ -190,7 +189,7 @@ def _migrate_version(
 
 
 def _check(data_dir: Path, wal_dir: Path, current: Version, target: Version) -> None:
-    """Whether stock's plan of steps from version to version exists, and the log allows it."""
+    """Fail if stock has no migration plan between the versions, or the WAL is too new."""
     if current.major != target.major:
         raise ConfigError(
             "cannot create migration plan: changing major storage version is not supported"

@@ -1,4 +1,4 @@
-"""Files that root has written into a data directory belong to the member's user."""
+"""Restores the ownership of files that root has written into a data directory."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ from pathlib import Path
 from typing import Final
 
 WAL_SUFFIXES: Final = (".wal", ".tmp", ".broken")
-"""Other files in a WAL directory are somebody else's."""
+"""Other files in a WAL directory do not belong to the member."""
 
 
 def chown_to_member(snap_dir: Path, wal_dir: Path, *others: Path) -> None:
-    """Give the files of these directories to the owner of `snap_dir`, who has to open them."""
+    """If run as root, chown the files in these directories to the owner of `snap_dir`."""
     owner = snap_dir.stat()
     if os.geteuid() != 0 or owner.st_uid == 0:
         return
-    # The WAL may be anywhere; a directory of somebody else stays theirs, and so does `lost+found`.
+    # The WAL can be anywhere. Leave another user's directory, and `lost+found`, untouched.
     if wal_dir.stat().st_uid == owner.st_uid:
         for _, folders, files, fd in os.fwalk(wal_dir):
             folders.clear()
             for name in (one for one in files if one.endswith(WAL_SUFFIXES)):
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
     for top in (snap_dir, *others):
-        for _, _, files, fd in os.fwalk(top):  # it follows no link
+        for _, _, files, fd in os.fwalk(top):  # does not follow symlinks
             for name in (*files, "."):
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)

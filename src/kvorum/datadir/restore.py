@@ -1,9 +1,8 @@
-"""`snapshot restore`: a new data directory of one member of a new cluster, from a backup.
+"""`snapshot restore`: creates the data directory of a new cluster's member from a snapshot.
 
-Everything is built in a directory beside the final one (`<data-dir>.restoring-<pid>`) and gets its
-name when it is whole and on the disk. So what has the name can be started from; what fails, or is
-interrupted, removes what it built; a kill leaves at most directories with that telling name, which
-the next restore to the same place removes.
+The restore is atomic: it builds `<data-dir>.restoring-<pid>`, fsyncs it and renames it. A failed or
+interrupted restore deletes its files. A killed one leaves only that temporary directory, which the
+next restore to the same path deletes.
 
 Source: etcdutl 3.5.1 (texts, order of checks, log lines); docs/facts/disk.md, "Restored
 directories"; `--bump-revision` and `--mark-compacted`: etcd pull request 16029.
@@ -38,7 +37,7 @@ from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 from kvorum.wal.segments import SEGMENT_BYTES
 
 ROOM_FACTOR: Final = 1.25
-"""A database of ours beside the file that it is made from: pages are filled differently."""
+"""The size of the LMDB file relative to its source, since pages are filled differently."""
 SPARE_BYTES: Final = 16 << 20
 _MIB: Final = 1 << 20
 
@@ -53,19 +52,20 @@ class RestoreOptions:
     snapshot: Path
     data_dir: Path
     wal_dir: Path | None = None
-    """None: `member/wal` in the data directory."""
+    """Defaults to `member/wal` in the data directory."""
     name: str = "default"
     initial_cluster: str = "default=http://localhost:2380"
     initial_cluster_token: str = "etcd-cluster"
     initial_advertise_peer_urls: str = "http://localhost:2380"
     skip_hash_check: bool = False
     bump_revision: int = 0
-    """How far the newest revision is raised."""
+    """The amount to add to the latest revision."""
     mark_compacted: bool = False
-    """All history up to the (raised) newest revision counts as compacted, so that watchers that
-    saw a later one than the backup has are told to begin anew."""
+    """Mark all history up to the bumped revision as compacted, so that watchers that have seen
+    revisions beyond the snapshot must list again.
+    """
     map_bytes: int = MAP_BYTES_DEFAULT
-    """Address space that the new database is written with, to begin with."""
+    """The initial size of the new database's memory map."""
 
 
 def restore(
@@ -75,12 +75,12 @@ def restore(
     *,
     resolve: Resolve = resolve,
 ) -> None:
-    """Make the data directory of a member of a new cluster from a backup.
+    """Create the data directory of a member of a new cluster from a snapshot.
 
     Raises:
-        ConfigError: the flags do not fit each other, the backup, or what is on the disk.
-        CorruptionError: the backup is damaged.
-        OSError: it cannot be written; what was written has been removed.
+        ConfigError: The options conflict with each other, the snapshot or existing files.
+        CorruptionError: The snapshot is corrupt.
+        OSError: A write failed. Everything written has been deleted.
     """
     founded = check_options(options, resolve)
     staging = Staging(options.data_dir, options.wal_dir)
@@ -103,10 +103,10 @@ def restore(
 
 
 def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootstrap:
-    """The new cluster; checks in stock's order.
+    """Validate the options in stock's order, and return the new cluster.
 
     Raises:
-        ConfigError: the flags do not fit each other.
+        ConfigError: The options conflict.
     """
     advertised = parse_urls(options.initial_advertise_peer_urls)
     named = parse_initial_cluster(options.initial_cluster)
@@ -116,34 +116,33 @@ def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootst
     founded = bootstrap(named, options.initial_cluster_token)
     if options.mark_compacted != (options.bump_revision > 0):
         raise ConfigError(
-            f"{BUMP_WITHOUT_MARK}: give both, with a number that no client can have seen beyond"
-            " the backup's revision, or none"
+            f"{BUMP_WITHOUT_MARK}: set both flags or neither; the bump must exceed the number of "
+            "revisions written since the backup"
         )
     return founded
 
 
 def _check_origin(source: DatabaseFile, options: RestoreOptions) -> None:
-    """Refuse a file that nothing says is whole, unless the user vouches for it."""
+    """Reject a file whose integrity cannot be verified, unless `--skip-hash-check` is set."""
     if source.kind == "lmdb":
-        # Ours never has a hash behind it; it can be checked as it is.
+        # An LMDB file never has a trailing hash, so check its structure instead.
         problems = source.check()
         if problems:
             raise CorruptionError(
-                source.path, None, "; ".join(problems), "take another copy or another backup"
+                source.path, None, "; ".join(problems), "copy the file again or use another backup"
             )
     elif not options.skip_hash_check and not has_hash(source.path):
         raise ConfigError(
-            f"{NO_HASH}: {source.path} has no SHA-256 behind the database, so it was cut off, or"
-            " copied from a data directory; if it was copied from a stopped member, add"
-            " --skip-hash-check"
+            f"{NO_HASH}: {source.path} has no trailing SHA-256, so it was truncated or copied "
+            "from a data directory; if it was copied from a stopped member, add --skip-hash-check"
         )
 
 
 def _check_room(source: DatabaseFile, staging: Staging) -> None:
-    """Refuse before anything is written, rather than with a full disk for the neighbours."""
+    """Check for enough disk space first, rather than fill a disk that others use."""
     wanted = {staging.data_place(): int(source.size_bytes * ROOM_FACTOR) + SPARE_BYTES}
     log_place = staging.wal_place()
-    # Beside the first segment of the log the next one is made ready.
+    # The first WAL segment, and the preallocated next one.
     wanted[log_place] = wanted.get(log_place, 0) + 2 * SEGMENT_BYTES
     by_device: dict[int, tuple[Path, int]] = {}
     for place, size in wanted.items():
@@ -155,9 +154,9 @@ def _check_room(source: DatabaseFile, staging: Staging) -> None:
         free = found.f_bavail * found.f_frsize
         if free < size:
             raise ConfigError(
-                f"not enough room on the disk of {place}: restoring {source.path} needs"
-                f" {size // _MIB} MiB there and {free // _MIB} MiB are free; make room, or choose"
-                " another --data-dir"
+                f"not enough disk space at {place}: restoring {source.path} needs {size // _MIB} "
+                f"MiB there and {free // _MIB} MiB are free; free some space, or choose another "
+                "--data-dir"
             )
 
 
@@ -185,7 +184,7 @@ def _build(
             log.info("Trimming membership information from the backend...")
             copy_database(identity, snap_dir / "db", progress=progress, map_bytes=options.map_bytes)
         except CorruptionError:
-            # A wrong hash tells more than the first page that looks wrong.
+            # A hash mismatch is a more useful error than the first bad page.
             total.check()
             raise
         total.check()
@@ -202,11 +201,11 @@ def _build(
 
 
 def write_snapshot(directory: Path, founded: Bootstrap) -> Snapshot:
-    """Write the `.snap` file that says: the entries which found the cluster have been applied.
+    """Write the `.snap` file that marks the bootstrap entries as applied.
 
     Source: docs/facts/disk.md, "Restored directories".
     """
-    # Names are published by the members themselves once they run.
+    # Members publish their names once they run.
     members = [replace(member, name="") for member in founded.members]
     snapshot = Snapshot(
         v2store.encode(members, (), None),
@@ -219,9 +218,9 @@ def write_snapshot(directory: Path, founded: Bootstrap) -> Snapshot:
 
 
 def write_log(directory: Path, founded: Bootstrap, member: Member, snapshot: Snapshot) -> None:
-    """Make the log of `member`: who it is, the founding entries, and `snapshot`.
+    """Create the WAL of `member`, with its metadata, the bootstrap entries and `snapshot`.
 
-    Stock writes a vote for the lowest id, so we do.
+    Like stock, it records a vote for the lowest member ID.
     """
     metadata = Metadata(NodeID=member.id, ClusterID=founded.cluster_id).SerializeToString()
     place = snapshot.metadata

@@ -1,4 +1,4 @@
-"""The SHA-256 behind a snapshot, computed beside other work on the file."""
+"""Verifies a snapshot's trailing SHA-256 concurrently with other work on the file."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 class FileSum:
-    """Sums a file up in a thread (hashing and reading let go of the GIL) from the context's start.
+    """A context manager that hashes a file in a thread (reading and hashing release the GIL).
 
     Args:
-        path: the file.
-        skip_last: so many bytes at the end are the sum that it should have; None: nothing to do.
+        path: The file.
+        skip_last: The length of the expected digest at the end of the file, or None to do nothing.
     """
 
     def __init__(self, path: Path, *, skip_last: int | None) -> None:
@@ -29,11 +29,11 @@ class FileSum:
         self._thread = Thread(target=self._run, name="sha256", daemon=True)
 
     def check(self) -> None:
-        """Wait for the sum, and refuse a file that has another one.
+        """Wait for the digest and compare it with the trailer.
 
         Raises:
-            ConfigError: with stock's text.
-            OSError: the file cannot be read.
+            ConfigError: They differ. The text is stock's.
+            OSError: The file cannot be read.
         """
         if self._skip_last is None:
             return
@@ -42,9 +42,9 @@ class FileSum:
             raise self._failure
         if self._found != self._expected:
             raise ConfigError(
-                f"expected sha256 {_numbers(self._expected)}, got {_numbers(self._found)}:"
-                f" {self._path} was changed or damaged after it was saved; take another copy or"
-                " another backup"
+                f"expected sha256 {_numbers(self._expected)}, got {_numbers(self._found)}: "
+                f"{self._path} was modified or corrupted after it was saved; copy the file again "
+                "or use another backup"
             )
 
     def __enter__(self) -> Self:
@@ -80,5 +80,5 @@ class FileSum:
 
 
 def _numbers(digest: bytes) -> str:
-    """As Go prints a slice of bytes."""
+    """Format a digest as Go prints a byte slice."""
     return "[" + " ".join(map(str, digest)) + "]"

@@ -1,18 +1,16 @@
-"""A data directory under construction: it gets its name when it is whole, or is removed.
+"""Atomic creation of a data directory: build it under a temporary name, then rename it.
 
-Where it is built:
+    data directory is missing   <data-dir>.restoring-<pid>          renamed to <data-dir>
+    exists and is empty         <data-dir>/member.restoring-<pid>   renamed to <data-dir>/member
 
-    data directory not there    <data-dir>.restoring-<pid>            renamed to <data-dir>
-    there and empty             <data-dir>/member.restoring-<pid>     renamed to <data-dir>/member
+An empty data directory may be a mount point, which a rename cannot replace. A separate `--wal-dir`
+is built as `<wal-dir>.restoring-<pid>` and renamed first: a WAL without a data directory is
+unusable, but stock etcd would take a data directory without a WAL for a new member. An existing WAL
+directory may also be a symlink or a mount point, so the WAL is built inside it and its segments are
+renamed.
 
-The second because an empty data directory may be a mount point, which cannot be renamed over. A log
-directory elsewhere (`--wal-dir`) is built in `<wal-dir>.restoring-<pid>` and renamed first: a log
-without a data directory is of no use to a member, but a data directory without its log looks to
-stock etcd like one that begins anew. A log directory that is there already may be a link or a mount
-point too: the log is built inside it, and its segments are renamed into it.
-
-What is under construction has a lock that ends with its process. So the next restore to the same
-place can remove what a killed one has left.
+A staging directory is flocked by its process, so the next restore can delete those left by a killed
+one.
 """
 
 from __future__ import annotations
@@ -30,11 +28,11 @@ from kvorum.errors import ConfigError
 from kvorum.wal.segments import DIRECTORY_MODE, exists, list_segments
 
 MARK: Final = ".restoring-"
-"""In the names of what is under construction."""
+"""Marks the names of staging directories."""
 
 
 class Staging:
-    """Builds a data directory beside its final place. Without `commit`, nothing of it stays."""
+    """A staged data directory. Without `commit`, leaving the context deletes it."""
 
     def __init__(self, data_dir: Path, wal_dir: Path | None) -> None:
         self._data_dir = data_dir
@@ -58,17 +56,17 @@ class Staging:
         else:
             inner = os.path.relpath(self.wal_dir, self._moves[0][1])
             self._wal = self._moves[0][0] / inner
-        self._tops: list[Path] = []  # what is under construction
+        self._tops: list[Path] = []  # the staging directories
         self._locks: list[int] = []
-        self._made: list[Path] = []  # parents that were not there, outermost first
+        self._made: list[Path] = []  # parents that we created, outermost first
         self._moved: list[Path] = []
         self._committed = False
 
     def check(self) -> None:
-        """Refuse directories that are there already. What killed restores have left goes first.
+        """Delete stale staging directories, and fail if the destination is not empty.
 
         Raises:
-            ConfigError: with stock's texts, and what to do.
+            ConfigError: With stock's text, followed by advice.
         """
         for place in (
             self._data_dir,
@@ -90,20 +88,20 @@ class Staging:
             )
         if _is_below(self._data_dir, self.wal_dir):
             raise ConfigError(
-                f'wal-dir "{self.wal_dir}" holds data-dir "{self._data_dir}"; choose a --wal-dir'
-                " of its own"
+                f'wal-dir "{self.wal_dir}" contains data-dir "{self._data_dir}"; choose a '
+                "separate --wal-dir"
             )
 
     def data_place(self) -> Path:
-        """A directory that is there, on the disk that the data directory will be on."""
+        """Return an existing directory on the filesystem that will hold the data directory."""
         return _nearest(self._moves[-1][0])
 
     def wal_place(self) -> Path:
-        """As `data_place`, for the log."""
+        """Return an existing directory on the filesystem that will hold the WAL."""
         return _nearest(self._wal)
 
     def make(self) -> tuple[Path, Path]:
-        """Make the directories; where the database goes, and where the log."""
+        """Create the staging directories, and return the paths for the database and the WAL."""
         self._tops = [self._moves[-1][0]]
         if self._wal_apart:
             self._tops.append(self._wal)
@@ -111,7 +109,7 @@ class Staging:
             self._make_parents(top)
             self._locks.append(_make_locked(top))
         snap = self._member / "snap"
-        # Path.mkdir gives parents the default mode.
+        # Path.mkdir(parents=True) would give parents the default mode.
         for path in (self._member, snap, *reversed(self._wal.parents)):
             if not path.exists():
                 path.mkdir(mode=DIRECTORY_MODE)
@@ -128,14 +126,14 @@ class Staging:
             self._made.append(one)
 
     def commit(self) -> None:
-        """Give everything its name. Durable on return."""
+        """Durably rename everything to its final name."""
         for top in self._tops:
             _fsync_tree(top)
         segments = list_segments(self._wal) if self._wal_in_place else []
         moves = [(one.path, self.wal_dir / one.path.name) for one in segments]
         for built, final in (*moves, *self._moves):
             if final.is_file():  # a rename would replace it
-                raise ConfigError(f"{final} was made by another process meanwhile")
+                raise ConfigError(f"{final} was created by another process during the restore")
             os.rename(built, final)
             self._moved.append(final)
             fsync_directory(final.parent)
@@ -163,30 +161,30 @@ class Staging:
             try:
                 parent.rmdir()
             except OSError:
-                return  # somebody else put something there
+                return  # it is no longer empty
 
 
 def _make_locked(path: Path) -> int:
-    """Make a directory; a descriptor with its lock."""
+    """Create a directory and return a file descriptor that holds its flock."""
     while True:
         path.mkdir(mode=DIRECTORY_MODE)
         with suppress(FileNotFoundError):
             fd = _open_directory(path)
-            with suppress(OSError):  # a disk without such locks: what is left there stays
+            with suppress(OSError):  # without flock support, stale directories are never deleted
                 fcntl.flock(fd, fcntl.LOCK_EX)
             if path.exists():
                 return fd
-            os.close(fd)  # another restore was quicker, and took it for left
+            os.close(fd)  # a concurrent restore deleted it as stale
 
 
 def _remove_left(place: Path) -> None:
-    """Remove what was to become `place`, unless somebody works on it still."""
+    """Delete the staging directories of `place` that no process has locked."""
     try:
         names = os.listdir(place.parent)
     except OSError:
-        return  # who needs the folder tells
+        return  # the error is reported when the directory is used
     for name in filter(re.compile(re.escape(place.name + MARK) + r"\d+").fullmatch, names):
-        with suppress(OSError):  # it is in use
+        with suppress(OSError):  # it is locked
             fd = _open_directory(place.with_name(name))
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -200,12 +198,12 @@ def _open_directory(path: Path) -> int:
 
 
 def _is_below(path: Path, folder: Path) -> bool:
-    """Whether `path` is `folder` or in it."""
+    """Return whether `path` is `folder` or inside it."""
     return Path(os.path.abspath(path)).is_relative_to(os.path.abspath(folder))
 
 
 def _is_empty(path: Path, wal_dir: Path | None) -> bool:
-    """Whether `path` holds no more than a new file system does, and the prepared `wal_dir`."""
+    """Return whether `path` contains at most `lost+found` and the existing `wal_dir`."""
     try:
         return all(
             one.name == "lost+found" or (wal_dir and one.samefile(wal_dir))
@@ -216,18 +214,20 @@ def _is_empty(path: Path, wal_dir: Path | None) -> bool:
 
 
 def _advice(path: Path) -> str:
-    """What to do about a directory that is not empty."""
+    """Return the advice for a data directory that is not empty."""
     try:
         left = [one.name for one in path.iterdir() if MARK in one.name]
     except OSError:
         left = []
     if left:
-        return f"; another restore works on {path / left[0]}: let it finish, or stop it first"
+        return (
+            f"; another restore is in progress in {path / left[0]}: let it finish, or stop it first"
+        )
     return "; choose another --data-dir, or move what is there away"
 
 
 def _nearest(path: Path) -> Path:
-    """The innermost directory above `path` that is there."""
+    """Return the nearest existing ancestor of `path`."""
     path = Path(os.path.abspath(path)).parent
     while not path.is_dir():
         path = path.parent
@@ -235,6 +235,6 @@ def _nearest(path: Path) -> Path:
 
 
 def _fsync_tree(path: Path) -> None:
-    """Make all names below `path` durable; the files themselves are."""
+    """Fsync every directory under `path`. The files have already been fsynced."""
     for folder, _, _ in os.walk(path, topdown=False):
         fsync_directory(Path(folder))

@@ -1,4 +1,4 @@
-"""`snapshot status`: what a database file holds, in some numbers.
+"""`snapshot status`: the hash, revision, key count and size of a database file.
 
 Source: etcdutl 3.5.1 and 3.6; docs/facts/disk.md, "Status of a backup" and "Hashes".
 """
@@ -22,23 +22,23 @@ from kvorum.storage.files import DatabaseFile, Progress, Row
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotStatus:
-    """What stock's `snapshot status` tells, and the storage version (3.6's does)."""
+    """The fields that `snapshot status` reports in 3.5 and 3.6."""
 
     hash: int
     """CRC-32C over the names of all buckets, and all keys and values."""
     revision: int
-    """Main revision of the newest row of `key`."""
+    """The main revision of the last row in the `key` bucket."""
     total_keys: int
-    """Rows of all buckets, as 3.5 counts them."""
+    """The rows of all buckets, which 3.5 reports as keys."""
     living_keys: int
-    """Keys that a client would find, as 3.6 counts."""
+    """The live keys, which 3.6 reports."""
     total_size_bytes: int
     version: str
-    """`storageVersion`; "" where the writer was older than 3.6."""
+    """`storageVersion`, or "" for files written before 3.6."""
 
 
 class IntegrityError(ConfigError):
-    """The file is not sound. `problems` are what its check found."""
+    """The file failed its integrity check. `problems` lists the findings."""
 
     def __init__(self, problems: list[str]) -> None:
         lines = "\n".join(problems)
@@ -49,12 +49,12 @@ class IntegrityError(ConfigError):
 
 
 def snapshot_status(path: Path, *, progress: Progress | None = None) -> SnapshotStatus:
-    """Check the database file `path`, of any kind, and sum it up. It is not changed.
+    """Verify a database file of any format and return its status. Read-only.
 
     Raises:
-        ConfigError: there is no such file, or it is no database.
-        IntegrityError: it is damaged.
-        CorruptionError: it is so damaged that it cannot be opened.
+        ConfigError: The file is missing or is not a database.
+        IntegrityError: The file is corrupt.
+        CorruptionError: The file is too corrupt to open.
     """
     check_readable(path, first_act="stat")
     with open_input(path) as database:
@@ -91,19 +91,19 @@ def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus
 
 
 def _follow(living: set[bytes], rows: list[Row]) -> None:
-    """Go on with the revisions `rows`, which come in their order."""
+    """Update the set of live keys with `rows`, which are in revision order."""
     for row, stored in rows:
         key = key_of(stored)
         if is_tombstone(row):
             living.discard(key)
-        elif key:  # none: the row that `restore --bump-revision` writes
+        elif key:  # the row that `restore --bump-revision` writes has no key
             living.add(key)
 
 
 def _all_rows(
     database: DatabaseFile, progress: Progress | None
 ) -> Iterator[tuple[bytes | None, list[Row]]]:
-    """The rows of all buckets; the name of a bucket stands beside its first ones alone."""
+    """Yield `(bucket name, [])` for each bucket, followed by `(None, rows)` for its batches."""
     done = 0
     for bucket in database.bucket_names():
         yield bucket, []

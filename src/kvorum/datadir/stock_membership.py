@@ -1,11 +1,11 @@
-"""The membership of a stock member's directory, as of the place up to which its database is.
+"""Reconstructs the membership in a stock etcd data directory, as of its consistent index.
 
-In directories of etcd up to 3.5 the rows `members` of the database cannot be trusted (3.5.1 never
-overwrites one, a restored directory of 3.4 has those of another cluster), nor can `confState`. The
-authority is the version-2 store: as JSON in the newest raft snapshot, and behind that the log's
-configuration changes and publications. From 3.6 on (`storageVersion` is there) it is the database.
+Up to 3.5, the `members` bucket and `confState` are unreliable: 3.5.1 never overwrites a row, and a
+directory restored by 3.4 has another cluster's. The source of truth is the v2 store: the JSON in
+the latest Raft snapshot, plus the later configuration changes and published attributes in the WAL.
+From 3.6 on (`storageVersion` exists) it is the database.
 
-Both are brought to the database's consistent index; entries behind that are applied by the start.
+Entries after the consistent index are applied later, by normal startup.
 
 Source: docs/facts/disk.md, "Membership on the disk" and "Restored directories".
 """
@@ -31,13 +31,15 @@ from kvorum.storage.files import Row
 from kvorum.wal import WalSnapshot, read_snapshot, read_wal, valid_snapshot_entries
 
 _PLAIN: Final = frozenset(b"\x22\x2a\x32\x3a\x42\x4a\x52\x5a")
-"""First bytes of requests about keys, leases and alarms, which are nearly all: fields 4 to 11. A
-version-2 request begins with its id, field 1; so it is not looked at any closer (1 µs saved)."""
+"""The first bytes of KV, lease and alarm requests (fields 4 to 11), which are nearly all entries.
+
+A v2 request starts with field 1, so these need no decoding, which saves 1 µs each.
+"""
 _HEADER_FIELDS: Final = frozenset({"header", "ID"})
 
 
 class MemoryBuckets:
-    """The membership's buckets in memory. See `kvorum.cluster.store.Buckets`."""
+    """An in-memory implementation of `kvorum.cluster.store.Buckets`."""
 
     def __init__(self) -> None:
         self._rows: list[dict[bytes, bytes]] = [{} for _ in BUCKETS]
@@ -55,22 +57,22 @@ class MemoryBuckets:
         return [row for row in self.rows(bucket) if start <= row[0] < end]
 
     def rows(self, bucket: Bucket) -> list[Row]:
-        """All rows of a bucket, in order."""
+        """Return all rows of a bucket, sorted."""
         return sorted(self._rows[bucket.index].items())
 
 
 @dataclass(slots=True)
 class StockState:
-    """What the log and the newest raft snapshot say."""
+    """The state derived from the WAL and the latest Raft snapshot."""
 
     cluster: Cluster
     buckets: MemoryBuckets
-    """The rows of the cluster."""
+    """The storage of `cluster`."""
     v2: V2Data
     term: int = 0
-    """Of the entry at the consistent index."""
+    """The term of the entry at the consistent index."""
     unknown: list[str] = field(default_factory=list)
-    """Requests behind the consistent index that a member of ours could not apply."""
+    """Request types after the consistent index that Kvorum cannot apply."""
 
     def conf_state(self) -> ConfState:
         return self.cluster.conf_state()
@@ -83,17 +85,17 @@ def read_state(
     consistent_index: int,
     database_rows: MemoryBuckets | None,
 ) -> StockState:
-    """Bring the membership to `consistent_index`, and look through the rest of the log.
+    """Replay the membership up to `consistent_index`, and scan the remaining entries.
 
     Args:
-        cluster_id: of the log's metadata.
-        snapshot: the newest one that the log knows.
-        log_entries: all entries behind it.
-        consistent_index: what the database has applied; not below the snapshot.
-        database_rows: rows of the membership's buckets where they are the authority.
+        cluster_id: From the WAL metadata.
+        snapshot: The latest Raft snapshot that the WAL records.
+        log_entries: All entries after the snapshot.
+        consistent_index: The database's consistent index, at least the snapshot's index.
+        database_rows: The membership buckets, if they are authoritative.
 
     Raises:
-        DecodeError: the snapshot or an entry cannot be read, or they contradict each other.
+        DecodeError: The snapshot or an entry is malformed, or they are inconsistent.
     """
     rows = database_rows or MemoryBuckets()
     cluster = Cluster(cluster_id, MembershipStore(rows))
@@ -114,13 +116,14 @@ def read_state(
 
 
 def read_v2_data(snap_dir: Path, wal_dir: Path) -> V2Data:
-    """The version-2 data of a member, which may be running. Nothing is changed.
+    """Read the v2 data of a member, which may be running. Read-only.
 
     Raises:
-        CorruptionError, DecodeError: the log or the snapshot is damaged.
+        CorruptionError, DecodeError: The WAL or the Raft snapshot is corrupt.
     """
     snapshot, start = None, WalSnapshot()
-    for place in reversed(valid_snapshot_entries(wal_dir)):  # `SnapshotFiles` would tidy up
+    # `SnapshotFiles` would modify the directory
+    for place in reversed(valid_snapshot_entries(wal_dir)):
         if (path := snap_dir / f"{place.term:016x}-{place.index:016x}.snap").exists():
             snapshot, start = read_snapshot(path), place
             break
@@ -128,7 +131,7 @@ def read_v2_data(snap_dir: Path, wal_dir: Path) -> V2Data:
 
 
 def _check_configuration(raft: ConfState, members: ConfState) -> None:
-    """The two halves of a snapshot say who votes; two majorities must never come to be."""
+    """Require the snapshot's ConfState to match its members; a mismatch could split quorum."""
     if sorted(raft.voters) != members.voters or sorted(raft.learners) != members.learners:
         raise DecodeError(
             f"raft snapshot: its configuration (voters {_ids(raft.voters)}, learners"
@@ -142,7 +145,7 @@ def _ids(numbers: list[int]) -> str:
 
 
 def _take(state: StockState, entry: Entry, is_applied: bool, *, from_log: bool) -> None:
-    """One entry. `from_log`: it changes the membership, which is built from the log."""
+    """Process one entry. With `from_log`, also apply its effect on the membership."""
     data = entry.data
     if not data:
         return
@@ -170,7 +173,7 @@ def _take(state: StockState, entry: Entry, is_applied: bool, *, from_log: bool) 
 
 
 def _change(cluster: Cluster, change: ConfChange) -> None:
-    """A configuration change; a refused one went through raft as a no-op."""
+    """Apply a configuration change. An invalid one was a no-op in the cluster too."""
     try:
         cluster.validate(change)
     except (WireError, DecodeError):
@@ -187,12 +190,12 @@ def _publish(cluster: Cluster, request: V2Request) -> None:
 
 
 def _apply(cluster: Cluster, request: InternalRaftRequest) -> None:
-    """The requests with which 3.5 and later publish themselves."""
+    """Apply the requests with which 3.5 and later publish versions and member attributes."""
     if request.HasField("cluster_version_set"):
         try:
             cluster.set_version(parse_version(request.cluster_version_set.ver))
         except ConfigError as error:
-            raise DecodeError(f"cluster version in the log: {error}") from error
+            raise DecodeError(f"cluster version in the WAL: {error}") from error
     if request.HasField("cluster_member_attr_set"):
         told = request.cluster_member_attr_set
         attributes = told.member_attributes

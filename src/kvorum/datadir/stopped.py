@@ -1,7 +1,7 @@
-"""The data directory of a member that does not run: found, locked, and read.
+"""Locks and opens the data directory of a stopped member.
 
-The lock is the one that members take on their database, ours and stock's alike; so neither starts
-while a tool works on the directory, and no tool works on the directory of a running member.
+The lock is the database flock that both Kvorum and stock members take, so a member and an offline
+tool exclude each other.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from kvorum.storage.files import DatabaseFile, open_database
 
 
 class StoppedMember:
-    """Holds the lock of a data directory while the context lasts.
+    """A context manager that holds the lock of a data directory.
 
     Attributes:
-        snap_dir: where the database and the raft snapshots are.
-        database: the path of the database.
+        snap_dir: The directory of the database and the Raft snapshots.
+        database: The path of the database.
     """
 
     def __init__(self, data_dir: Path) -> None:
-        """Take the lock.
+        """Acquire the lock without waiting.
 
         Raises:
-            ConfigError: there is no database, it cannot be opened, or a member runs on it.
+            ConfigError: The database is missing, cannot be opened, or is in use.
         """
         self.snap_dir = data_dir / "member" / "snap"
         self.database = self.snap_dir / "db"
@@ -47,14 +47,14 @@ class StoppedMember:
             ) from None
 
     def open_database(self) -> DatabaseFile:
-        """The database for reading.
+        """Open the database for reading.
 
         Raises:
-            ConfigError: the file is no database.
-            CorruptionError: it is damaged.
+            ConfigError: The file is not a database.
+            CorruptionError: The file is corrupt.
         """
         if is_bolt(self.database):
-            return BoltFile.open(self.database, lock=False)  # we have the lock
+            return BoltFile.open(self.database, lock=False)  # we already hold the lock
         return open_database(self.database)
 
     def __enter__(self) -> Self:

@@ -1,7 +1,7 @@
-"""What the log, the raft snapshots and the database of a stopped member say, and whether it fits.
+"""Consistency checks between the WAL, the Raft snapshots and the database.
 
-Shared by those who open a data directory: a start (`opening`), the adoption of a directory of stock
-etcd (`adoption`), and the tools.
+Shared by startup (`server.bootstrap`), the import from stock etcd (`import_etcd`) and the offline
+tools.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ _LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 
 
 def newest_snapshot(wal_dir: Path, files: SnapshotFiles) -> Snapshot | None:
-    """The newest snapshot that the log knows of.
+    """Return the latest Raft snapshot that the WAL records.
 
-    The log is read from there on, and only when the newest is not known (a crash between the file
-    and its record) from further back.
+    The WAL is read from the newest snapshot file's index. Only if that snapshot has no record (a
+    crash between the two writes) is it read from further back.
 
     Raises:
-        CorruptionError: the log is damaged.
+        CorruptionError: The WAL is corrupt.
     """
     for index in (files.newest_index(), files.oldest_index()):
         if index is not None:
@@ -36,7 +36,7 @@ def newest_snapshot(wal_dir: Path, files: SnapshotFiles) -> Snapshot | None:
 
 
 def missing_database(database: Path, snapshot_index: int) -> CorruptionError:
-    """What to raise where a raft snapshot says that there must be a database."""
+    """Return the error for a missing database that a Raft snapshot requires."""
     return CorruptionError(
         database,
         None,
@@ -48,30 +48,30 @@ def missing_database(database: Path, snapshot_index: int) -> CorruptionError:
 
 
 def missing_log(wal_dir: Path) -> CorruptionError:
-    """What to raise where a database says that there must be a log."""
+    """Return the error for a missing WAL that the database requires."""
     return CorruptionError(
         wal_dir,
         None,
-        "the log is missing beside a database that has been in use",
-        "check --wal-dir and that its disk is mounted; put the log back, or restore the member from"
-        " a backup of the whole directory",
+        "the WAL is missing, but the database has applied entries",
+        "check --wal-dir and that its disk is mounted; put the WAL back, or restore the member "
+        "from a backup of the whole directory",
     )
 
 
 def check_indexes(
     database: Path, wal_dir: Path, *, applied: int, snapshot_index: int, last_index: int
 ) -> None:
-    """Refuse a database that the log cannot carry on from.
+    """Require the consistent index to lie within the range that the WAL covers.
 
     Args:
-        database: for the text.
-        wal_dir: for the text.
-        applied: the database has applied the log up to here.
-        snapshot_index: the log is read from here on.
-        last_index: ... to here.
+        database: For the error message.
+        wal_dir: For the error message.
+        applied: The database's consistent index.
+        snapshot_index: The index from which the WAL is read.
+        last_index: The last index in the WAL.
 
     Raises:
-        CorruptionError
+        CorruptionError: It does not.
     """
     if applied < snapshot_index:
         raise CorruptionError(
@@ -85,16 +85,16 @@ def check_indexes(
         raise CorruptionError(
             wal_dir,
             None,
-            f"the log ends at index {last_index}, but the database has applied it up to {applied}",
-            "the log has lost entries (was --unsafe-no-fsync used?): restore from a backup",
+            f"the WAL ends at index {last_index}, but the database has applied it up to {applied}",
+            "the WAL has lost entries (was --unsafe-no-fsync used?): restore from a backup",
         )
 
 
 def index_of(value: bytes | None, database: Path) -> int:
-    """The number in a row like `consistent_index`; 0 when there is no row.
+    """Decode a row such as `consistent_index`. A missing row is 0.
 
     Raises:
-        CorruptionError: it is no number.
+        CorruptionError: The value is not a uint64.
     """
     if value is None:
         return 0
@@ -105,10 +105,10 @@ def index_of(value: bytes | None, database: Path) -> int:
 
 
 def decode_conf_state(data: bytes | None) -> ConfState:
-    """A configuration from the bucket `meta`; empty when there is no row.
+    """Decode `confState` from the `meta` bucket. A missing row is an empty ConfState.
 
     Raises:
-        DecodeError: it is none.
+        DecodeError: The value is malformed.
     """
     value = gojson.loads_object(data or b"{}", "the database's confState")
     return ConfState(
@@ -121,6 +121,6 @@ def decode_conf_state(data: bytes | None) -> ConfState:
 
 
 def encode_conf_state(state: ConfState) -> bytes:
-    """A configuration as the bucket `meta` has it: empty lists are left out."""
+    """Encode a ConfState for the `meta` bucket, omitting empty lists."""
     lists = {name: value for name in _LISTS if (value := getattr(state, name))}
     return json.dumps({**lists, "auto_leave": state.auto_leave}, separators=(",", ":")).encode()

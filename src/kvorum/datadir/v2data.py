@@ -1,11 +1,11 @@
-"""Version-2 data of users in a directory of stock etcd: what may be there, and a copy of it.
+"""Detects and saves user data in the v2 store of a stock etcd data directory.
 
-Stock members up to 3.5 with `--enable-v2` serve a second store of keys, which lives in the raft
-snapshots (under `/1`, its users and roles under `/2`) and in the requests of the log behind them.
-Kvorum does not serve it, and must not drop it without a word either.
+etcd up to 3.5 with `--enable-v2` serves a second key store. It lives in the Raft snapshots (keys
+under `/1`, users and roles under `/2`) and in the later WAL entries. Kvorum does not serve it, and
+must not drop it silently.
 
-What is told is what *may* exist: conditions of requests are not evaluated and times to live are not
-waited for, so nothing is missed; a key that an unconditional request deleted is gone.
+The result is a superset of the live keys: conditions and TTLs are not evaluated, and only
+unconditional deletes are applied.
 
 Source: etcd server/etcdserver/api/v2store; paths and requests checked with 3.4.23 and 3.5.1.
 """
@@ -23,7 +23,7 @@ from kvorum.golang import json as gojson
 from kvorum.proto.etcdserver_pb2 import Request
 
 MARKER: Final = "v2-data-seen"
-"""Beside the database of a member that has seen v2 data in its cluster; it names some keys."""
+"""A file next to the database of a member that has seen v2 data. It lists some of the keys."""
 SKIP_CHECK_ADVICE: Final = (
     "Export and delete it through a stock member (`ETCDCTL_API=2 etcdctl`), then start this member"
     " once with --v2-deprecation=write-only-skip-check, which permits Kvorum to drop v2 data"
@@ -33,7 +33,7 @@ _CLUSTER: Final = "/0"
 _KEYS: Final = "/1"
 _AUTH: Final = "/2"
 _EMPTY_AUTH: Final = frozenset({"/2/enabled", "/2/users/", "/2/roles/"})
-"""What stock makes by itself when it is asked about version-2 users."""
+"""Nodes that stock creates by itself on any v2 auth request."""
 _READING: Final = frozenset({"GET", "HEAD", "QGET", "SYNC"})
 _SHOWN_MAX: Final = 5
 _DEPTH_MAX: Final = 200
@@ -51,13 +51,13 @@ def check_no_marker(snap_dir: Path, advice: str = SKIP_CHECK_ADVICE) -> None:
 
 
 class V2Data:
-    """Built from a raft snapshot, then fed with the requests behind it."""
+    """The v2 keys in a Raft snapshot and in the requests after it."""
 
     def __init__(self, snapshot_data: bytes | None, *, keeps_requests: bool = True) -> None:
-        """`snapshot_data` is the version-2 store as JSON; None: there is no snapshot.
+        """Load the v2 store's JSON from a Raft snapshot, or start empty if it is None.
 
         Raises:
-            DecodeError: it is not such a store.
+            DecodeError: The data is not a v2 store.
         """
         self._trees: dict[str, Any] = {}
         self._keeps_requests = keeps_requests
@@ -86,7 +86,7 @@ class V2Data:
             self._collect(f"{path}/{name}", child, depth + 1)
 
     def take(self, index: int, request: Request) -> None:
-        """A request of the log, at position `index`."""
+        """Apply the v2 request at Raft index `index`."""
         path = request.Path
         if request.Method in _READING or path == _CLUSTER or path.startswith(f"{_CLUSTER}/"):
             return
@@ -95,14 +95,15 @@ class V2Data:
         if request.Method == "DELETE":
             self._delete(request)
         elif request.Method == "POST":
-            self._paths.add(f"{path}/*")  # its name is the store's index, which is not known here
+            # The key is named after the v2 store's index, which is unknown here
+            self._paths.add(f"{path}/*")
         else:
             self._paths.add(f"{path}/" if request.Dir else path)
         self._paths -= _EMPTY_AUTH
 
     def _delete(self, request: Request) -> None:
         if request.PrevValue or request.PrevIndex or request.HasField("PrevExist"):
-            return  # it may have been refused
+            return  # the condition may have failed
         folder = f"{request.Path}/"
         self._paths.discard(request.Path)
         if request.Recursive:
@@ -114,22 +115,22 @@ class V2Data:
         return bool(self._paths)
 
     def keys(self) -> list[str]:
-        """Names of what may exist, as clients of version 2 know them; folders end in `/`."""
+        """Return the keys that may exist, as v2 clients name them. Directories end in `/`."""
         names = (path.removeprefix(_KEYS) if path.startswith(f"{_KEYS}/") else path
                  for path in self._paths)  # fmt: skip
         return sorted(names)
 
     def summary(self) -> str:
-        """How many keys there are, and the first of them: `3 keys (/a, /b, /c)`."""
+        """Return the key count and the first keys: `3 keys (/a, /b, /c)`."""
         keys = self.keys()
         shown = ", ".join(keys[:_SHOWN_MAX]) + (", …" if len(keys) > _SHOWN_MAX else "")
         return f"{len(keys)} key{'' if len(keys) == 1 else 's'} ({shown})"
 
     def encode(self, snapshot_index: int) -> bytes:
-        """Everything that is known, as JSON for people and programs.
+        """Encode all collected data as JSON.
 
-        `keys` are the names; `snapshot` is the store as of `snapshot_index` in stock's own form;
-        `requests` are the ones behind it, in order.
+        `keys` lists the names, `snapshot` is the store at `snapshot_index` in stock's format, and
+        `requests` are the later requests in order.
         """
         value = {
             "keys": self.keys(),
@@ -143,5 +144,5 @@ class V2Data:
 def _children(node: Any) -> dict[str, Any]:
     children = node.get("Children") if isinstance(node, dict) else None
     if not isinstance(children, dict):
-        raise DecodeError("v2 store: a folder has no children")
+        raise DecodeError("v2 store: a directory has no children")
     return children

@@ -1,6 +1,6 @@
-"""Whether the database, the log and the raft snapshots of a stopped member fit each other.
+"""`etcdutl verify`: checks that the database, the WAL and the Raft snapshots are consistent.
 
-Works on directories of ours and of stock etcd, and changes nothing.
+Read-only. Works on data directories of Kvorum and of stock etcd.
 
 Source: docs/facts/disk.md, "Reading the log" and "Versions of a directory".
 """
@@ -34,17 +34,17 @@ _T = TypeVar("_T")
 
 
 def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
-    """Check everything that a start relies on, and more.
+    """Run the checks of a startup, and more, on a stopped member's files.
 
     Args:
-        data_dir: of a stopped member.
-        wal_dir: where its log is, when it has been started with `--wal-dir`.
+        data_dir: The data directory.
+        wal_dir: The member's `--wal-dir`, if any.
 
     Returns:
-        What is wrong, each with the file's name and the reason; nothing: all is well.
+        The problems found, each with a file name and a reason.
 
     Raises:
-        ConfigError: this is no data directory, a member runs on it, or a file cannot be read.
+        ConfigError: The path is not a data directory, is in use, or has an unreadable file.
     """
     problems: list[str] = []
 
@@ -64,12 +64,12 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
     if log is not None:
         known |= log.added_members
         if not log.metadata.NodeID:
-            report(wal_dir, "the log does not say whose it is: it has no metadata record")
+            report(wal_dir, "the WAL has no metadata record with a member ID")
         elif known and log.metadata.NodeID not in known:
             report(
                 wal_dir,
-                f"the log is that of member {hex_id(log.metadata.NodeID)}, which neither the"
-                " database nor a raft snapshot nor the log knows as a member",
+                f"the WAL belongs to member {hex_id(log.metadata.NodeID)}, which is not a member "
+                "in the database, a Raft snapshot or the WAL",
             )
     return problems
 
@@ -89,7 +89,7 @@ def _require_idle_wal(wal_dir: Path) -> None:
 
 
 def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
-    """What `act` gives; None, and a report, where it finds damage."""
+    """Return the result of `act`, or report the corruption that it finds and return None."""
     try:
         return act()
     except CorruptionError as error:
@@ -99,7 +99,7 @@ def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
     except (DecodeError, NotADatabaseError) as error:
         report(path, str(error))
     except OSError as error:
-        # Callers advise replacing a member that has problems: a refusal by the system is none.
+        # Callers advise replacing a member with problems, so only EIO counts as one.
         if error.errno != errno.EIO:
             raise ConfigError(
                 f"{error.filename or path} cannot be read: {error.strerror}"
@@ -109,7 +109,7 @@ def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
 
 
 def _check_snapshots(snap_dir: Path, log: LogSummary | None, report: _Report) -> Snapshot | None:
-    """Check the `.snap` files; the newest one that the log knows of, the one a start would use."""
+    """Check the `.snap` files, and return the one that startup would use."""
     newest: Snapshot | None = None
     for path in sorted(snap_dir.glob("*.snap")):
         snapshot = _attempt(partial(read_snapshot, path), path, report)
@@ -124,8 +124,8 @@ def _check_snapshots(snap_dir: Path, log: LogSummary | None, report: _Report) ->
         if any(WalSnapshot(place.index, place.term).matches(one) for one in log.snapshots):
             newest = snapshot
         elif log.first_index < place.index <= max((one.index for one in log.snapshots), default=0):
-            # A newer one without a record was left by a crash between the two: it is not used.
-            report(path, f"the log in {log.path} has no record of this snapshot")
+            # A newer unrecorded snapshot is harmless: a crash came between the two writes.
+            report(path, f"the WAL in {log.path} has no record of this snapshot")
     if log is not None:
         _check_log(log, newest, snap_dir, report)
     return newest
@@ -135,8 +135,8 @@ def _check_log(log: LogSummary, newest: Snapshot | None, snap_dir: Path, report:
     if log.state.commit > log.last_index:
         report(
             log.path,
-            f"entries up to {log.state.commit} are known to be committed, but the log ends at"
-            f" {log.last_index}",
+            f"entries up to {log.state.commit} are known to be committed, but the WAL ends at "
+            f"{log.last_index}",
         )
     if newest is not None and newest.metadata.index > log.state.commit:
         report(
@@ -147,8 +147,8 @@ def _check_log(log: LogSummary, newest: Snapshot | None, snap_dir: Path, report:
     if newest is None and log.first_index > 0:
         report(
             snap_dir,
-            f"no snapshot that can be read and that the log knows of, and the log begins at index"
-            f" {log.first_index}",
+            "no readable snapshot is recorded in the WAL, and the WAL begins at index "
+            f"{log.first_index}",
         )
 
 
@@ -159,7 +159,7 @@ def _check_database(
     snapshot: Snapshot | None,
     report: _Report,
 ) -> set[int]:
-    """Check the database; the ids of the members that it knows."""
+    """Check the database, and return the member IDs in it."""
     problems = database.check()
     for problem in problems:
         report(database.path, problem)
@@ -177,15 +177,15 @@ def _check_database(
     if log is not None and applied > log.last_index:
         report(
             database.path,
-            f"it has applied the log up to index {applied}, but the log ends at {log.last_index}",
+            f"it has applied the WAL up to index {applied}, but the WAL ends at {log.last_index}",
         )
     index = 0 if snapshot is None else snapshot.metadata.index
     received = snap_dir / f"{index:016x}.snap.db"
     if applied < index and not received.exists():
         report(
             database.path,
-            f"it has applied the log up to index {applied} only, but there is a snapshot at index"
-            f" {index}",
+            f"it has applied the WAL up to index {applied} only, but there is a snapshot at index "
+            f"{index}",
         )
     return members
 
@@ -194,18 +194,18 @@ def _members_of(snapshot: Snapshot) -> set[int]:
     try:
         return set(v2store.decode(snapshot.data or b"").members)
     except DecodeError:
-        return set()  # has been reported
+        return set()  # already reported
 
 
 @dataclass(slots=True)
 class LogSummary:
-    """What a log says of itself; `summarize_log` makes it, record by record."""
+    """A summary of a WAL, built record by record by `summarize_wal`."""
 
     path: Path
     first_index: int = 0
-    """No entry below this one is in the segments that are there."""
+    """The first index of the oldest remaining segment."""
     last_index: int = 0
-    """Index of the newest entry or snapshot."""
+    """The index of the last entry or snapshot record."""
     metadata: Metadata = field(default_factory=Metadata)
     state: HardState = field(default_factory=HardState)
     snapshots: list[WalSnapshot] = field(default_factory=list)
@@ -214,7 +214,7 @@ class LogSummary:
     _is_first: bool = True
 
     def take(self, kind: int, data: bytes) -> None:
-        """Add one record of the log: its kind and its data."""
+        """Add one WAL record."""
         if kind == ENTRY:
             self._take_entry(Entry.decode(data))
         elif kind == STATE:
@@ -222,7 +222,7 @@ class LogSummary:
         elif kind == SNAPSHOT:
             snapshot = WalSnapshot.decode(data)
             self.snapshots.append(snapshot)
-            # Behind a leader's snapshot the log goes on from there.
+            # After a snapshot from the leader, entries continue from its index.
             self.last_index = max(self.last_index, snapshot.index)
         elif kind == METADATA:
             self._take_metadata(data)
@@ -248,12 +248,12 @@ class LogSummary:
 
 
 def summarize_log(directory: Path) -> LogSummary:
-    """Read all segments of a log.
+    """Read and summarize all WAL segments.
 
-    A torn write at its end is no damage: it was never acknowledged, and a start cuts it off.
+    A torn write at the end is not corruption: it was never acknowledged, and startup truncates it.
 
     Raises:
-        CorruptionError: the log is damaged, or a segment is missing.
+        CorruptionError: The WAL is corrupt or a segment is missing.
     """
     segments = all_segments(directory, ADVICE)
     summary = LogSummary(directory, first_index=segments[0].first_index)

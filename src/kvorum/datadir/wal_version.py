@@ -1,4 +1,4 @@
-"""The oldest etcd that can read the entries of a log.
+"""Determines the minimum etcd version that can apply a set of WAL entries.
 
 Source: etcd server/storage/wal/version.go.
 """
@@ -22,15 +22,15 @@ V3_6: Final = Version(3, 6)
 
 
 def oldest_reader(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
-    """The oldest etcd that can apply all of `log_entries`.
+    """Return the minimum etcd version that can apply all of `log_entries`.
 
     Args:
-        log_entries: what is to be applied.
-        of_values: count the version that an entry raises the cluster to as well: an older etcd
-            can read such an entry, and refuses to run from then on.
+        log_entries: The entries to apply.
+        of_values: Also count the cluster versions that entries set. An older etcd can decode such
+            an entry, but exits after applying it.
 
     Raises:
-        DecodeError: an entry cannot be read.
+        DecodeError: An entry is malformed.
     """
     return max((_oldest_reader(entry, of_values) for entry in log_entries), default=V3_0)
 
@@ -55,5 +55,5 @@ def _version_set(request: InternalRaftRequest) -> Version:
             try:
                 return parse_version(getattr(request, name).ver)
             except ConfigError:
-                continue  # which is refused when it is applied
+                continue  # it will be rejected at apply time
     return V3_0

@@ -262,7 +262,7 @@ def test_a_database_that_is_ahead_of_the_log_is_refused(stock: StockDirectory) -
     stock.applied = 5
     stock.write()
     before = stock.files()
-    with pytest.raises(CorruptionError, match="the log ends at index 1, but the database has"):
+    with pytest.raises(CorruptionError, match="the WAL ends at index 1, but the database has"):
         opened(stock)
     assert_untouched(stock, before)
 
@@ -272,7 +272,7 @@ def test_a_database_without_its_log_is_refused(stock: StockDirectory) -> None:
     for segment in stock.wal_dir.iterdir():
         segment.unlink()
     stock.wal_dir.rmdir()
-    with pytest.raises(CorruptionError, match="the log is missing beside a database"):
+    with pytest.raises(CorruptionError, match="the WAL is missing, but the database"):
         opened(stock)
     assert is_bolt(stock.database)
 
@@ -345,7 +345,7 @@ def test_a_full_disk_leaves_the_directory_as_it_was(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("kvorum.storage.bulk.BulkWriter.finish", refuse)
-    with pytest.raises(ConfigError, match=r"No space left.*nothing was changed. Make room for"):
+    with pytest.raises(ConfigError, match=r"No space left.*nothing was changed. Free about"):
         opened(stock)
     assert_untouched(stock, before)
 
@@ -356,11 +356,11 @@ def test_the_log_tells_what_happens_and_how_long_it_took(stock: StockDirectory) 
     events: list[Event] = []
     opened(stock, Logger(events.append, Level.INFO)).close()
     begin, end = events[0], events[1]
-    assert begin.message.startswith("found a data directory of stock etcd, adopting it")
+    assert begin.message.startswith("found a data directory of stock etcd; importing it")
     assert begin.fields["storage-version"] == "3.5"
     assert begin.fields["consistent-index"] == 2
     assert begin.fields["members"] == ["a1"]
-    assert end.message == "adopted the data directory of stock etcd"
+    assert end.message == "imported the data directory of stock etcd"
     assert end.fields["took"].endswith("s")
 
 
@@ -368,7 +368,7 @@ def test_progress_is_in_the_log_at_most_once_a_second(monkeypatch: pytest.Monkey
     now_s = 100.0
     monkeypatch.setattr("kvorum.datadir.import_etcd.monotonic_s", lambda: now_s)
     events: list[Event] = []
-    tell = logged(Logger(events.append, Level.INFO), "adopting the database")
+    tell = logged(Logger(events.append, Level.INFO), "importing the database")
     for done in range(0, 100, 10):
         now_s += 0.3
         tell(done, 100)
@@ -389,7 +389,7 @@ def test_U15_version_2_data_of_a_snapshot_is_named_and_the_start_refused(
     stock.snapshot_data = json.dumps(store).encode()
     stock.write()
     before = stock.files()
-    with pytest.raises(ConfigError, match=r"version 2 data.*: 1 key \(/config\)") as caught:
+    with pytest.raises(ConfigError, match=r"v2 data.*: 1 key \(/config\)") as caught:
         opened(stock)
     assert "--v2-deprecation=write-only-skip-check" in str(caught.value)
     assert_untouched(stock, before)
@@ -420,7 +420,7 @@ def test_U15_version_2_data_is_kept_in_a_file_when_the_check_is_skipped(
     assert (request["index"], request["Path"], request["Val"]) == (2, "/1/a/b", "välue")
     assert kept.stat().st_mode & 0o777 == 0o600
     (warning,) = [event for event in events if event.level is Level.WARN]
-    assert warning.message == "version 2 data is not served; it is kept in a file"
+    assert warning.message == "v2 data is not served; it was saved to a file"
     assert warning.fields["path"] == str(kept)
 
 

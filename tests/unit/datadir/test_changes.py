@@ -92,12 +92,12 @@ def test_the_revision_of_a_moment_is_the_last_one_seen_by_then(tmp_path: Path) -
 def test_a_file_that_is_cut_off_is_refused(kept: int, tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(row(5)[:kept])
-    with pytest.raises(CorruptionError, match="cut off"):
+    with pytest.raises(CorruptionError, match="truncated"):
         list(read_changes(changes))
 
 
 def test_a_file_of_something_else_is_refused(tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(b"something else")
-    with pytest.raises(CorruptionError, match="no record of kind"):
+    with pytest.raises(CorruptionError, match="unknown record kind"):
         list(read_changes(changes))

@@ -144,7 +144,7 @@ def test_a_record_is_found_where_the_line_says(log_dir: Path) -> None:
 def test_a_log_is_found_from_its_data_directory(log_dir: Path) -> None:
     for path in (log_dir, log_dir.parent, log_dir.parent.parent):
         assert log_directory(path) == log_dir
-    with pytest.raises(ConfigError, match=r"has no log: no \*\.wal files"):
+    with pytest.raises(ConfigError, match=r"has no WAL: there are no \*\.wal files"):
         log_directory(log_dir.parent.parent.parent)
 
 

@@ -111,5 +111,5 @@ def test_a_learner_becomes_a_voter_and_learners_go(tmp_path: Path) -> None:
 
 
 def test_a_member_that_its_own_log_does_not_know_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="not in the membership that its own log tells of"):
+    with pytest.raises(ConfigError, match="not in the membership recorded in its own WAL"):
         forced(tmp_path, [add(1, OTHER)], commit=1)

@@ -227,7 +227,7 @@ def test_a_directory_without_a_log_is_refused(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     for segment in (data_dir / "member" / "wal").iterdir():
         segment.unlink()
-    with pytest.raises(CorruptionError, match="the log is missing"):
+    with pytest.raises(CorruptionError, match="the WAL is missing"):
         to_stock(data_dir, V3_5)
 
 

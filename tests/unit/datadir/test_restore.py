@@ -237,7 +237,7 @@ REFUSALS: list[tuple[Spoil, str]] = [
     (has_data, 'data-dir "{0}/data" not empty or could not be read; choose another --data-dir'),
     (data_is_a_file, 'data-dir "{0}/data" not empty or could not be read; choose'),
     (has_log, 'wal-dir "{0}/wal" exists; choose another --wal-dir'),
-    (log_around, 'wal-dir "{0}/w" holds data-dir "{0}/w/data"'),
+    (log_around, 'wal-dir "{0}/w" contains data-dir "{0}/w/data"'),
     (no_directory, "open {0}/no: no such file or directory"),
     (is_directory, "read {0}: is a directory"),
     (spoil(lambda content: content.__delitem__(slice(-32, None))), "snapshot missing hash but "),
@@ -270,7 +270,7 @@ def test_a_full_disk_is_foreseen(
 ) -> None:
     monkeypatch.setattr(restoring, "SPARE_BYTES", 1 << 60)
     before = names_below(tmp_path)
-    with pytest.raises(ConfigError, match=r"not enough room on the disk of .* needs \d+ MiB there"):
+    with pytest.raises(ConfigError, match=r"not enough disk space at .* needs \d+ MiB there"):
         restore(options(snapshot, tmp_path / "a/data"), NO_LOG)
     assert names_below(tmp_path) == before
 
@@ -311,7 +311,9 @@ def test_what_a_killed_restore_has_left_goes_with_the_next_one(
         begun = names_below(tmp_path)
         assert any(re.search(r"restoring-\d+/", name) for name in begun)
         if exists:
-            with pytest.raises(ConfigError, match=r"another restore works on .*/data/member.rest"):
+            with pytest.raises(
+                ConfigError, match=r"another restore is in progress in .*/data/member.rest"
+            ):
                 restore(options(snapshot, data_dir, wal_dir=wal_dir), NO_LOG)
         else:
             Staging(data_dir, wal_dir).check()

@@ -116,13 +116,13 @@ CASES: list[tuple[Callable[[Path], None], str]] = [
     (damaged_snap, f"{SNAP}: snap: crc mismatch"),
     (renamed_snap, "it holds the snapshot of term 1, index 1"),
     (damaged_database, "member/snap/db: "),
-    (database_ahead, "it has applied the log up to index 2, but the log ends at 1"),
+    (database_ahead, "it has applied the WAL up to index 2, but the WAL ends at 1"),
     (
         database_behind,
-        "it has applied the log up to index 0 only, but there is a snapshot at index 1",
+        "it has applied the WAL up to index 0 only, but there is a snapshot at index 1",
     ),
-    (foreign_log, "the log is that of member 5, which neither"),
-    (commit_beyond_the_end, "entries up to 9 are known to be committed, but the log ends at 1"),
+    (foreign_log, "the WAL belongs to member 5, which is not a member"),
+    (commit_beyond_the_end, "entries up to 9 are known to be committed, but the WAL ends at 1"),
     (snapshot_beyond_the_commit, "only entries up to 0 are known to be committed"),
 ]
 

@@ -93,7 +93,7 @@ async def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
     shutil.rmtree(tmp_path / "member" / "wal")
-    with pytest.raises(CorruptionError, match="the log is missing beside a database"):
+    with pytest.raises(CorruptionError, match="the WAL is missing, but the database"):
         open_at(tmp_path)
 
 
@@ -105,7 +105,7 @@ async def test_a_database_ahead_of_its_log_is_refused(tmp_path: Path) -> None:
         await put_many(server, 30)
     (copy / "member" / "snap" / "db").unlink()
     shutil.copy(tmp_path / "d" / "member" / "snap" / "db", copy / "member" / "snap" / "db")
-    with pytest.raises(CorruptionError, match=r"the log ends at index \d+, but the database"):
+    with pytest.raises(CorruptionError, match=r"the WAL ends at index \d+, but the database"):
         open_at(copy)
 
 
