@@ -13,7 +13,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from kvorum.durable import replace_file
 from kvorum.tls.authority import Authority, Usage
+from kvorum.tls.issuer import Signer
+from kvorum.tls.pem import read_certs, read_key
 
 HERE = ("127.0.0.1", "::1", "localhost")
 
@@ -85,5 +90,7 @@ class Certificates:
     def crl(self, *revoked: Pair) -> Path:
         """A list of revoked certificates, `ca.crl`; called again, it is replaced."""
         path = self.folder / "ca.crl"
-        self.authority.write_crl(path, [pair.cert for pair in revoked])
+        signer = Signer(self.authority.cert, read_key(self.authority.cert_path.with_name("ca.key")))
+        serials = {read_certs(pair.cert)[0].serial_number: datetime.now(UTC) for pair in revoked}
+        replace_file(path, signer.sign_crl(serials).public_bytes(Encoding.PEM))
         return path

@@ -29,7 +29,7 @@ from tests.stock import require_stock
 CHAINS_PER_SEED = 60
 WAIT_S = 60.0
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
-DOCUMENTED_REFUSALS = ("it names no host",)
+DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
 """Of files with which stock works. See "When a member does not start" in docs/security.md."""
 
 

@@ -234,7 +234,7 @@ def test_a_certificate_that_cannot_be_used_is_named(plane: str, tmp_path: Path) 
     certificates = Certificates(tmp_path)
     expired, good = certificates.expired, certificates.peer
     for pair, problem in (
-        (expired, f"{expired.cert}: it has expired on "),
+        (expired, f"{expired.cert}: it expired on "),
         (Pair(good.cert, expired.key), f"{expired.key}: this is not the key of the certificate in"),
     ):
         flags = [f"--{plane}cert-file={pair.cert}", f"--{plane}key-file={pair.key}"]
@@ -251,4 +251,4 @@ def test_a_key_that_everybody_may_read_is_a_warning(tmp_path: Path) -> None:
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as server:
         if not under_test_is_stock():
-            assert f"everybody may read a private key: chmod 600 {pair.key}" in server.log_text()
+            assert f"a private key is world-readable: chmod 600 {pair.key}" in server.log_text()

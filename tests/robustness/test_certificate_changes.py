@@ -154,4 +154,4 @@ def test_clients_do_not_notice_new_certificates_and_cas(tmp_path: Path) -> None:
                 calls.put(b"k", b"v")
             assert next(watch).events[0].kv.value == b"v"
         log = server.log_text()
-        assert "loaded TLS files anew" in log
+        assert "reloaded TLS files" in log

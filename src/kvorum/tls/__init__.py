@@ -1,0 +1,1 @@
+"""TLS with the verification rules of Go, certificate reloading, and a small CA."""

@@ -1,8 +1,8 @@
-"""TLS alerts, which tell the other side why its certificate was rejected.
+"""TLS alert records that tell the peer why its certificate was rejected.
 
-Certificates are verified between two steps of a handshake: OpenSSL's callback does not show a
-server the whole chain, and cannot choose the alert. OpenSSL has no call that sends an alert, so the
-record is made here. It replaces what OpenSSL wanted to send, and is the last of its connection.
+Certificates are verified between two handshake steps, because OpenSSL's callback neither shows a
+server the whole chain nor can choose the alert. OpenSSL has no call to send an alert, so the record
+is built here. It replaces OpenSSL's pending output and is the connection's last record.
 
 Source: RFC 8446, sections 5.2, 6 and 7.1; the texts are those of Go crypto/tls.
 """
@@ -27,7 +27,7 @@ _GO_TEXTS: Final = {
 
 
 class Alert(IntEnum):
-    """The alerts about certificates, by their numbers on the wire."""
+    """The certificate alerts, with their wire values."""
 
     BAD_CERTIFICATE = 42
     REVOKED_CERTIFICATE = 44
@@ -36,7 +36,7 @@ class Alert(IntEnum):
 
 
 class RejectedError(PermissionError):
-    """The other side's certificate is not accepted."""
+    """The peer's certificate was rejected."""
 
     def __init__(self, reason: str, alert: Alert = Alert.BAD_CERTIFICATE) -> None:
         super().__init__(reason)
@@ -63,7 +63,7 @@ def encrypted_record(alert: Alert, cipher_suite: str, secret: bytes) -> bytes:
 
 
 def failure_text(reason: str) -> str:
-    """Return one of OpenSSL's reasons, the usual ones as Go words them."""
+    """Translate an OpenSSL reason, using Go's wording for the common ones."""
     if reason == "peer did not return a certificate":
         return "tls: client didn't provide a certificate"
     _, is_alert, name = reason.partition(" alert ")

@@ -1,4 +1,4 @@
-"""A certificate authority in a folder: it signs certificates, and takes them back."""
+"""A file-based certificate authority that issues, renews and revokes certificates."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_cer
 
 
 class Usage(Enum):
-    """Which end of a connection a certificate is good for."""
+    """The extended key usage of a certificate."""
 
     SERVER = (ExtendedKeyUsageOID.SERVER_AUTH,)
     CLIENT = (ExtendedKeyUsageOID.CLIENT_AUTH,)
@@ -27,16 +27,18 @@ class Usage(Enum):
 
 
 APISERVER = "apiserver-etcd-client"
-"""Name of the pair with which a Kubernetes API server comes to etcd. kubeadm has it one folder
-above the others."""
+"""The file name of kube-apiserver's client certificate.
+
+kubeadm keeps it in the parent of etcd's PKI directory.
+"""
 
 
 class Authority:
-    """A CA in a folder.
+    """A CA in a directory.
 
-    ca.crt    what everybody is to trust: its certificate; others too, while a CA is replaced
-    ca.key    its key
-    ca.crl    the certificates that it has taken back
+    ca.crt    the trust bundle: the CA certificate, and a second one during a rotation
+    ca.key    the private key
+    ca.crl    the certificate revocation list
     """
 
     def __init__(self, folder: Path, trusted: Sequence[x509.Certificate], key: SigningKey) -> None:
@@ -51,7 +53,7 @@ class Authority:
 
     @classmethod
     def create(cls, folder: Path, *, common_name: str = "etcd-ca", days: int = 3650) -> Authority:
-        """Make a CA in `folder`, which must not have one.
+        """Create a CA in `folder`, which must not contain one.
 
         Raises:
             ConfigError, OSError
@@ -59,7 +61,7 @@ class Authority:
         cert_path, key_path = folder / "ca.crt", folder / "ca.key"
         for path in (cert_path, key_path):
             if path.exists():
-                raise ConfigError(f"{path} exists already: name another folder, or remove it")
+                raise ConfigError(f"{path} already exists: choose another directory, or remove it")
         key = new_key()
         cert = sign_ca(_name(common_name), key, timedelta(days=days))
         folder.mkdir(parents=True, exist_ok=True)
@@ -69,7 +71,7 @@ class Authority:
 
     @classmethod
     def open(cls, folder: Path, *, key_name: str = "ca.key") -> Authority:
-        """The CA that is in `folder`.
+        """Load the CA in `folder`.
 
         Raises:
             ConfigError, OSError
@@ -91,17 +93,16 @@ class Authority:
         days: int = 365,
         valid_from: datetime | None = None,
     ) -> None:
-        """Write a new key and a certificate for it; files that are there are replaced.
+        """Generate a key and issue a certificate for it, overwriting existing files.
 
         Args:
-            cert: File of the certificate.
-            key: File of the key; only its owner may read it.
-            common_name: Who it is for: the user, when etcd takes users from certificates. Empty:
-                nobody in particular.
-            hosts: Names and IP addresses under which a server is reached.
-            usage: What it is good for.
-            days: How long it is valid; never longer than the CA.
-            valid_from: Now, if it is None.
+            cert: The certificate file.
+            key: The key file, which gets mode 0600.
+            common_name: The CN, which is the user name with certificate auth. May be empty.
+            hosts: The DNS names and IP addresses for the SAN extension.
+            usage: The extended key usage.
+            days: The validity, capped at the CA's expiry.
+            valid_from: The start of validity. Defaults to now.
 
         Raises:
             ConfigError, OSError
@@ -122,12 +123,12 @@ class Authority:
         write_certs(cert, [signed])
 
     def renew(self, cert: Path, *, key: Path | None = None, days: int | None = None) -> None:
-        """Replace a certificate by one that says the same and is valid from now on.
+        """Reissue a certificate with the same subject and extensions, valid from now.
 
         Args:
-            cert: File of the certificate.
-            key: File that gets a new key; None: the certificate stays with its key.
-            days: How long it is valid; None: as long as before.
+            cert: The certificate file.
+            key: A file for a new key. By default the key is kept.
+            days: The validity. Defaults to that of the old certificate.
 
         Raises:
             ConfigError, OSError
@@ -152,10 +153,10 @@ class Authority:
         write_certs(cert, [new])
 
     def renewable(self, path: Path) -> x509.Certificate:
-        """The certificate in a file that is to be renewed.
+        """Load a certificate and check that this CA can renew it.
 
         Raises:
-            ConfigError: the CA has not signed it, or has taken it back.
+            ConfigError: The CA did not sign it, or has revoked it.
             OSError
         """
         cert = self._read_own(path)
@@ -164,7 +165,7 @@ class Authority:
         return cert
 
     def issued(self) -> list[Path]:
-        """The certificates beside the CA that it has signed and not taken back.
+        """Return the unrevoked certificates in the CA's directory that it has signed.
 
         Raises:
             ConfigError, OSError
@@ -181,23 +182,14 @@ class Authority:
         return found
 
     def revoke(self, certs: Iterable[Path]) -> None:
-        """Take certificates back: add them to `ca.crl`.
+        """Revoke certificates by adding them to `ca.crl`.
 
         Raises:
             ConfigError, OSError
         """
         revoked = self._serials(certs) | read_crl(self.crl_path)
-        # Not PEM: stock members take that until 3.5, and from 3.6 on let nobody in with it.
+        # DER, not PEM: with a PEM CRL, stock members from 3.6 on reject every client.
         replace_file(self.crl_path, self._signer.sign_crl(revoked).public_bytes(Encoding.DER))
-
-    def write_crl(self, path: Path, revoked: Iterable[Path]) -> None:
-        """Write a list of revoked certificates in PEM form: those in `revoked` and no others.
-
-        Raises:
-            ConfigError, OSError
-        """
-        crl = self._signer.sign_crl(self._serials(revoked))
-        replace_file(path, crl.public_bytes(Encoding.PEM))
 
     def _serials(self, certs: Iterable[Path]) -> dict[int, datetime]:
         now = datetime.now(UTC)
@@ -220,15 +212,15 @@ def _name(common_name: str) -> x509.Name:
 
 
 def host_name(host: str) -> x509.GeneralName:
-    """A host as certificates name it.
+    """Convert a host to a subject alternative name.
 
     Raises:
-        ConfigError: it is neither an address nor a name.
+        ConfigError: It is neither an IP address nor a DNS name.
     """
     try:
         return x509.IPAddress(ip_address(host))
     except ValueError:
         pass  # then it is a name
     if not host or not host.isascii() or set(host) & set(" /:@,"):
-        raise ConfigError(f"{host!r} is neither an IP address nor the name of a host")
+        raise ConfigError(f"{host!r} is neither an IP address nor a host name")
     return x509.DNSName(host)

@@ -1,4 +1,4 @@
-"""The client's side of TLS on a blocking socket."""
+"""A TLS client on a blocking socket."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class TlsSocket:
-    """As much of a socket as `http.client` needs. Making one does the handshake.
+    """The part of the socket interface that `http.client` needs. The constructor handshakes.
 
     Raises:
         OSError
@@ -32,7 +32,7 @@ class TlsSocket:
         try:
             return self._session.handshake(data)
         finally:
-            with suppress(ConnectionError):  # the next read tells why
+            with suppress(ConnectionError):  # the next read reports the cause
                 self._plain.sendall(self._session.take_output())
 
     def sendall(self, data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""PEM files and the system's CAs, read as Go reads them. Standard library only: clients import it.
+"""Reads PEM files and the system's CAs as Go does. Stdlib only, since clients import it.
 
 Source: Go encoding/pem, crypto/tls (X509KeyPair), crypto/x509 (root_unix.go).
 """
@@ -27,7 +27,7 @@ _BLOCK: Final = re.compile(
     re.MULTILINE,
 )
 _KEY_LABELS: Final = {der.INTEGER: "RSA PRIVATE KEY", der.OCTET_STRING: "EC PRIVATE KEY"}
-"""By the tag of a key's second field. Any other is PKCS #8."""
+"""PEM labels by the tag of a key's second field. Anything else is PKCS #8."""
 _SYSTEM_FILES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Arch
     "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora
@@ -42,24 +42,24 @@ _drained_pipes: dict[tuple[str, int], bytes] = {}
 
 
 class Block(NamedTuple):
-    """What stands between a BEGIN and an END line, decoded."""
+    """A decoded PEM block."""
 
     label: str
     content: bytes
     headers: bytes = b""
 
     def encode(self) -> bytes:
-        """Return it in the form that every library reads."""
+        """Encode the block as canonical PEM, which every library accepts."""
         text = base64.b64encode(self.content).decode()
         lines = "".join(f"{text[start : start + 64]}\n" for start in range(0, len(text), 64))
         return f"-----BEGIN {self.label}-----\n{lines}-----END {self.label}-----\n".encode()
 
 
 def read_file(path: str | Path) -> bytes:
-    """Return what a file holds. A pipe can be read only once, so its content is remembered.
+    """Read a file. The contents of a FIFO are cached, since it can be read only once.
 
     Raises:
-        ConfigError: it cannot be read; worded as Go does.
+        ConfigError: The file is unreadable. The text is Go's.
     """
     try:
         status = os.stat(path)
@@ -86,14 +86,14 @@ def certificates_pem(certificates: Iterable[bytes]) -> bytes:
 
 
 def read_certificates(path: str | Path, *, any_label: bool = False) -> list[bytes]:
-    """Return the certificates of a file in DER form: at least one.
+    """Return the certificates in a PEM file as DER.
 
     Args:
-        path: the file.
-        any_label: take a certificate under another label too, as etcd does in a file of CAs.
+        path: The file.
+        any_label: Accept certificates with any PEM label, as etcd does in a CA file.
 
     Raises:
-        ConfigError
+        ConfigError: The file is unreadable or has no certificate.
     """
     found = [
         block.content
@@ -101,15 +101,15 @@ def read_certificates(path: str | Path, *, any_label: bool = False) -> list[byte
         if block.label == CERTIFICATE or (any_label and _is_certificate(block.content))
     ]
     if not found:
-        raise ConfigError(f"{path}: this is no certificate in PEM form")
+        raise ConfigError(f"{path}: no PEM certificate found")
     return found
 
 
 def read_private_key(path: str | Path) -> Block:
-    """Return the first private key of a file, under the label that fits its content.
+    """Return the first private key in a file, with the label that matches its encoding.
 
     Raises:
-        ConfigError
+        ConfigError: The file is unreadable, has no key, or the key is encrypted.
     """
     for label, content, headers in decode(read_file(path)):
         if not f" {label}".endswith(" PRIVATE KEY"):
@@ -121,7 +121,7 @@ def read_private_key(path: str | Path) -> Block:
         if "ENCRYPTED" in label or b"ENCRYPTED" in headers:
             raise ConfigError(f"{path}: the key is encrypted; decrypt it first")
         break
-    raise ConfigError(f"{path}: this is no private key in PEM form")
+    raise ConfigError(f"{path}: no PEM private key found")
 
 
 def system_certificates() -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Cipher suites by the names that Go has for them.
+"""Maps Go's cipher suite names to OpenSSL's.
 
 Source: Go crypto/tls, by etcd client/pkg/tlsutil.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 DEFAULT_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""For TLS 1.2 without `--cipher-suites`. Python's default has suites that Go calls insecure."""
+"""The TLS 1.2 default. Python's default includes suites that Go considers insecure."""
 
 _KEYS: Final = {
     "RSA_WITH_": "",
@@ -42,5 +42,4 @@ def _suites() -> dict[str, str]:
 
 
 CIPHER_SUITES: Final = _suites()
-"""Those that Go knows by name, and what OpenSSL calls them. Nobody can choose among those of TLS
-1.3, here as in Go: they have no name here."""
+"""OpenSSL names by Go name. TLS 1.3 suites map to "": as in Go, they are not configurable."""

@@ -1,7 +1,7 @@
-"""TLS on a connection whose handshake is over.
+"""An asyncio TLS layer for a connection whose handshake is complete.
 
-To the socket this is a protocol, to what speaks inside it is a transport. The event loop's own TLS
-is as quick, and cannot begin behind a handshake that was done elsewhere.
+It is a protocol to the socket and a transport to the application. The event loop's own TLS is as
+fast, but cannot take over a handshake that was done on another thread.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ if TYPE_CHECKING:
     from kvorum.tls.session import Session
 
 COMMON_NAME: Final = "common_name"
-"""Asked of any transport with `get_extra_info`: who the client is, by its certificate."""
+"""The `get_extra_info` key for the CN of the client certificate."""
 SSL_OBJECT: Final = "ssl_object"
 
 
 class TlsConnection(asyncio.Transport, asyncio.Protocol):
-    """One connection.
+    """An established TLS connection.
 
     Args:
-        session: its handshake is over.
-        inner: what speaks inside.
-        unsent: the end of the handshake, which the socket has not taken yet.
+        session: A session that has completed its handshake.
+        inner: The application protocol.
+        unsent: Handshake bytes that have not been sent yet.
     """
 
     __slots__ = ("_error", "_inner", "_is_closing", "_socket", "_tls", "_unsent")
@@ -37,7 +37,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._is_closing = False
         self._error: OSError | None = None
 
-    # What the event loop calls.
+    # Protocol methods
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast("asyncio.Transport", transport)
@@ -45,7 +45,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self._socket.write(self._unsent)
         assert self._inner is not None
         self._inner.connection_made(self)
-        self.data_received(b"")  # what came right behind the handshake
+        self.data_received(b"")  # data that arrived together with the handshake
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -65,7 +65,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closing = True
-        inner, self._inner = self._inner, None  # they know each other, and would stay in memory
+        inner, self._inner = self._inner, None  # break the reference cycle
         if inner is not None:
             inner.connection_lost(self._error or exc)
 
@@ -79,10 +79,10 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def _fail(self, error: OSError) -> None:
         # In TLS 1.3 a client learns only here that its certificate was rejected.
-        self._error = OSError(*error.args)  # without the traceback, which refers to us
+        self._error = OSError(*error.args)  # without the traceback, which would form a cycle
         self.abort()
 
-    # What the protocol inside calls.
+    # Transport methods
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._is_closing or not data:
@@ -136,19 +136,19 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
 
 def remote_address(transport: asyncio.BaseTransport) -> str:
-    """The client's `host:port`; empty on a Unix socket."""
+    """Return the client's `host:port`, or "" on a Unix socket."""
     return address_text(transport.get_extra_info("peername"))
 
 
 def unmapped(peer: Any) -> Any:
-    """An address of a socket; a dual-stack one shows an IPv4 client as `::ffff:10.0.0.1`."""
+    """Convert an IPv4-mapped peer address (`::ffff:10.0.0.1`) to plain IPv4."""
     if isinstance(peer, tuple) and peer[0].startswith("::ffff:") and "." in peer[0]:
         return peer[0].removeprefix("::ffff:"), peer[1]
     return peer
 
 
 def address_text(peer: Any) -> str:
-    """An address of a socket, as Go shows it."""
+    """Format a socket address as Go does."""
     if not isinstance(peer, tuple):
         return ""
     host, port = unmapped(peer)[:2]

@@ -1,7 +1,7 @@
-"""What the two ends of a connection speak TLS with, always as the files are now.
+"""Server and client TLS contexts that reload their certificates when the files change.
 
-A listener has a `TlsServer`, whoever connects to other members a `TlsClient`. Each makes the
-sessions of its side, and decides during their handshakes whether the other side may stay.
+A listener has a `TlsServer`, and a peer dialer a `TlsClient`. Each creates sessions and verifies
+the remote certificate during their handshakes.
 
 Source: etcd client/pkg/transport; checked against 3.5.1 and 3.6.
 """
@@ -44,17 +44,17 @@ _PARTIAL_WRITE: Final = 1
 
 
 class Loaded(NamedTuple):
-    """What the files have become."""
+    """The result of loading the TLS files."""
 
     context: SSL.Context
     verifier: Verifier | None
-    """None: the other side needs no certificate, or any will do."""
+    """None if the remote certificate is not required or not verified."""
     certificates: tuple[Certificate, ...]
-    """Our own, and those of the CAs."""
+    """Our own certificate and those of the CAs."""
 
 
 class _Side:
-    """What both sides have."""
+    """The reloading and verification shared by `TlsServer` and `TlsClient`."""
 
     def __init__(
         self,
@@ -78,17 +78,17 @@ class _Side:
             )
 
     def usable_files(self) -> dict[str, bytes]:
-        """What the files held when they were last usable, by path."""
+        """Return the last valid contents of the files, by path."""
         return self._loaded.contents() | (self._revoked.contents() if self._revoked else {})
 
     def certificates(self) -> tuple[Certificate, ...]:
-        """Those that are in use now."""
+        """Return the certificates in use."""
         return self._loaded.now().certificates
 
     def _admit(
         self, verifier: Verifier | None, host: str | None, chain: Sequence[bytes], is_resumed: bool
     ) -> Holder:
-        """Return who is at the other end, which must be `host` if we are the client.
+        """Verify the remote certificate and return its identity. A client passes the `host`.
 
         Raises:
             RejectedError
@@ -118,15 +118,15 @@ class _Side:
 
 
 class TlsServer(_Side):
-    """What a listener speaks TLS with.
+    """The TLS context of a listener.
 
     Args:
-        info: the files and the rules.
-        log: told of the files.
-        fallback: names copies of the files, which are used until those of `info` can be.
+        info: The files and settings.
+        log: Receives reload messages.
+        fallback: Copies of the files, used until those of `info` are valid.
 
-    Raises (when it is made):
-        ConfigError: a file cannot be used.
+    Raises:
+        ConfigError: A file is unusable.
     """
 
     def __init__(self, info: TlsInfo, log: Logger, fallback: TlsInfo | None = None) -> None:
@@ -134,16 +134,16 @@ class TlsServer(_Side):
         super().__init__(info, files, _load_server, log, fallback)
 
     def session(self) -> Session:
-        """Return the session for a client that has connected."""
+        """Return a session for an accepted connection."""
         context, verifier, _ = self._loaded.now()
         return Session(context, partial(self._admit, verifier, None) if verifier else None)
 
 
 class TlsClient(_Side):
-    """What this member connects to others with.
+    """The TLS context for dialing peers.
 
-    Raises (when it is made):
-        ConfigError: a file cannot be used.
+    Raises:
+        ConfigError: A file is unusable.
     """
 
     def __init__(self, info: TlsInfo, log: Logger) -> None:
@@ -187,7 +187,7 @@ def _load_client(info: TlsInfo) -> Loaded:
 
 
 def load_trust(ca_file: str) -> tuple[Trust, list[Certificate]]:
-    """Return the CAs of a file and what they say, or else the system's CAs."""
+    """Return the trust store and the details of the CAs in a file, or the system's CAs."""
     if not ca_file:
         return Trust(map(Cert, system_certificates())), []
     cas = read_chain(ca_file, any_label=True)
@@ -199,7 +199,7 @@ def _common_trust(info: TlsInfo, trust: Trust | None) -> Trust | None:
 
 
 def _check_signs_tls12(info: TlsInfo) -> None:
-    """OpenSSL offers no TLS 1.2 cipher suite for an ECDSA key that may not sign. Go does."""
+    """Reject an ECDSA key without digitalSignature: unlike Go, OpenSSL has no suite for it."""
     usage = read_chain(info.cert_file)[0].extensions.get(KEY_USAGE)
     is_ecdsa = isinstance(read_key(Path(info.key_file)), EllipticCurvePrivateKey)
     if is_ecdsa and usage and usage.value[3:4] < b"\x80":
@@ -229,6 +229,6 @@ def _new_context(info: TlsInfo) -> SSL.Context:
     except SSL.Error:
         named = ", ".join(info.cipher_suites)
         raise ConfigError(
-            f"--cipher-suites: OpenSSL knows none of {named}; name newer ones"
+            f"--cipher-suites: OpenSSL supports none of {named}; choose newer ones"
         ) from None
     return context

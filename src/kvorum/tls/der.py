@@ -1,8 +1,8 @@
-"""The fields of a certificate, as bytes.
+"""A minimal DER parser for X.509 certificates.
 
-`cryptography` refuses certificates that Go accepts (a default value that is spelled out, a path
-length without `CA:TRUE`, soon the serial number 0), warns of others, and compares names by value
-where Go compares bytes. So certificates are split here, and only the needed fields are decoded.
+`cryptography` rejects certificates that Go accepts (an explicit default value, a path length
+without `CA:TRUE`, soon the serial number 0), warns about others, and compares names by value where
+Go compares bytes. So certificates are split here, and only the needed fields are decoded.
 
 Source: RFC 5280, section 4.1; Go crypto/x509.
 """
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, OID, SEQUENCE = 1, 2, 3, 4, 6, 0x30
 EMAIL, DNS_NAME, URI, IP_ADDRESS = 0x81, 0x82, 0x86, 0x87
-"""Tags of the kinds of names that Go knows."""
+"""The tags of the GeneralName types that Go supports."""
 
 KEY_USAGE: Final = "2.5.29.15"
 ALT_NAMES: Final = "2.5.29.17"
@@ -38,7 +38,7 @@ _NAME_ATTRIBUTES: Final = {
 
 
 class Element(NamedTuple):
-    """A value of ASN.1, with its tag."""
+    """An ASN.1 tag and value."""
 
     tag: int
     value: bytes
@@ -52,7 +52,7 @@ class Element(NamedTuple):
 
 
 def split(data: bytes) -> list[Element]:
-    """Return the elements that follow each other in `data`. Raises ValueError."""
+    """Return the consecutive elements in `data`. Raises ValueError."""
     elements, end = [], 0
     while end < len(data):
         tag, size = data[end : end + 2]
@@ -70,7 +70,7 @@ def split(data: bytes) -> list[Element]:
 
 
 def sequence(data: bytes) -> list[Element]:
-    """Return the members of the SEQUENCE that `data` is. Raises ValueError."""
+    """Return the elements of the SEQUENCE in `data`. Raises ValueError."""
     ((tag, value),) = split(data)
     if tag != SEQUENCE:
         raise ValueError("a SEQUENCE is expected")
@@ -93,17 +93,17 @@ def dotted(oid: Element) -> str:
 
 
 class Extension(NamedTuple):
-    """An extension of a certificate, not decoded."""
+    """An undecoded certificate extension."""
 
     is_critical: bool
     value: bytes
 
 
 class Cert:
-    """A certificate. Nothing in it has been verified.
+    """A parsed, unverified certificate.
 
     Raises:
-        ValueError: it is malformed.
+        ValueError: It is malformed.
     """
 
     def __init__(self, der: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The client's side of a TLS handshake, on the event loop."""
+"""The client side of a TLS handshake, on the event loop."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class _Handshake(asyncio.Protocol):
-    """Gives the transport to a `TlsConnection` when the handshake is over."""
+    """Runs the handshake, then hands the transport to a `TlsConnection`."""
 
     def __init__(self, session: Session, inner: asyncio.Protocol) -> None:
         self._session = session
@@ -50,7 +50,7 @@ async def open_streams(
     session: Session,
     limit: int,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """As `asyncio.open_connection`. `connect` is `loop.create_connection` with its address bound.
+    """Open a TLS stream pair. `connect` is `loop.create_connection` with its address bound.
 
     Raises:
         OSError

@@ -1,4 +1,4 @@
-"""The files of TLS, looked at before anybody is to rely on them. An error names the file."""
+"""Validates and loads certificate, key and CRL files. Errors name the file."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from kvorum.tls.trust import Trust, time_problem
 def check_pair(
     cert_file: str, key_file: str, *, trust: Trust | None = None, is_server: bool = True
 ) -> Certificate:
-    """What a certificate says that can be used with its key.
+    """Validate a certificate and its key, and return the certificate's details.
 
     Args:
-        cert_file: the certificate, with those of CAs between it and the trusted ones behind it.
-        key_file: its key.
-        trust: CAs that whoever gets to see it trusts; None: nothing is known of them.
-        is_server: clients get to see it, who look for the name of the host in it.
+        cert_file: The certificate, followed by any intermediate CAs.
+        key_file: The private key.
+        trust: The CAs that the remote side trusts, if known.
+        is_server: Require a subjectAltName, which clients check.
 
     Raises:
-        ConfigError: a file is not what it should be, or nobody would accept the certificate.
+        ConfigError: A file is invalid, or the remote side would reject the certificate.
     """
     if not (cert_file and key_file):
         raise ConfigError(
@@ -38,7 +38,7 @@ def check_pair(
     chain = read_chain(cert_file)
     found = inspect(cert_file, chain, trust)
     if is_server and not found.names:
-        raise ConfigError(f"{cert_file}: it names no host (subjectAltName): clients refuse it")
+        raise ConfigError(f"{cert_file}: it has no subjectAltName, so clients would reject it")
     if found.problems:
         raise ConfigError(f"{cert_file}: {found.problems[0]}")
     if read_key(Path(key_file)).public_key() != public_key(chain[0]):
@@ -47,7 +47,7 @@ def check_pair(
 
 
 def load_pair(context: SSL.Context, cert_file: str, key_file: str, trust: Trust | None) -> None:
-    """Let `context` show a certificate. If it is alone in its file, `trust` supplies its chain.
+    """Load a key pair into `context`. A lone leaf gets its intermediates from `trust`.
 
     Raises:
         ConfigError
@@ -56,14 +56,14 @@ def load_pair(context: SSL.Context, cert_file: str, key_file: str, trust: Trust 
     if trust is not None and len(chain) == 1:
         while cas := _intermediates(chain, trust):
             chain.append(max(cas, key=lambda ca: ca.valid_until))
-    # No path can use the others, and OpenSSL refuses to load some of them.
+    # Drop CAs with unacceptable signatures: no path can use them, and OpenSSL rejects some.
     helpful = [ca.der for ca in chain[1:] if not algorithm_problem(ca)]
     try:
         use_chain(context, [chain[0].der, *helpful])
         context.use_privatekey(read_key(Path(key_file)))
     except (SSL.Error, crypto.Error) as error:
         reasons = ", ".join(reason for *_, reason in error.args[0])
-        raise ConfigError(f"{cert_file}: OpenSSL refuses it ({reasons}); issue it anew") from None
+        raise ConfigError(f"{cert_file}: OpenSSL rejects it ({reasons}); reissue it") from None
 
 
 def _intermediates(chain: list[Cert], trust: Trust) -> list[Cert]:
@@ -76,10 +76,10 @@ def _intermediates(chain: list[Cert], trust: Trust) -> list[Cert]:
 
 
 def revoked_serials(crl_file: str) -> dict[int, datetime]:
-    """Serial numbers of revoked certificates, and since when they are.
+    """Return the revocation dates in a CRL, by serial number.
 
     Raises:
-        ConfigError: the file is no such list.
+        ConfigError: The file is missing or is not a CRL.
     """
-    read_file(crl_file)  # `read_crl` takes a missing file for an empty list
+    read_file(crl_file)  # `read_crl` treats a missing file as empty
     return read_crl(Path(crl_file))

@@ -1,7 +1,7 @@
-"""TLS handshakes, on threads of their own.
+"""Server-side TLS handshakes on dedicated threads.
 
-A handshake is a millisecond of arithmetic and two waits for the client. The event loop gets a
-client when it is known who that is, and has nothing to do with those who never tell.
+A handshake costs a millisecond of CPU and two round trips. The event loop gets a connection only
+after it is authenticated, so clients that never finish cost it nothing.
 """
 
 from __future__ import annotations
@@ -23,35 +23,35 @@ if TYPE_CHECKING:
     from kvorum.tls.session import Session
 
 HANDSHAKE_S_MAX: Final = 10.0
-"""A client that has not ended its handshake by then is disconnected. Source: etcd 3.7."""
+"""The handshake timeout. Source: etcd 3.7."""
 HANDSHAKE_THREADS: Final = 2
 RECORD_HEAD_BYTES: Final = 5
 RECORD_BYTES_MAX: Final = 16 * 1024
 HANDSHAKE: Final = 0x16
-"""The first byte of all that begins with TLS, and of nothing that begins with HTTP."""
+"""The first byte of a TLS connection. No HTTP request starts with it."""
 
 
 class Secured(NamedTuple):
-    """How connections to a port with TLS are begun."""
+    """The TLS settings of a listener."""
 
     server: TlsServer
     allows_plain: bool = False
-    """Clients without TLS are served on the same port."""
+    """Also serve plaintext clients on this port."""
     checks_address: bool = False
-    """A client must come from where its certificate says."""
+    """Require the client's address to match the SANs of its certificate."""
     refusal: str = "rejected connection on client endpoint"
-    """What the log says of those that are not let in."""
+    """The log message for a rejected connection."""
 
 
 class Handshake:
-    """One client's. It is its thread's until that gives it back.
+    """The state of one handshake, owned by its thread until it ends.
 
     Attributes:
-        client: the socket, which does not block.
-        address: where the client is.
-        tls: what speaks with the client; None: it came without TLS, and has said nothing yet.
-        unsent: what the socket has not taken.
-        error: why the client is not let in; a ConnectionError: it has gone.
+        client: The non-blocking socket.
+        address: The client's address.
+        tls: The session. None for a plaintext client, none of whose bytes have been read.
+        unsent: Output that the socket has not accepted yet.
+        error: Why the client was rejected; a `ConnectionError` if it disconnected.
     """
 
     __slots__ = (
@@ -84,16 +84,16 @@ class Handshake:
         self._early = b""
 
     def give_up(self) -> None:
-        """End it, from any thread: its own will find that the client has gone."""
+        """Abort the handshake from any thread, by shutting the socket down."""
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
 
     def advance(self) -> bool:
-        """Go on, now that the client has sent something or takes more. Returns whether it is over.
+        """Continue now that the socket is ready, and return whether the handshake is complete.
 
         Raises:
-            BlockingIOError: there is nothing to go on with.
-            Exception: the client is not let in.
+            BlockingIOError: There is no data yet.
+            Exception: The client is rejected.
         """
         if self.unsent:
             self._send()
@@ -109,8 +109,7 @@ class Handshake:
             data = self._early = self._early + data
             if data[0] != HANDSHAKE:
                 raise PermissionError("tls: first record does not look like a TLS handshake")
-            # OpenSSL holds 50 kB for a handshake: only for those who have said all of their first
-            # word.
+            # OpenSSL allocates 50 kB per handshake, so wait for the complete first record.
             if len(data) < _first_record_bytes(data):
                 return False
             self._early = b""
@@ -119,7 +118,7 @@ class Handshake:
             return self.tls.handshake(data)
         finally:
             self.unsent = self.tls.take_output()
-            self._send()  # also when it fails: the client is told why
+            self._send()  # even on failure, to deliver the alert
 
     def _send(self) -> None:
         if self.unsent:
@@ -127,9 +126,9 @@ class Handshake:
                 self.unsent = self.unsent[self.client.send(self.unsent) :]
 
     async def check_address(self) -> None:
-        """Raises PermissionError: the client comes from elsewhere than its certificate says."""
+        """Raise PermissionError unless the client's address matches its certificate."""
         if self.tls is None or not isinstance(self.address, tuple):
-            return  # to a Unix socket nobody comes from elsewhere
+            return  # a Unix socket has no address to check
         address = self.address[0]
         names = names_to_look_up(self.tls.holder, address)
         loop = asyncio.get_running_loop()
@@ -140,7 +139,7 @@ class Handshake:
 
 
 class Handshakes:
-    """One thread, and the handshakes that it does. `begin` and `stop` are for the event loop."""
+    """A handshake thread. `begin` and `stop` are called on the event loop."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -149,18 +148,18 @@ class Handshakes:
         self._selector.register(self._bell, selectors.EVENT_READ)
         self._new: deque[Handshake] = deque()
         self._open: dict[Handshake, None] = {}
-        """The oldest first: all have the same time."""
+        """Oldest first, which is deadline order since all have the same timeout."""
         self._is_stopping = False
         Thread(target=self._run, name="tls-handshakes", daemon=True).start()
 
     def begin(self, handshake: Handshake) -> None:
-        """`handshake.over` is called on the event loop, however it ends."""
+        """Start a handshake. Its `on_done` is called on the event loop, whatever the outcome."""
         self._new.append(handshake)
         if len(self._new) == 1:
             self._ringer.send(b"\0")
 
     def stop(self) -> None:
-        """End the thread, and what it has not ended."""
+        """Stop the thread and close the unfinished connections."""
         self._is_stopping = True
         self._ringer.close()
 
@@ -188,7 +187,7 @@ class Handshakes:
             self._open[handshake] = None
             try:
                 self._selector.register(handshake.client, selectors.EVENT_READ, handshake)
-            except OSError as error:  # the system has no memory for one more
+            except OSError as error:  # out of kernel memory
                 self._end(handshake, error)
 
     def _advance(self, handshake: Handshake) -> None:
@@ -199,7 +198,7 @@ class Handshakes:
                 return
         except BlockingIOError:
             pass
-        except Exception as error:  # whatever it is, nobody gets in by it
+        except Exception as error:  # fail closed on any error
             self._end(handshake, error)
             return
         if was_stuck != bool(handshake.unsent):
@@ -208,25 +207,25 @@ class Handshakes:
 
     def _end(self, handshake: Handshake, error: Exception | None) -> None:
         del self._open[handshake]
-        with suppress(KeyError):  # it never was there
+        with suppress(KeyError):  # registration had failed
             self._selector.unregister(handshake.client)
-        # With its traceback it would know the handshake, and keep 50 kB in memory for long.
+        # The traceback would form a cycle with the handshake, and keep its 50 kB alive.
         if error is not None:
             error.__traceback__ = error.__context__ = None
         handshake.error = error
         try:
             self._loop.call_soon_threadsafe(handshake.over, handshake)
-        except RuntimeError:  # the loop has ended before us
+        except RuntimeError:  # the event loop is closed
             handshake.client.close()
 
 
 def _first_record_bytes(data: bytes) -> int:
-    """The size of what begins with `data`; as much of it as tells that, if there is less."""
+    """Return the size of the first record, or of its header if that is incomplete."""
     if len(data) < RECORD_HEAD_BYTES:
         return RECORD_HEAD_BYTES
     return RECORD_HEAD_BYTES + min(int.from_bytes(data[3:5]), RECORD_BYTES_MAX)
 
 
 def refusal_text(error: Exception) -> str:
-    """Why a client was not let in; of the usual reasons as Go words them."""
+    """Return the reason for a rejection, in Go's words for the common ones."""
     return "i/o timeout" if isinstance(error, TimeoutError) else str(error)

@@ -1,4 +1,4 @@
-"""What a certificate says, and why it will not be accepted."""
+"""Summarizes a certificate and lists the reasons why it would be rejected."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificate:
-    """What a certificate says."""
+    """A certificate's details and problems."""
 
     source: str
-    """File or URL."""
+    """The file or URL that it came from."""
     common_name: str
     names: tuple[str, ...]
-    """Of hosts: names and addresses."""
+    """The DNS names and IP addresses in its SANs."""
     usages: tuple[str, ...]
-    """`server`, `client`; `ca` of a CA."""
+    """`server` and `client`, or `ca`."""
     issuer: str
     serial: str
     valid_from: datetime
     valid_until: datetime
     problems: tuple[str, ...]
-    """Why it will not be accepted; each a sentence."""
+    """The reasons why it would be rejected, as sentences."""
 
     def with_problems(self, found: Iterable[str]) -> Certificate:
-        """The same with more that is wrong."""
+        """Return a copy with additional problems."""
         return replace(self, problems=(*self.problems, *found))
 
 
@@ -51,13 +51,13 @@ def inspect(
     *,
     revoked: Container[int] = (),
 ) -> Certificate:
-    """What the first certificate of `chain` says, seen by somebody who trusts `trusted`.
+    """Inspect the first certificate of `chain`.
 
     Args:
-        source: where it was found.
-        chain: the certificate, and those of CAs between it and the trusted ones.
-        trusted: certificates of CAs; None: who signed it has been looked at already.
-        revoked: serial numbers of certificates that were taken back.
+        source: The file or URL that it came from.
+        chain: The certificate, followed by any intermediate CAs.
+        trusted: The CAs to verify it against, or None to skip verification.
+        revoked: The serial numbers of revoked certificates.
     """
     cert = chain[0]
     found = _problems(chain, trusted)
@@ -77,18 +77,18 @@ def inspect(
 
 
 def key_problems(cert: Cert, key_path: Path) -> list[str]:
-    """What is wrong with the key of a certificate."""
+    """Return the problems with a certificate's private key file."""
     try:
         key = read_key(key_path)
         mode = key_path.stat().st_mode
     except (ConfigError, OSError) as error:
         return [f"its key cannot be used: {error}"]
     found = []
-    with suppress(ValueError):  # `inspect` tells of a key that is refused
+    with suppress(ValueError):  # `inspect` reports an unsupported key
         if key.public_key() != public_key(cert):
             found.append(f"{key_path} is the key of another certificate")
     if mode & _OTHERS:
-        found.append(f"others may read {key_path}: chmod 600 {key_path}")
+        found.append(f"{key_path} is accessible to other users: chmod 600 {key_path}")
     return found
 
 
@@ -96,8 +96,8 @@ def _problems(chain: Sequence[Cert], trusted: Trust | None) -> list[str]:
     cert = chain[0]
     found = [time_problem(cert, "it", datetime.now(UTC))]
     if not _usages(cert):
-        found.append("it is good for neither servers nor clients")
-    # Nobody checks the signature of a certificate that is trusted itself.
+        found.append("its extendedKeyUsage allows neither serverAuth nor clientAuth")
+    # The signature of a trust anchor is never checked.
     if trusted is None and cert.subject != cert.issuer:
         found.append(algorithm_problem(cert))
     try:

@@ -1,4 +1,4 @@
-"""Certificates as they are signed: what every one of ours has, and who has signed one."""
+"""Signs certificates, CA certificates and CRLs."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from kvorum.errors import ConfigError
 from kvorum.tls.pem import SigningKey
 
 CLOCKS_APART = timedelta(minutes=5)
-"""Certificates are valid for so much longer at both ends, for machines whose clocks differ."""
+"""Validity is extended by this at both ends, to tolerate clock skew."""
 
 Extension: TypeAlias = tuple[x509.ExtensionType, bool]
-"""What a certificate says beyond names and times; and whether it is void for who cannot read it."""
+"""An extension and its `critical` flag."""
 
 
 class Signer:
@@ -37,10 +37,10 @@ class Signer:
         length: timedelta,
         valid_from: datetime | None = None,
     ) -> x509.Certificate:
-        """A certificate for `key`, valid for `length`, but never longer than the CA.
+        """Sign a certificate for `key`, valid for `length` but no longer than the CA.
 
         Raises:
-            ConfigError: it would end before it begins.
+            ConfigError: The validity period would be empty.
         """
         start = valid_from or datetime.now(UTC)
         end = min(start + length, self.cert.not_valid_after_utc - CLOCKS_APART)
@@ -48,13 +48,13 @@ class Signer:
         return _signed(subject, self.cert.subject, key, (start, end), [own, *extensions], self._key)
 
     def sign_crl(self, revoked: dict[int, datetime]) -> x509.CertificateRevocationList:
-        """A list of certificates that are valid no more: serial numbers, and since when."""
+        """Sign a CRL from revocation dates by serial number."""
         now = datetime.now(UTC)
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(self.cert.subject)
             .last_update(now - CLOCKS_APART)
-            # A list that ended earlier would lock everybody out on the day it was forgotten.
+            # A CRL that expired earlier would lock everyone out unless it was refreshed.
             .next_update(self.cert.not_valid_after_utc)
             .add_extension(self._identifier(), critical=False)
             .add_extension(x509.CRLNumber(int(now.timestamp() * 1000)), critical=False)
@@ -69,15 +69,15 @@ class Signer:
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
-    """Of the kind whose handshakes cost a server least, and which everybody knows."""
+    """Generate a P-256 key: universally supported, with the cheapest server handshakes."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
 def sign_ca(subject: x509.Name, key: SigningKey, length: timedelta) -> x509.Certificate:
-    """The certificate of a CA, signed by itself. It signs no further CAs.
+    """Create a self-signed CA certificate that cannot sign intermediate CAs.
 
     Raises:
-        ConfigError: it would end before it begins.
+        ConfigError: The validity period would be empty.
     """
     constraints = x509.BasicConstraints(ca=True, path_length=0)
     return sign_self(subject, key, [(constraints, True), (key_usage(signs=True), True)], length)
@@ -86,10 +86,10 @@ def sign_ca(subject: x509.Name, key: SigningKey, length: timedelta) -> x509.Cert
 def sign_self(
     subject: x509.Name, key: SigningKey, extensions: Iterable[Extension], length: timedelta
 ) -> x509.Certificate:
-    """A certificate that is signed by its own key.
+    """Create a self-signed certificate.
 
     Raises:
-        ConfigError: it would end before it begins.
+        ConfigError: The validity period would be empty.
     """
     start = datetime.now(UTC)
     return _signed(subject, subject, key.public_key(), (start, start + length), extensions, key)
@@ -104,7 +104,7 @@ def is_signed_by(cert: x509.Certificate, ca: x509.Certificate) -> bool:
 
 
 def key_usage(*, signs: bool) -> x509.KeyUsage:
-    """Of a CA, which signs certificates, or of the others."""
+    """Return the keyUsage of a CA (`signs`) or of a leaf."""
     return x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=signs,
@@ -128,7 +128,7 @@ def _signed(
 ) -> x509.Certificate:
     start, end = period
     if end <= start:
-        raise ConfigError(f"a certificate from {start:%F} on cannot end on {end:%F}")
+        raise ConfigError(f"a certificate that is valid from {start:%F} cannot expire on {end:%F}")
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -145,6 +145,6 @@ def _signed(
 
 
 def _hash(key: SigningKey) -> hashes.SHA256 | None:
-    # These two kinds have a hash of their own.
+    # Ed25519 and Ed448 have a built-in hash.
     own = isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
     return None if own else hashes.SHA256()

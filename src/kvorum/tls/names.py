@@ -1,4 +1,4 @@
-"""Who a certificate is for, and whether that is who should be at the other end.
+"""Hostname and peer address verification against a certificate's SANs.
 
 Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked against 3.5.1 and 3.6.
 """
@@ -15,35 +15,35 @@ _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 
 
 class Holder(NamedTuple):
-    """What a verified certificate says about its holder."""
+    """The identity in a verified certificate."""
 
     common_name: str = ""
     dns_names: tuple[str, ...] = ()
     addresses: tuple[str, ...] = ()
-    """IP addresses in their shortest form."""
+    """IP addresses in canonical form."""
 
     def is_called(self, host: str) -> bool:
-        """Whether the certificate is good for a host: a name, or an IP address."""
+        """Return whether the certificate is valid for a host name or IP address."""
         address = canonical_address(host.removeprefix("[").removesuffix("]"))
         if address:
             return address in self.addresses
         return any(_covers(name, host) for name in self.dns_names)
 
     def check_host(self, host: str) -> None:
-        """Raise PermissionError unless the certificate is good for `host`."""
+        """Raise PermissionError unless the certificate is valid for `host`."""
         if not self.is_called(host):
             names = ", ".join((*self.dns_names, *self.addresses)) or "no host"
             raise PermissionError(f"certificate is valid for {names}, not {host}")
 
 
 def names_to_look_up(holder: Holder, address: str) -> tuple[str, ...]:
-    """Check that a member comes from where its certificate says.
+    """Check a peer's address against its certificate, without DNS.
 
     Returns:
-        Names that may be those of `address`; empty: the certificate is good for it.
+        The DNS names that must still be resolved, or none if the address is accepted.
 
     Raises:
-        PermissionError: it is good for other addresses alone.
+        PermissionError: The certificate has only other IP addresses.
     """
     if not (holder.dns_names or holder.addresses) or holder.is_called(address):
         return ()
@@ -54,7 +54,7 @@ def names_to_look_up(holder: Holder, address: str) -> tuple[str, ...]:
 
 
 def is_address_of(address: str, names: Iterable[str]) -> bool:
-    """Ask the system whether one of `names` is that of an address. This may take long."""
+    """Return whether reverse or forward DNS matches `address` to one of `names`. Blocks."""
     try:
         found, aliases, _ = socket.gethostbyaddr(address)
     except OSError:
@@ -69,7 +69,7 @@ def is_address_of(address: str, names: Iterable[str]) -> bool:
             continue
         try:
             places = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):  # the second one: no host can be called so
+        except (OSError, UnicodeError):  # UnicodeError: not a valid host name
             continue
         if any(canonical_address(str(place[4][0])) == wanted for place in places):
             return True
@@ -81,7 +81,7 @@ def _ends_alike(pattern: str, name: str) -> bool:
 
 
 def _covers(pattern: str, host: str) -> bool:
-    """Whether a name of a certificate is that of a host; `*` stands for its first part."""
+    """Return whether a DNS SAN matches `host`. A wildcard matches the first label."""
     if not host.isascii() or host in {"", "."}:
         return False
     pattern, host = pattern.lower(), host.lower()
@@ -92,7 +92,7 @@ def _covers(pattern: str, host: str) -> bool:
 
 
 def canonical_address(text: str) -> str:
-    """An IP address in its one form; empty: it is none."""
+    """Return the canonical form of an IP address, or "" if `text` is not one."""
     try:
         address = ip_address(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""Files of certificates and keys. An error names the file and never tells its content."""
+"""Reads and writes certificate, key and CRL files. Errors never include file contents."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SigningKey: TypeAlias = (
 
 
 def read_certs(path: Path) -> list[x509.Certificate]:
-    """The certificates in a file, for signing with or renewing: at least one.
+    """Return the certificates in a file (at least one), for signing or renewal.
 
     Raises:
         ConfigError
@@ -40,7 +40,7 @@ def read_certs(path: Path) -> list[x509.Certificate]:
     contents = read_certificates(path)
     try:
         certs = list(map(x509.load_der_x509_certificate, contents))
-        for cert in certs:  # these are parsed when they are looked at
+        for cert in certs:  # force the lazily parsed fields
             cert.public_key()
             assert cert.extensions is not None
     except (
@@ -54,7 +54,7 @@ def read_certs(path: Path) -> list[x509.Certificate]:
 
 
 def read_chain(path: str | Path, *, any_label: bool = False) -> list[Cert]:
-    """The certificates in a file, for verifying: at least one. See `read_certificates`.
+    """Return the certificates in a file (at least one), for verification.
 
     Raises:
         ConfigError
@@ -63,7 +63,7 @@ def read_chain(path: str | Path, *, any_label: bool = False) -> list[Cert]:
 
 
 def parse_cert(content: bytes, source: str) -> Cert:
-    """A certificate in DER form; `source` is for the error.
+    """Parse a DER certificate. `source` is used in the error message.
 
     Raises:
         ConfigError
@@ -79,9 +79,9 @@ def write_certs(path: Path, certs: list[x509.Certificate]) -> None:
 
 
 def read_crl(path: Path) -> dict[int, datetime]:
-    """Serial numbers of revoked certificates, and since when they are; none without a file.
+    """Return the revocation dates in a CRL by serial number. A missing file is empty.
 
-    A PEM file may hold several lists, one for each CA.
+    A PEM file may contain several CRLs, one per CA.
 
     Raises:
         ConfigError, OSError
@@ -91,16 +91,16 @@ def read_crl(path: Path) -> dict[int, datetime]:
     content = read_file(path)
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
     if len(lists) != content.count(b"-----BEGIN X509 CRL-----"):
-        raise ConfigError(f"{path}: this is no list of revoked certificates: a block is damaged")
+        raise ConfigError(f"{path}: not a valid CRL: a PEM block is malformed")
     try:
         crls = list(map(x509.load_der_x509_crl, lists or [content]))
     except ValueError:
-        raise ConfigError(f"{path}: this is no list of revoked certificates") from None
+        raise ConfigError(f"{path}: not a valid CRL") from None
     return {one.serial_number: one.revocation_date_utc for crl in crls for one in crl}
 
 
 def read_key(path: Path) -> SigningKey:
-    """A private key.
+    """Load a private key.
 
     Raises:
         ConfigError, OSError
@@ -108,20 +108,20 @@ def read_key(path: Path) -> SigningKey:
     try:
         key = load_pem_private_key(read_private_key(path).encode(), password=None)
     except (ValueError, UnsupportedAlgorithm):
-        raise ConfigError(f"{path}: this is no private key in PEM form") from None
+        raise ConfigError(f"{path}: no PEM private key found") from None
     if not isinstance(key, SigningKey):
-        raise ConfigError(f"{path}: a key of this kind signs nothing")
+        raise ConfigError(f"{path}: this type of key cannot sign")
     return key
 
 
 def write_key(path: Path, key: SigningKey) -> None:
-    """Only the owner of the file may read it."""
+    """Write a private key with mode 0600."""
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     replace_file(path, pem, mode=KEY_MODE)
 
 
 def key_path_of(cert: Path) -> Path:
-    """Where the key of a certificate is: `a.key` for `a.crt`, `a-key.pem` for `a.pem`."""
+    """Return a certificate's key path: `a.key` for `a.crt`, `a-key.pem` for `a.pem`."""
     if cert.suffix == ".pem":
-        return cert.with_name(f"{cert.stem}-key.pem")  # as the program cfssl names them
+        return cert.with_name(f"{cert.stem}-key.pem")  # cfssl's convention
     return cert.with_suffix(".key")

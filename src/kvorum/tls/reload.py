@@ -1,4 +1,4 @@
-"""What is made of files, and made anew when they have changed."""
+"""Hot reloading of values that are built from TLS files."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 Stamps = tuple[tuple[int, int, int] | None, ...]
-"""Of each file what is another when it was changed: inode, size, time of the change."""
+"""The inode, size and ctime of each file, for detecting changes."""
 
 SETTLED_MS: Final = 2_000
-"""A file that was changed less than this ago may change again and have the same time still."""
+"""A file modified more recently than this could change again with the same timestamp."""
 RETRY_S: Final = 10.0
-"""Time between two looks at files that could not be used; one may only have to come of age."""
+"""The retry interval for invalid files. A certificate may just not be valid yet."""
 
 
 class Reloaded(Generic[T]):
-    """A value that is made of files. Ask `now` each time that it is used, on any thread.
+    """A value that is rebuilt when its files change. Thread-safe; call `now` on every use.
 
-    Files are replaced one after the other: for a moment a certificate has the key of the one
-    before. As long as the files cannot be used the value stays, and the log tells why.
+    Files are replaced one at a time, so a certificate and its key may briefly mismatch. While the
+    files are invalid, the previous value is kept and the reason is logged.
 
     Args:
-        paths: the files; empty ones are left out.
-        make: makes the value. Its errors name the file.
-        log: told of what was loaded.
-        fallback: makes the first value if the files cannot be used.
+        paths: The files. Empty paths are ignored.
+        make: Builds the value. Its errors must name the file.
+        log: Receives reload messages.
+        fallback: Builds the initial value if the files are invalid.
 
     Raises:
-        ConfigError: the first value cannot be made.
+        ConfigError: The initial value cannot be built.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Reloaded(Generic[T]):
         self._renewing = Lock()
 
     def now(self) -> T:
-        """The value of what the files hold at this moment."""
+        """Return the current value, reloading it if the files have changed."""
         stamps = self._look()
         if stamps != self._stamps:
             with self._renewing:
@@ -73,7 +73,7 @@ class Reloaded(Generic[T]):
         return self._value
 
     def contents(self) -> dict[str, bytes]:
-        """What the files held when they were last usable, by path."""
+        """Return the last valid contents of the files, by path."""
         self.now()
         return self._contents
 
@@ -84,12 +84,12 @@ class Reloaded(Generic[T]):
             contents = self._read()
             if contents != self._contents:
                 self._value = self._made()
-                self._log.info("loaded TLS files anew", files=list(self._paths))
+                self._log.info("reloaded TLS files", files=list(self._paths))
         except ConfigError as error:
             self._refused, self._retry_s = stamps, monotonic_s() + RETRY_S
             if self._told != str(error):
                 self._told = str(error)
-                self._log.warn("cannot load TLS files anew; what was loaded stays", error=error)
+                self._log.warn("failed to reload TLS files; keeping the previous ones", error=error)
             return
         self._contents, self._told = contents, ""
         newest_ms = max((stamp[2] for stamp in stamps if stamp), default=0) // 1_000_000
@@ -101,7 +101,7 @@ class Reloaded(Generic[T]):
             return self._make()
         except ConfigError:
             raise
-        except Exception as error:  # libraries have many for a damaged file
+        except Exception as error:  # libraries raise many types for a corrupt file
             files = " or ".join(self._paths)
             raise ConfigError(f"{files}: it cannot be used: {error!r}") from error
 

@@ -1,16 +1,14 @@
-"""A CA is replaced by a new one, and nobody is locked out meanwhile.
+"""CA rotation without downtime, in three steps.
 
-trust     `ca.crt` gets the new CA beside the old one. Everybody must have it before anything is
-          signed by the new one.
-renew     The new CA signs all certificates anew. Everybody must use them before the old CA goes.
-finish    `ca.crt` loses the old CA.
+    trust     Add the new CA to `ca.crt`. Distribute that before the new CA signs anything.
+    renew     Reissue all certificates with the new CA. Deploy them before the next step.
+    finish    Remove the old CA from `ca.crt`.
 
-How far it is stands in the names of the keys, so that each step can be repeated after it was broken
-off, and none can be left out:
+The key files record the progress, so an interrupted step can be repeated and none can be skipped:
 
-    ca.key                  no CA is being replaced
-    ca.key, ca-next.key     `trust` was begun
-    ca.key, ca-old.key      `renew` is done
+    ca.key                  no rotation in progress
+    ca.key, ca-next.key     `trust` has started
+    ca.key, ca-old.key      `renew` is complete
 """
 
 from __future__ import annotations
@@ -27,20 +25,20 @@ from kvorum.tls.pem import KEY_MODE, read_certs, read_key, write_certs, write_ke
 
 
 class Rotation:
-    """The CA in `folder` and the one that takes its place."""
+    """The rotation of the CA in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._next, self._old = folder / "ca-next.key", folder / "ca-old.key"
 
     def trust(self, *, days: int) -> None:
-        """Make a new CA that is valid for `days`, and have `ca.crt` trust both.
+        """Create a new CA that is valid for `days`, and add it to `ca.crt`.
 
         Raises:
             ConfigError, OSError
         """
         if self._old.exists() and not self._next.exists():
-            raise ConfigError("the certificates are renewed already; next is the step `finish`")
+            raise ConfigError("the certificates are already renewed; the next step is `finish`")
         authority = Authority.open(self._folder)
         if not self._next.exists():
             write_key(self._next, new_key())
@@ -50,10 +48,10 @@ class Rotation:
             write_certs(authority.cert_path, [*authority.trusted, new])
 
     def renew(self, more: Iterable[Path]) -> list[Path]:
-        """Have the new CA sign all certificates of the folder, and those in the files `more`.
+        """Reissue the directory's certificates, and those in `more`, with the new CA.
 
         Returns:
-            What was signed now; a repeated step leaves out what was signed before.
+            The files that were reissued. A repeated step skips those already done.
 
         Raises:
             ConfigError, OSError
@@ -61,7 +59,7 @@ class Rotation:
         if not self._next.exists():
             if self._old.exists():
                 return []
-            raise ConfigError("there is no new CA yet; first is the step `trust`")
+            raise ConfigError("there is no new CA yet; first run the step `trust`")
         authority = Authority.open(self._folder, key_name=self._next.name)
         renewed = [
             path
@@ -70,7 +68,7 @@ class Rotation:
         ]
         for path in renewed:
             authority.renew(path)
-        authority.revoke([])  # the list of revoked certificates is signed by the new CA too
+        authority.revoke([])  # re-sign the CRL with the new CA
         key = self._folder / "ca.key"
         replace_file(self._old, key.read_bytes(), mode=KEY_MODE)
         self._next.replace(key)
@@ -78,15 +76,15 @@ class Rotation:
         return renewed
 
     def finish(self) -> None:
-        """Have `ca.crt` trust the new CA alone.
+        """Remove the old CA from `ca.crt`.
 
         Raises:
             ConfigError, OSError
         """
         if self._next.exists():
-            raise ConfigError("the old CA is in use still; first is the step `renew`")
+            raise ConfigError("the old CA is still in use; first run the step `renew`")
         if not self._old.exists():
-            raise ConfigError("no CA is being replaced; the first step is `trust`")
+            raise ConfigError("no CA rotation is in progress; the first step is `trust`")
         authority = Authority.open(self._folder)
         for path in authority.issued():
             if not is_signed_by(read_certs(path)[0], authority.cert):

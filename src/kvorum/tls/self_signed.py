@@ -1,8 +1,8 @@
-"""Certificates that a member makes for itself: `--auto-tls` and `--peer-auto-tls`.
+"""Self-signed certificates for `--auto-tls` and `--peer-auto-tls`.
 
-What is sent cannot be read on the way. Who is at the other end nobody can know.
+They provide encryption but no authentication.
 
-Source: etcd client/pkg/transport (SelfCert); names of the files checked against 3.5.1.
+Source: etcd client/pkg/transport (SelfCert); file names checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ FOLDER_MODE: Final = 0o700
 def self_signed_pair(
     folder: Path, hosts: Iterable[str], years: int, log: Logger
 ) -> tuple[Path, Path]:
-    """The certificate and the key in `folder`; made when there are none, or they have expired.
+    """Return the certificate and key in `folder`, generating them if missing or expired.
 
     Raises:
-        ConfigError: they cannot be.
+        ConfigError: They cannot be generated.
     """
     cert_path, key_path = folder / "cert.pem", folder / "key.pem"
     are_there = cert_path.exists() and key_path.exists()

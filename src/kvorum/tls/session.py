@@ -1,8 +1,8 @@
-"""One side of a TLS connection, without I/O: bytes in, bytes out.
+"""One side of a TLS connection, sans I/O.
 
-On pyOpenSSL, because the `ssl` module cannot ask a client for a certificate and leave the verdict
-to us. Records bypass pyOpenSSL's methods, which make a small message take nearly three times
-as long, and go to the OpenSSL functions behind them. No other module uses its private names.
+It uses pyOpenSSL because `ssl` cannot request a client certificate and leave verification to us.
+Records bypass pyOpenSSL's methods, which nearly triple the cost of a small message, and call the
+OpenSSL functions directly. No other module uses its private names.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from kvorum.tls.names import Holder, canonical_address
 _BUFFER_BYTES: Final = 256 * 1024
 _GROUPS: Final = b"X25519:P-256:P-384:P-521/X25519MLKEM768"
 _ALERT_SECRETS: Final = (b"CLIENT_HANDSHAKE_TRAFFIC_SECRET", b"SERVER_TRAFFIC_SECRET_0")
-"""What a client and a server would encrypt their next record with when they reject the other."""
+"""The secrets with which a client and a server encrypt an alert that rejects the peer."""
 
 Admit = Callable[[Sequence[bytes], bool], Holder]
-"""Gets the other side's certificates, and whether the session is resumed. Raises RejectedError."""
+"""Verifies the remote chain, given whether the session is resumed. Raises RejectedError."""
 
 
 class _Scratch(threading.local):
@@ -37,7 +37,7 @@ _scratch: Final = _Scratch()
 
 
 def use_chain(context: SSL.Context, chain: Sequence[bytes]) -> None:
-    """Let `context` show certificates in DER form, also those that `cryptography` cannot parse.
+    """Load a DER certificate chain into `context`, even one that `cryptography` cannot parse.
 
     Raises:
         SSL.Error, crypto.Error
@@ -52,7 +52,7 @@ def use_chain(context: SSL.Context, chain: Sequence[bytes]) -> None:
 
 
 def prefer_elliptic_curves(context: SSL.Context) -> None:
-    """Use ML-KEM only with clients that offer nothing else: it makes a handshake 60 % dearer."""
+    """Use ML-KEM only with clients that offer nothing else: it costs 60% more per handshake."""
     if not lib.SSL_CTX_set1_curves_list(context._context, _GROUPS):
         lib.ERR_clear_error()  # OpenSSL before 3.5 has no ML-KEM
 
@@ -63,7 +63,7 @@ def _take_any(*_: object) -> bool:
 
 
 def leave_verdict_to_sessions(context: SSL.Context, *, is_server: bool) -> None:
-    """Let OpenSSL take any certificate. Every `Session` of `context` must then have an `admit`."""
+    """Make OpenSSL accept any certificate. Every `Session` of `context` must have an `admit`."""
     if is_server:
         context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _take_any)
     context.set_verify_depth(0)
@@ -77,15 +77,15 @@ def leave_verdict_to_sessions(context: SSL.Context, *, is_server: bool) -> None:
 
 
 class Session:
-    """Call `handshake` until it returns True, then `decrypt` and `encrypt`.
+    """A TLS session. Call `handshake` until it returns True, then `decrypt` and `encrypt`.
 
     Args:
-        context: certificates and limits.
-        admit: judges the other side; None: anybody will do.
-        server_name: whom a client connects to; None for a server.
+        context: The certificates and protocol settings.
+        admit: Verifies the remote chain. If None, nothing is verified.
+        server_name: The server's name for a client session; None for a server session.
 
     Attributes:
-        holder: who the other side is, once the handshake is over.
+        holder: The remote identity, once the handshake is complete.
     """
 
     __slots__ = ("_admit", "_alert", "_connection", "_incoming", "_outgoing", "_ssl", "holder")
@@ -108,13 +108,13 @@ class Session:
             connection.set_tlsext_host_name(name.encode("idna"))
 
     def handshake(self, data: bytes) -> bool:
-        """Go on with what has arrived, and return whether the handshake is over.
+        """Process received bytes, and return whether the handshake is complete.
 
-        Send `take_output()` afterwards, also after an error: it then holds the alert.
+        Send `take_output()` afterwards. After an error, it contains the alert.
 
         Raises:
-            RejectedError: the other side's certificate is not accepted.
-            OSError: the handshake has failed.
+            RejectedError: The remote certificate was rejected.
+            OSError: The handshake failed.
         """
         lib.BIO_write(self._incoming, data, len(data))
         is_over = True
@@ -145,16 +145,16 @@ class Session:
         return is_over
 
     def peer_chain(self) -> list[bytes]:
-        """Return the certificates that the other side has sent, its own first, in DER form."""
+        """Return the remote side's certificates as DER, leaf first."""
         leaf = self._connection.get_peer_certificate()
         if leaf is None:
             return []
         chain = (leaf, *(self._connection.get_peer_cert_chain() or ()))
-        # A client finds the leaf in the chain too, a server does not.
+        # OpenSSL includes the leaf in the chain on a client, but not on a server.
         return list(dict.fromkeys(crypto.dump_certificate(crypto.FILETYPE_ASN1, c) for c in chain))
 
     def take_output(self) -> bytes:
-        """Return what has to be sent."""
+        """Return the bytes to send."""
         if self._alert:
             return self._alert
         pointer, view = _scratch.pointer, _scratch.view
@@ -200,7 +200,7 @@ class Session:
         return self.take_output()
 
     def close(self) -> bytes:
-        """Return our close_notify. That of the other side is not waited for."""
+        """Return our close_notify, without waiting for the peer's."""
         with suppress(SSL.Error):
             self._connection.shutdown()
         return self.take_output()

@@ -35,10 +35,10 @@ _OTHER_KEY: Final = "use an RSA, ECDSA (P-256, P-384, P-521) or Ed25519 key"
 
 
 def public_key(cert: Cert, *, signs_handshakes: bool = False) -> PublicKey:
-    """Return the key of a certificate.
+    """Return a certificate's public key.
 
     Raises:
-        ValueError: Go would not use it; the text says why.
+        ValueError: Go would reject the key. The text says why.
     """
     try:
         key = load_der_public_key(cert.public_key)
@@ -46,12 +46,12 @@ def public_key(cert: Cert, *, signs_handshakes: bool = False) -> PublicKey:
     except (ValueError, UnsupportedAlgorithm):
         raise ValueError(f"its key is malformed or of an unknown type: {_OTHER_KEY}") from None
     if not isinstance(key, PublicKey) or dotted(kind) == _PSS:
-        raise ValueError(f"its key is of a type that etcd refuses: {_OTHER_KEY}")
+        raise ValueError(f"its key is of a type that etcd rejects: {_OTHER_KEY}")
     if isinstance(key, rsa.RSAPublicKey):
         if key.key_size < RSA_BITS_MIN:
-            raise ValueError(f"its key has {key.key_size} bits, which is refused as too short")
+            raise ValueError(f"its key has {key.key_size} bits, which is too short")
         if signs_handshakes and key.key_size > RSA_BITS_MAX:
-            raise ValueError(f"its key has {key.key_size} bits, which is refused as too long")
+            raise ValueError(f"its key has {key.key_size} bits, which is too long")
     curves = _CURVES[1:] if signs_handshakes else _CURVES
     if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name not in curves:
         raise ValueError(f"its key is on the curve {key.curve.name}: {_OTHER_KEY}")
@@ -59,16 +59,16 @@ def public_key(cert: Cert, *, signs_handshakes: bool = False) -> PublicKey:
 
 
 def algorithm_problem(cert: Cert) -> str:
-    """Return why no CA's signature on `cert` counts; empty if one can."""
+    """Return why the signature algorithm of `cert` is unacceptable, or ""."""
     if cert.algorithm in _BROKEN:
-        return f"it is signed with {_BROKEN[cert.algorithm]}, which is broken and refused"
+        return f"it is signed with {_BROKEN[cert.algorithm]}, which is insecure and rejected"
     if cert.algorithm not in {*_PKCS1, *_ECDSA, _PSS, _ED25519}:
-        return f"it is signed with the algorithm {cert.algorithm}, which etcd refuses"
+        return f"it is signed with the algorithm {cert.algorithm}, which etcd rejects"
     return ""
 
 
 def has_signed(ca: Cert, cert: Cert) -> bool:
-    """Whether the key of `ca` made the signature of `cert`."""
+    """Return whether `cert` was signed with the key of `ca`."""
     try:
         key = public_key(ca)
         if isinstance(key, ec.EllipticCurvePublicKey):

@@ -1,11 +1,11 @@
-"""Path validation by OpenSSL, on copies of the certificates.
+"""Certificate path validation by OpenSSL, on stand-in copies of the certificates.
 
-OpenSSL validates only a path that it has built itself, and its builder gives up where Go's does
-not: it takes the first CA of a name, insists on matching key identifiers, and takes a certificate
-with the subject of its CA for self-signed. No option changes that. So it gets stand-ins for a path
-whose signatures have been verified: each has a name of its own, a throwaway key, and the validity
-and constraints of its original. What Go ignores (a leaf's key usage, Netscape types, constraints on
-subjects) is left out.
+OpenSSL validates only paths that it builds itself, and its builder fails where Go's succeeds: it
+takes the first CA with a matching name, requires matching key identifiers, and treats a certificate
+with its CA's subject as self-signed. No option changes that. So after the signatures have been
+verified, OpenSSL gets stand-ins: each has a unique name, a throwaway key, and its original's
+validity and constraints. Whatever Go ignores (a leaf's key usage, Netscape types, constraints on
+subjects) is omitted.
 
 Source: Go crypto/x509 (verify.go, constraints.go).
 """
@@ -46,7 +46,7 @@ _UNKNOWN: Final = x509.UnrecognizedExtension(x509.ObjectIdentifier("2.999"), b""
 
 
 class InvalidPathError(Exception):
-    """Why a path is invalid, and at which certificate; `code` is OpenSSL's."""
+    """A path is invalid at `cert`. `code` is OpenSSL's error code."""
 
     def __init__(self, reason: str, cert: Cert, code: int = 0) -> None:
         super().__init__(reason)
@@ -55,7 +55,7 @@ class InvalidPathError(Exception):
 
 
 def validate(path: Sequence[Cert], now: datetime) -> None:
-    """Validate a path from a leaf to a trusted certificate, but for signatures and purpose.
+    """Validate a path from a leaf to a trust anchor, except for signatures and purpose.
 
     Raises:
         InvalidPathError
@@ -87,7 +87,7 @@ def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
     builder = builder.not_valid_before(max(cert.valid_from, _EARLIEST))
     builder = builder.not_valid_after(cert.valid_until)
     if depth:
-        # Version 1 cannot say that it is a CA. Go takes that from a trusted certificate only.
+        # A v1 certificate has no CA flag. Go accepts it as a CA only if it is a trust anchor.
         is_ca = cert.is_ca or (cert.version == 1 and cert is path[-1])
         limit = min(cert.path_length, len(path)) if is_ca and cert.path_length is not None else None
         builder = builder.add_extension(x509.BasicConstraints(is_ca, limit), critical=True)
@@ -161,7 +161,7 @@ def _constrained_names(cert: Cert, constraints: list[tuple[int, Element]]) -> It
         if not all(host.split(".")) or (name.tag == der.URI and canonical_address(host)):
             raise ValueError(f"the name {text!r} cannot be matched against name constraints")
         if name.tag == der.DNS_NAME and text.startswith("*") and "." in text:
-            # A wildcard is good for an excluded host too.
+            # A wildcard also matches an excluded host.
             parent = name.value.lower().partition(b".")[2]
             for kind, excluded in constraints:
                 is_sibling = excluded.value.lower().partition(b".")[2] == parent

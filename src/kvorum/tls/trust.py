@@ -1,7 +1,7 @@
-"""Whether a certificate leads to a trusted CA.
+"""Certificate path building, with Go's rules.
 
-As in Go, every CA with the issuer's name is tried, and one valid path is enough. `signatures`
-says who has signed what, and OpenSSL validates each path (`standins`).
+Every CA with the issuer's name is tried, and one valid path is enough. `signatures` verifies the
+signatures, and OpenSSL validates each path (`standins`).
 
 Source: Go crypto/x509 (verify.go); compared with etcd 3.6 in tests/interop/test_tls_verdicts.py.
 """
@@ -24,7 +24,7 @@ SERVER_AUTH: Final = "1.3.6.1.5.5.7.3.1"
 CLIENT_AUTH: Final = "1.3.6.1.5.5.7.3.2"
 ANY_USAGE: Final = "2.5.29.37.0"
 MAX_SIGNATURE_CHECKS: Final = 100
-"""For one chain, as in Go: a stranger can send any number of CAs with one name."""
+"""Per chain, as in Go: an unauthenticated client can send many CAs with the same name."""
 
 
 class Trust:
@@ -43,14 +43,14 @@ class Trust:
         return [ca for ca in self._by_name.get(cert.issuer, ()) if has_signed(ca, cert)]
 
     def verify(self, chain: Sequence[Cert], usage: str = ANY_USAGE) -> list[Cert]:
-        """Return a valid path from the first certificate of `chain` to a trusted one.
+        """Return a valid path from the first certificate of `chain` to a trust anchor.
 
         Args:
-            chain: a certificate, then any others that may help, in any order.
-            usage: the extended key usage that the whole path must allow.
+            chain: The leaf, then candidate intermediates in any order.
+            usage: The extended key usage that the whole path must allow.
 
         Raises:
-            RejectedError: there is none.
+            RejectedError: There is no valid path.
         """
         leaf, now = chain[0], datetime.now(UTC)
         if problem := time_problem(leaf, "it", now):
@@ -65,13 +65,13 @@ class Trust:
             if found is None:
                 return path
             if rejection is None or rejection.alert is Alert.EXPIRED_CERTIFICATE:
-                rejection = found  # an expired CA beside its renewal is not the cause
+                rejection = found  # an expired CA that has been renewed is not the cause
         raise rejection or RejectedError(self._unknown_issuer(chain), Alert.UNKNOWN_CA)
 
     def _paths(
         self, path: list[Cert], others: Sequence[Cert], checks: Iterator[int]
     ) -> Iterator[list[Cert]]:
-        """Yield each way to go on from `path` to a trusted CA by signatures."""
+        """Yield each extension of `path` that reaches a trust anchor by valid signatures."""
         cert, seen = path[-1], set(map(_identity, path))
         for cas, are_trusted in ((self._by_name.get(cert.issuer, ()), True), (others, False)):
             for ca in cas:
@@ -90,14 +90,14 @@ class Trust:
         if problem := algorithm_problem(chain[0]) or algorithm_problem(top):
             return problem
         if issuer in map(name_text, self._by_name):
-            return f"it was signed by another CA that is called {issuer!r} too"
+            return f"it was signed by a different CA that is also named {issuer!r}"
         names = [name_text(name) for name in self._by_name]
         known = ", ".join([*names[:5], "..."] if names[5:] else names) or "none"
         return f"it was signed by {issuer!r}, which is not trusted (trusted: {known})"
 
 
 def allows(cert: Cert, usage: str) -> bool:
-    """Whether the extended key usage of `cert` allows `usage`."""
+    """Return whether the extended key usage of `cert` allows `usage`."""
     usages = cert.extended_usages
     return not usages or usage in usages or ANY_USAGE in (usage, *usages)
 
@@ -105,9 +105,9 @@ def allows(cert: Cert, usage: str) -> bool:
 def time_problem(cert: Cert, subject: str, now: datetime) -> str:
     """Return why `cert`, called `subject`, is not valid at `now`; empty if it is."""
     if now > cert.valid_until:
-        return f"{subject} has expired on {cert.valid_until:%F %T} UTC"
+        return f"{subject} expired on {cert.valid_until:%F %T} UTC"
     if now < cert.valid_from:
-        return f"{subject} is valid only from {cert.valid_from:%F %T} UTC on"
+        return f"{subject} is not valid before {cert.valid_from:%F %T} UTC"
     return ""
 
 
@@ -134,6 +134,6 @@ def _rejection(path: list[Cert], usage: str, now: datetime) -> RejectedError | N
 
 
 def _identity(cert: Cert) -> tuple[bytes, bytes, bytes]:
-    """What Go allows only once in a path."""
+    """Return the identity that Go allows only once in a path."""
     names = cert.extensions.get(ALT_NAMES)
     return cert.subject, cert.public_key, names.value if names else b""

@@ -1,4 +1,4 @@
-"""Verdicts on the chains that the other side sends, remembered while they hold."""
+"""Verifies remote certificate chains, and caches the results while they are valid."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvorum.tls.names import Holder, canonical_address
 from kvorum.tls.trust import Trust
 
 MAX_REMEMBERED_CHAINS: Final = 65_536
-"""A client whose chain has been forgotten cannot resume its session."""
+"""A client whose chain has been evicted cannot resume its session."""
 
 
 class _Verified(NamedTuple):
@@ -26,7 +26,7 @@ class _Verified(NamedTuple):
 
 
 class Verifier:
-    """Verifies chains for one usage, on any thread."""
+    """Verifies chains for one extended key usage. Thread-safe."""
 
     def __init__(self, trust: Trust, usage: str) -> None:
         self._trust = trust
@@ -36,7 +36,7 @@ class Verifier:
         self._lock = Lock()
 
     def verify(self, chain: Sequence[bytes], *, is_resumed: bool) -> tuple[Holder, tuple[int, ...]]:
-        """Return who holds the first certificate, and the serial numbers of all that were sent.
+        """Return the leaf's identity and the serial numbers of all certificates in `chain`.
 
         Raises:
             RejectedError

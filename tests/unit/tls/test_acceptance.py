@@ -121,14 +121,14 @@ REJECTED: dict[str, Callable[[], Case]] = {
     "'ca' has an extendedKeyUsage": lambda: issued(
         member(), authority("ca").add(usage(chains.CODE))
     ),
-    "it has expired": lambda: issued(member(days=(-9, -1))),
-    "'ca' has expired": lambda: issued(member(), replace(CA, days=(-9, -1))),
+    "it expired on": lambda: issued(member(days=(-9, -1))),
+    "'ca' expired on": lambda: issued(member(), replace(CA, days=(-9, -1))),
     "excluded subtree": lambda: issued(named("*.store"), EXCLUDES_POD),
     "path length": lambda: issued(member(), CA, NO_SUBORDINATES),
     "invalid CA": lambda: issued(member(), replace(CA, version=1), authority("top")),
     "critical extension": lambda: issued(with_raw(member(), "1.2.3", encode(5), critical=True)),
     "sha1": lambda: issued(member(digest="sha1")),
-    "another CA": lambda: replace(
+    "a different CA": lambda: replace(
         issued(member(), authority("ca", "p384")), trusted=issued(member()).trusted
     ),
     "requireExplicitPolicy": lambda: issued(
@@ -328,7 +328,7 @@ def test_preflight_tells_what_would_stop_the_start(tmp_path: Path) -> None:
         return tls_refusal(Config(**listener, cert_file=pair, key_file=pair, **more))
 
     assert tls_refusal(Config()) == refusal(ENCIPHERS_ONLY(member())) == ""
-    assert "has expired" in refusal(member(days=(-9, -1)))
+    assert "it expired on" in refusal(member(days=(-9, -1)))
     assert "use an RSA, ECDSA" in refusal(member("ed448"))
     assert "lacks digitalSignature" in refusal(ENCIPHERS_ONLY(member()), tls_max_version="TLS1.2")
 

@@ -66,7 +66,7 @@ def test_only_the_owner_reads_a_key(certificates: Certificates) -> None:
 
 def test_an_authority_is_opened_again_and_never_replaced(certificates: Certificates) -> None:
     folder = certificates.ca.parent
-    with pytest.raises(ConfigError, match="exists already"):
+    with pytest.raises(ConfigError, match="already exists"):
         Authority.create(folder)
     late = Pair(folder / "late.crt", folder / "late.key")
     Authority.open(folder).issue(*late, common_name="late", usage=Usage.CLIENT)
@@ -79,7 +79,7 @@ def test_a_wrong_file_is_named_and_its_content_is_not(certificates: Certificates
     with pytest.raises(ConfigError, match=r"ca\.key: this is not the key of .*ca\.crt"):
         Authority.open(folder)
     (folder / "ca.key").write_text("secret")
-    with pytest.raises(ConfigError, match=r"ca\.key: this is no private key") as caught:
+    with pytest.raises(ConfigError, match=r"ca\.key: no PEM private key") as caught:
         Authority.open(folder)
     assert "secret" not in str(caught.value)
 
@@ -88,6 +88,6 @@ def test_a_wrong_file_is_named_and_its_content_is_not(certificates: Certificates
 def test_what_is_no_host_is_refused_before_anything_is_written(
     certificates: Certificates, host: str
 ) -> None:
-    with pytest.raises(ConfigError, match="neither an IP address nor the name of a host"):
+    with pytest.raises(ConfigError, match="neither an IP address nor a host name"):
         certificates.pair("wrong", hosts=[host])
     assert not (certificates.folder / "wrong.key").exists()

@@ -96,7 +96,7 @@ def test_any_valid_chain_is_enough_whatever_the_order_of_the_cas(tmp_path: Path)
     chain = [LEAF.certificate(INTERMEDIATE), INTERMEDIATE.certificate(ROOT)]
     for cas in permutations([*expired, ROOT.certificate(ROOT)]):
         TlsServer(info(*write(tmp_path, chain, list(cas)), has_common_ca=True), NO_LOG)
-    with pytest.raises(ConfigError, match="has expired"):
+    with pytest.raises(ConfigError, match="expired on"):
         TlsServer(info(*write(tmp_path, chain, expired), has_common_ca=True), NO_LOG)
 
 

@@ -57,21 +57,21 @@ def test_each_fault_names_the_file(
     assert told(Pair(nothing, good.key)) == f"open {nothing}: no such file or directory"
     assert told(Pair(good.cert, nothing)) == f"open {nothing}: no such file or directory"
     assert told(good, nothing) == f"open {nothing}: no such file or directory"
-    assert told(Pair(text, good.key)).startswith(f"{text}: this is no certificate")
-    assert told(good, text).startswith(f"{text}: this is no certificate")
-    assert told(Pair(good.cert, text)).startswith(f"{text}: this is no private key")
+    assert told(Pair(text, good.key)).startswith(f"{text}: no PEM certificate")
+    assert told(good, text).startswith(f"{text}: no PEM certificate")
+    assert told(Pair(good.cert, text)).startswith(f"{text}: no PEM private key")
     assert told(Pair(good.cert, encrypted)).startswith(f"{encrypted}: the key is encrypted")
-    assert "has expired" in told(certificates.expired)
-    assert "valid only from" in told(certificates.not_yet_valid)
+    assert "it expired on" in told(certificates.expired)
+    assert "not valid before" in told(certificates.not_yet_valid)
     other = certificates.other
     assert told(Pair(good.cert, other.peer.key)).startswith(
         f"{other.peer.key}: this is not the key"
     )
-    assert "signed by another CA" in told(good, other.ca, has_common_ca=True)
+    assert "signed by a different CA" in told(good, other.ca, has_common_ca=True)
     without_key = told(good, client_cert_file=str(good.cert))
     assert without_key == f"KeyFile and CertFile must both be present[key: , cert: {good.cert}]"
     assert told(good, crl_file=str(nothing)) == f"open {nothing}: no such file or directory"
-    assert told(good, crl_file=str(text)).startswith(f"{text}: this is no list")
+    assert told(good, crl_file=str(text)).startswith(f"{text}: not a valid CRL")
 
 
 @pytest.mark.parametrize("kind", [TlsServer, TlsClient])
@@ -97,10 +97,10 @@ def test_a_file_that_the_member_may_not_read_is_named(
 
 def test_a_server_has_a_name(certificates: Certificates) -> None:
     pair = certificates.pair("nameless", hosts=())
-    assert f"{pair.cert}: it names no host" in refusal(info(pair))
+    assert f"{pair.cert}: it has no subjectAltName" in refusal(info(pair))
     TlsClient(info(pair), NO_LOG)
 
 
 def test_old_cipher_suites_alone_are_refused(certificates: Certificates) -> None:
     wanted = info(certificates.server, cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",))
-    assert refusal(wanted).startswith("--cipher-suites: OpenSSL knows none of TLS_RSA")
+    assert refusal(wanted).startswith("--cipher-suites: OpenSSL supports none of TLS_RSA")

@@ -117,18 +117,18 @@ def test_a_step_that_breaks_off_anywhere_can_be_repeated(
 
 def test_no_step_can_be_left_out(folder: Path) -> None:
     rotation = Rotation(folder)
-    with pytest.raises(ConfigError, match="first is the step `trust`"):
+    with pytest.raises(ConfigError, match="first run the step `trust`"):
         rotation.renew([])
     with pytest.raises(ConfigError, match="the first step is `trust`"):
         rotation.finish()
     rotation.trust(days=10)
     rotation.trust(days=10)
     assert len(read_certs(folder / "ca.crt")) == 2
-    with pytest.raises(ConfigError, match="first is the step `renew`"):
+    with pytest.raises(ConfigError, match="first run the step `renew`"):
         rotation.finish()
     assert {path.name for path in rotation.renew([])} == {"m1.crt", "root.crt"}
     assert rotation.renew([]) == []
-    with pytest.raises(ConfigError, match="next is the step `finish`"):
+    with pytest.raises(ConfigError, match="the next step is `finish`"):
         rotation.trust(days=10)
 
 

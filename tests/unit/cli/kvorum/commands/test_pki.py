@@ -107,7 +107,7 @@ def test_nothing_is_replaced_unless_that_is_asked_for(pki: Commands, folder: Pat
     pki("init")
     pki("issue", "server", "m1")
     before = {path: path.read_bytes() for path in folder.iterdir()}
-    assert "ca.crt exists already" in pki("init", code=1)
+    assert "ca.crt already exists" in pki("init", code=1)
     assert "m1.crt already exists" in pki("issue", "server", "m0", "m1", code=1)
     assert {path: path.read_bytes() for path in folder.iterdir()} == before
     pki("issue", "server", "m1", "--overwrite")
@@ -185,11 +185,11 @@ def test_what_is_wrong_with_a_certificate_is_told(pki: Commands, tmp_path: Path)
     shutil.copy(made.server.key, made.peer.key)
     nameless = made.pair("nameless", hosts=())
     for pair, reason in (
-        (made.expired, "it has expired on "),
-        (made.not_yet_valid, "it is valid only from "),
-        (made.client, "others may read "),
+        (made.expired, "it expired on "),
+        (made.not_yet_valid, "it is not valid before "),
+        (made.client, "is accessible to other users: chmod 600 "),
         (made.peer, "is the key of another certificate"),
-        (made.other.server, "signed by another CA that is called 'etcd-ca' too"),
+        (made.other.server, "signed by a different CA that is also named 'etcd-ca' too"),
         (nameless, "it has no subjectAltName"),
     ):
         (cert,) = pki.certs("show", str(pair.cert), ca, code=1)
@@ -233,7 +233,10 @@ def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) ->
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}")
         assert (cert["common_name"], cert["problems"]) == ("server", [])
         told = pki("show", url, f"--cacert={made.other.ca}", code=1)
-        assert "clients reject it: it was signed by another CA that is called 'etcd-ca'" in told
+        assert (
+            "clients reject it: it was signed by a different CA that is also named 'etcd-ca'"
+            in told
+        )
     with served(made.pair("elsewhere", hosts=["10.0.0.1"])) as url:
         assert "valid for 10.0.0.1, not 127.0.0.1" in pki(
             "show", url, f"--cacert={made.ca}", code=1
@@ -294,7 +297,7 @@ def test_the_content_of_a_key_is_never_told(pki: Commands, folder: Path) -> None
     secret = (folder / "ca.key").read_text().replace("BEGIN PRIVATE", "BEGIN")
     (folder / "ca.key").write_text(secret)
     told = pki("issue", "client", "a", code=1)
-    assert told == "Error: pki/ca.key: this is no private key in PEM form\n"
+    assert told == "Error: pki/ca.key: no PEM private key found\n"
 
 
 def test_help_has_examples_that_can_be_copied(pki: Commands) -> None:
