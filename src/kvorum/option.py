@@ -1,16 +1,19 @@
-"""An option of a member is one field of a dataclass.
+"""Declares each server option as one dataclass field.
 
     @part
     class StorageOptions(Options):
-        max_wals: int = option(5, "Log segments to keep; 0: all.", Section.MEMBER, least=0)
+        max_wals: int = option(5, "Number of WAL files to retain.", Section.MEMBER, least=0)
 
-Each part of a member declares the options that it obeys, and `kvorum.config.config.Config` inherits
-them all. Flag, variable, key of the configuration file, `--help`, docs/configuration.md and the
-checks are read from the field (`kvorum.config.flags`). The flag is the field's name with hyphens
-and without its unit: `backup_interval_s` is `--backup-interval`.
+Each component declares the options that it uses, and `kvorum.config.config.Config` inherits them
+all. The flag, environment variable, configuration file key, `--help`, docs/configuration.md and
+validation are derived from the field (`kvorum.config.flags`). The flag is the field name with
+hyphens and without its unit: `backup_interval_s` is `--backup-interval`.
 
-A flag of etcd that Kvorum knows and does not support yet stands in the same class, as an attribute
-without a type: `socket_reuse_address = refused("false", …)`. To support it, write a field instead.
+An etcd flag that Kvorum does not support is an unannotated attribute of the same class:
+`socket_reuse_address = refused("false", …)`. To support it, make it a field.
+
+To rename an option, keep the old name as `old = Alias("new")` (`kvorum.aliases`). It then remains a
+flag, variable, file key, argument and attribute.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ T = TypeVar("T")
 
 
 class Kind(Enum):
-    """How a value is written; the value is the Go type that a wrong type in the file is told by."""
+    """An option's value syntax. Where there is one, the value is the Go type in decode errors."""
 
     STRING = "string"
     BOOL = "bool"
@@ -45,7 +48,7 @@ class Kind(Enum):
 
     @property
     def go_type(self) -> str:
-        """As Go's JSON decoder names the type of the field."""
+        """The field's type as Go's JSON decoder names it."""
         return "string" if self in _STRING_KINDS else self.value
 
 
@@ -84,36 +87,36 @@ class Section(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Option:
-    """What is known of an option besides its name and its default."""
+    """The metadata of an option, apart from its name and default."""
 
     help: str = ""
     section: Section
     kind: Kind
     flag: str = ""
-    """Its name, where it does not follow from the field's."""
+    """The flag name, if it cannot be derived from the field name."""
     without_flag: str | None = None
-    """What a command line without the flag stands for, where that is not the field's default."""
+    """The command-line default, if it differs from the field's default."""
     older_defaults: tuple[tuple[str, str], ...] = ()
-    """Of members that present themselves as older than a version; the oldest version first."""
+    """`(version, default)` for emulated versions below `version`, oldest first."""
     choices: tuple[str, ...] = ()
     zero: Any = None
-    """What 0 or the empty string stands for, if not for itself."""
+    """The value that replaces 0 or the empty string."""
     least: float | None = None
-    """Lower values are refused."""
+    """Lower values are rejected."""
     raised_to: float | None = None
-    """Lower values are taken, and stand for this one."""
+    """Lower values are raised to this one."""
     experimental: bool = False
-    """Older releases had the flag with `experimental-` in front; both names are taken."""
+    """Also accept the flag with the `experimental-` prefix that older releases used."""
     inert: tuple[str, ...] = ()
-    """Of a refused flag: values besides the default that are taken, for they change nothing."""
+    """For an unsupported flag: other values that are accepted because they change nothing."""
     refusal: str = ""
-    """Of a refused flag: the text for other values, with `{}` for the value; empty: the usual."""
+    """For an unsupported flag: a custom error text, with `{}` for the value."""
     refusals: tuple[tuple[str, str], ...] = ()
-    """Of a refused flag: values with a text of their own."""
+    """For an unsupported flag: error texts for specific values."""
 
 
 class GateOption(NamedTuple):
-    """What is known of an option that is a feature gate (`--feature-gates=Name=true`)."""
+    """The metadata of an option that is a feature gate (`--feature-gates=Name=true`)."""
 
     name: str
     help: str
@@ -122,7 +125,7 @@ class GateOption(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """A flag that is taken with its default alone."""
+    """An unsupported flag, which accepts only its default."""
 
     default: str
     option: Option
@@ -130,18 +133,18 @@ class Refused(NamedTuple):
 
 OPTION: Final = "option"
 GATE: Final = "gate"
-"""Keys of a field's metadata: a field has one of both."""
+"""Field metadata keys. Every field has exactly one of the two."""
 _UNITS: Final = ("_s", "_ms")
 
 
 def listed(given: Iterable[str]) -> tuple[str, ...]:
-    """Several strings, as a program gives them: in a sequence, or in one string with commas."""
-    # A string is a sequence too, of its letters.
+    """Normalize a sequence of strings, or one comma-separated string, to a tuple."""
+    # A string is itself a sequence, of characters.
     return tuple(filter(None, given.split(","))) if isinstance(given, str) else tuple(given)
 
 
 def flag_name(field_name: str, option: Option) -> str:
-    """The name of an option's flag."""
+    """Return the name of an option's flag."""
     if option.flag:
         return option.flag
     for unit in _UNITS:
@@ -164,15 +167,15 @@ def option(
     """Declare an option.
 
     Args:
-        default: of the field, in its own type and unit; durations are seconds, as `float`.
-        text: one sentence for `--help` and docs/configuration.md, with values in single quotes.
-        section: where the flag stands in both.
-        kind: how a value is written; None: as usual for the type of the default.
-        zero: see `Option`, as the next two.
-        least: likewise.
-        raised_to: likewise.
-        secret: the value is no part of the configuration's `repr`.
-        **more: other fields of `Option`.
+        default: The field's default, in its own type and unit. Durations are `float` seconds.
+        text: The help for `--help` and docs/configuration.md, with values in single quotes.
+        section: The section that the flag is listed in.
+        kind: The value syntax. By default it is inferred from the type of `default`.
+        zero: The value that replaces 0 or the empty string.
+        least: Lower values are rejected.
+        raised_to: Lower values are raised to this one.
+        secret: Omit the value from the configuration's `repr`.
+        **more: Other fields of `Option`.
     """
     usual = Kind.CHOICE if "choices" in more else _KINDS[type(default)]
     known = Option(
@@ -188,12 +191,12 @@ def option(
 
 
 def gate(name: str, text: str, *, flag: str = "") -> bool:
-    """Declare an option that a feature gate sets and that is off by default.
+    """Declare a feature gate that is off by default.
 
     Args:
-        name: of the gate.
-        text: one sentence for docs/configuration.md.
-        flag: the older flag that the gate replaces.
+        name: The gate's name.
+        text: The description for docs/configuration.md.
+        flag: The older flag that the gate replaces.
     """
     return field(default=False, metadata={GATE: GateOption(name=name, help=text, flag=flag)})
 
@@ -201,33 +204,33 @@ def gate(name: str, text: str, *, flag: str = "") -> bool:
 def refused(
     default: str, section: Section, text: str = "", *, kind: Kind = Kind.STRING, **more: Any
 ) -> Refused:
-    """Declare a flag of etcd that is not supported, so that nobody believes to have set it.
+    """Declare an unsupported etcd flag, so that setting it fails instead of being ignored.
 
     Args:
-        default: as it would be given. It is taken, and any other value is refused by name.
-        section: see `option`.
-        text: why it has no effect here; empty: it will be supported.
-        kind: how a value is written.
-        **more: other fields of `Option`.
+        default: The accepted value, as written on the command line.
+        section: The section that the flag is listed in.
+        text: Why the flag has no effect in Kvorum. Empty if it is not supported yet.
+        kind: The value syntax.
+        **more: Other fields of `Option`.
     """
     return Refused(default, Option(help=text, section=section, kind=kind, **more))
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True)
 def part(cls: type[T]) -> type[T]:
-    """Say that a class declares options. Only `Config`, which inherits them, is made into objects.
+    """Mark a class that declares options, for the type checker only.
 
-    This is for the type checker alone. Were each part a dataclass, a start would take longer.
+    Only `Config` is a real dataclass. Making each part one would slow down startup.
     """
     return cls
 
 
 @part
 class Options:
-    """Base of the classes that declare options.
+    """The base of the classes that declare options.
 
-    A class that inherits parts and is `whole` takes over their fields, and is to be a dataclass.
-    Values that stand for another one are replaced when an object is made.
+    A subclass with `whole=True` collects the fields of its bases and must be a dataclass. `zero`
+    and `raised_to` are applied on construction.
     """
 
     def __init_subclass__(cls, *, whole: bool = False) -> None:
@@ -252,4 +255,4 @@ class Options:
                 self._set(one.name, known.raised_to)
 
     def _set(self, name: str, value: Any) -> None:
-        object.__setattr__(self, name, value)  # the one way in a frozen class
+        object.__setattr__(self, name, value)  # the dataclass is frozen

@@ -103,7 +103,7 @@ def test_a_service_that_is_away_is_waited_for(tmp_path: Path) -> None:
             calls.put(f"/_etcd/registry/{TOKEN}/_config/size".encode(), b"1")
         server.kill9()
         with discovering(tmp_path, server.target, 1) as cluster:
-            cluster.wait_log(0, "failed to reach the discovery service; trying again")
+            cluster.wait_log(0, "failed to reach the discovery service; retrying")
             server.start()
             server.wait_ready()
             cluster.wait_healthy()

@@ -81,7 +81,7 @@ def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
             "gateway", f"--endpoints={server.secure_url}", f"--trusted-ca-file={ca}"
         ) as gateway,
     ):
-        assert "the gateway does not check --endpoints" in gateway.log_text()
+        assert "--endpoints are not verified" in gateway.log_text()
         assert curl(f"https://{gateway.target}/health", ca)[0]
         for foreign, own in zip(certificates.other.server, certificates.server, strict=True):
             foreign.replace(own)

@@ -1,4 +1,4 @@
-"""The options of users and their tokens."""
+"""The options of `kvorum.auth`."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from kvorum.option import Kind, Options, Section, option, part
 
 SIMPLE: Final = "simple"
 SIGNED: Final = "jwt,"
-"""What `auth_token` begins with where members sign their tokens."""
+"""The prefix of `auth_token` that selects JWTs."""
 BCRYPT_COST_MAX: Final = 31
 
 
 @part
 class AuthOptions(Options):
-    """How users prove who they are; see `kvorum.auth`."""
+    """Options for auth tokens and password hashing."""
 
     auth_token: str = option(
         SIMPLE,
@@ -42,10 +42,10 @@ class AuthOptions(Options):
 
 
 def check_auth(options: AuthOptions) -> None:
-    """Refuse what no member can obey. The files of keys are read when the member starts.
+    """Validate the auth options. JWT key files are read later, at startup.
 
     Raises:
-        ConfigError
+        ConfigError: A value is invalid.
     """
     if options.bcrypt_cost > BCRYPT_COST_MAX:
         raise ConfigError(f"--bcrypt-cost must be at most {BCRYPT_COST_MAX}")

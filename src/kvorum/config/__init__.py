@@ -1,1 +1,1 @@
-"""Every option: its flag, its place in the file, its bounds."""
+"""The server's configuration: `Config`, flags, the YAML file and validation."""

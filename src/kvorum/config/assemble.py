@@ -1,8 +1,7 @@
-"""From what was given, flag by flag, to a `Config`.
+"""Builds a `Config` from the parsed flags, environment variables or configuration file.
 
-Command line and environment, or the file, have been read into `Given` values by now. Here old names
-are brought to new ones, what is not supported is refused, and etcd's defaults are filled in, which
-depend on each other: `--initial-cluster` follows the name, but only when the name was changed.
+It maps old names to current ones, rejects unsupported values, and fills in etcd's interdependent
+defaults: `--initial-cluster` follows `--name`, but only if the name was changed.
 
 Source: docs/facts/flags.md, "Flags" and "Variables and the file"; checked against 3.5.1.
 """
@@ -24,8 +23,11 @@ from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 _VERSION_FLAG = "emulated-version"
 _INITIAL_CLUSTER = "initial-cluster"
 _NOBODY = ","
-"""What an `--initial-cluster` that is given and empty stands for: to a `Config`, an empty one is
-this member alone, and whoever forgot to fill in a variable does not want to found that."""
+"""Replaces an explicitly empty `--initial-cluster`.
+
+To `Config`, empty means a single-member cluster, which an unset shell variable must not bootstrap
+by accident.
+"""
 _BOOTSTRAP_FLAGS = (_INITIAL_CLUSTER, "discovery", "discovery-endpoints", "discovery-srv")
 
 
@@ -33,11 +35,11 @@ def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
     """Build the configuration.
 
     Args:
-        given: by flag name; only what was really given.
-        from_file: etcd does not ask for `advertise-client-urls` beside `listen-client-urls` there.
+        given: The explicitly set values, by flag name.
+        from_file: In a file, etcd allows `listen-client-urls` without `advertise-client-urls`.
 
     Raises:
-        ConfigError: a value cannot be, is not supported, or contradicts another.
+        ConfigError: A value is invalid, unsupported or conflicts with another.
     """
     flags, given = flags_of(_version(given)), replace_retired(given)
     for name, one in given.items():
@@ -91,7 +93,7 @@ def _fields(given: Mapping[str, Given]) -> dict[str, Any]:
 
 
 def _value(flag: Flag, given: Mapping[str, Given]) -> Given | None:
-    """None: the default of the field."""
+    """Return a flag's given value or command-line default, or None for the field's default."""
     if flag.name in given:
         return given[flag.name]
     for version, default in flag.older_defaults:
@@ -103,7 +105,7 @@ def _value(flag: Flag, given: Mapping[str, Given]) -> Given | None:
 
 
 def _version(given: Mapping[str, Given]) -> Version:
-    """The version to present. It decides on some defaults."""
+    """Return the emulated version, which determines some defaults."""
     if _VERSION_FLAG not in given:
         return DEFAULT_SERVER_VERSION
     return server_version(given[_VERSION_FLAG].value)

@@ -1,4 +1,4 @@
-"""What a configuration may not be, in etcd's order and words.
+"""Validation of a `Config`, with etcd's order of checks and error texts.
 
 Source: docs/facts/flags.md, "Refused settings"; order and texts checked against 3.5.1.
 """
@@ -43,15 +43,15 @@ _V3_DISCOVERY = (
 
 
 def not_supported(what: str) -> ConfigError:
-    """The refusal of something that etcd has and this version of Kvorum has not."""
+    """Return the error for an etcd feature that Kvorum lacks."""
     return ConfigError(f"{what} is not supported by this version of Kvorum")
 
 
 def check(config: Config) -> None:
-    """Check a configuration as a whole.
+    """Validate a whole configuration.
 
     Raises:
-        ConfigError: about the first thing that is wrong.
+        ConfigError: For the first problem found.
     """
     check_log_settings(config)
     _check_bind(config.listen_peer_urls, "--listen-peer-urls")
@@ -96,10 +96,10 @@ def check(config: Config) -> None:
 
 
 def check_bounds(options: Options) -> None:
-    """Refuse values below the `least` of their options.
+    """Reject values below their option's `least`.
 
     Raises:
-        ConfigError: about the first.
+        ConfigError: For the first such value.
     """
     for field in fields(options):
         option: Option | None = field.metadata.get(OPTION)
@@ -110,7 +110,7 @@ def check_bounds(options: Options) -> None:
 
 
 def _check_tls_files(config: Config) -> None:
-    """Refuse `https` without a certificate."""
+    """Reject `https` URLs without a certificate."""
     if not (config.cert_file or config.auto_tls):
         for url in (*config.listen_client_urls, *config.listen_client_http_urls):
             if parse_url(url).secure:
@@ -156,7 +156,7 @@ def _check_sampling(rate: int) -> None:
     elif rate > SAMPLING_RATE_MAX:
         problem = f"tracing sampling rate must be less than {SAMPLING_RATE_MAX}"
     if problem:
-        # The word is misspelt by etcd.
+        # The misspelling is etcd's.
         raise ConfigError(f"distributed tracing configurition is not valid: ({problem})")
 
 
@@ -165,7 +165,9 @@ def _check_discovery(config: Config) -> None:
     if config.discovery:
         url = split_url(config.discovery)
         if url.scheme not in {"http", "https"} or not url.address:
-            raise ConfigError(f"--discovery must be a URL of http or https ({config.discovery})")
+            raise ConfigError(
+                f"--discovery must be a URL with the scheme http or https ({config.discovery})"
+            )
     if config.discovery_proxy and any(getattr(config, name) for name in _V3_DISCOVERY):
         raise ConfigError(
             "both v2 discovery settings (discovery, discovery-proxy) and v3 discovery settings "
@@ -196,7 +198,7 @@ def _check_ticks(config: Config) -> None:
 
 
 def _check_bind(urls: Iterable[str], flag: str) -> None:
-    """A name is not bound to: it may stand for several addresses, or for another one tomorrow."""
+    """Reject host names, which may resolve to several addresses or change over time."""
     for text in urls:
         url = parse_url(text)
         if not url.is_unix and url.host != "localhost" and not _is_ip(url.host):

@@ -1,12 +1,6 @@
-"""The configuration of one member.
+"""`Config`: the validated configuration of one member, like etcd's `embed.Config`.
 
-`Config` is what a program writes down to embed a member, and what flags, environment or file come
-out as. A `Config` that exists is valid: the constructor raises `ConfigError` with etcd's text.
-
-    config = Config(data_dir="/var/lib/kvorum", listen_client_urls=("http://127.0.0.1:0",))
-
-Units are in the names. Where etcd takes 0 to mean "the default", the default stands in the field
-afterwards. Each option is declared by the part that obeys it: see `kvorum.option`.
+Each option is declared by the component that uses it: see `kvorum.option`.
 
 Source: etcd server/embed/config.go; docs/facts/flags.md, "Flags" and "Refused settings".
 """
@@ -44,7 +38,7 @@ from kvorum.server.options import (
 @accept_aliases
 @dataclass(frozen=True, kw_only=True)
 class Config(
-    # What the parts see of it. The options themselves follow, for the order of --help.
+    # First the components' views of the configuration, then the options in the order of --help.
     RpcConfig,
     PeerConfig,
     ClusterOptions,
@@ -62,10 +56,17 @@ class Config(
     TracingOptions,
     whole=True,
 ):
-    """Everything that decides how a member runs.
+    """The immutable configuration of a member.
 
-    Raises (when built):
-        ConfigError: a value cannot be; the text is etcd's where etcd has one.
+        config = Config(data_dir="/var/lib/kvorum", listen_client_urls=("http://127.0.0.1:0",))
+
+    There is a keyword argument for each server flag, with underscores for hyphens and with a unit
+    suffix for times: `--election-timeout` is `election_timeout_ms`, and `--raft-read-timeout` is
+    `raft_read_timeout_s`. Where etcd treats 0 as "use the default", the field holds the default
+    after construction.
+
+    Raises:
+        ConfigError: A value is invalid. The text is etcd's wherever etcd has one.
     """
 
     def __post_init__(self) -> None:

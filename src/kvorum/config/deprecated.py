@@ -1,4 +1,4 @@
-"""What etcd 3.6 says of flags that are on their way out.
+"""The deprecation warnings that etcd 3.6 logs for flags.
 
 Source: etcd server/etcdmain/config.go; texts checked against 3.6, with their small differences.
 """
@@ -65,4 +65,4 @@ DEPRECATED: Final[dict[str, str]] = {
         v="",
     ),
 }
-"""By flag. Old names that are not here are taken without a word, in etcd too."""
+"""Warnings by flag. As in etcd, other old names are accepted silently."""

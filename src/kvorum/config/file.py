@@ -1,8 +1,8 @@
-"""The configuration file: YAML, read by the rules and with the errors of Go's decoder.
+"""The YAML configuration file, parsed with the rules and errors of Go's decoder.
 
-etcd turns the YAML into JSON and decodes that into a struct. So a duration is a number of
-nanoseconds, a list of URLs is one string, a quoted number is an error, keys match in any case, and
-unknown keys are left alone.
+etcd converts the YAML to JSON and decodes that into a struct. So durations are nanoseconds, a URL
+list is one string, a quoted number is an error, keys are case-insensitive, and unknown keys are
+ignored.
 
 Source: docs/facts/flags.md, "Variables and the file"; texts checked against 3.5.1.
 """
@@ -21,6 +21,7 @@ from kvorum.config.go_yaml import load_yaml
 from kvorum.config.retired import flags_of
 from kvorum.config.values import NS_PER_S, parse_duration_ns
 from kvorum.errors import ConfigError
+from kvorum.golang.json_errors import describe_type_error
 from kvorum.option import Kind
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, server_version
 
@@ -52,9 +53,9 @@ _SECURITY = {
         "skip-client-san-verification": "peer-skip-client-san-verification",
     },
 }
-"""The keys of the mappings about TLS, as the flags that they stand for."""
+"""The keys of the two TLS sections, mapped to their flags."""
 _NOT_FOR_CLIENTS = ("allowed-cn", "skip-client-san-verification")
-"""Keys that both mappings have in etcd, and that no flag stands for."""
+"""Keys that etcd allows in both sections, but that have no client-side flag."""
 
 _DISCOVERY = "discovery-config"
 _DISCOVERY_FLAGS: Mapping[str, Any] = {
@@ -75,7 +76,7 @@ _DISCOVERY_FLAGS: Mapping[str, Any] = {
         "auth": {"username": "discovery-user", "password": "discovery-password"},
     },
 }
-"""The keys of that section, as the flags that they stand for.
+"""The keys of `discovery-config`, mapped to their flags.
 
 Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and the file".
 """
@@ -83,7 +84,7 @@ Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and t
 _EMULATED = "emulated-version"
 _SOCKET_OPTIONS = "socket-options"
 _OTHER_KEYS = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
-"""Keys that are not named as their flags."""
+"""Keys whose names differ from their flags."""
 NO_KEYS = frozenset(
     {
         *(flag for keys in _SECURITY.values() for flag in keys.values()),
@@ -110,7 +111,7 @@ NO_KEYS = frozenset(
         "socket-reuse-port",
     }
 )
-"""Flags that a file cannot set, as in etcd: their names are unknown keys there."""
+"""Flags that, as in etcd, are not valid top-level keys."""
 
 _BOUNDS = {
     Kind.UINT: (0, 2**64 - 1),
@@ -123,28 +124,28 @@ _BOUNDS = {
 
 
 class UrlsError(ConfigError):
-    """A URL list of the file is bad; etcd writes this one to stderr without a log line."""
+    """An invalid URL list in the file. etcd prints this to stderr instead of logging it."""
 
 
 class FileSettings(NamedTuple):
-    """What a file holds."""
+    """The contents of a configuration file."""
 
     given: dict[str, Given]
     unknown: list[str]
-    """Keys that nothing is known of."""
+    """The unrecognized keys."""
 
 
 def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> FileSettings:
-    """Read a file as `version` does, unless the file has an `emulated-version` of its own.
+    """Read a file with the keys of `version`, or of the file's own `emulated-version`.
 
     Raises:
-        ConfigError: it cannot be read, is too large, is no YAML, or a value has the wrong type.
+        ConfigError: The file is unreadable, too large or not YAML, or a value has the wrong type.
     """
     try:
         with Path(path).open("rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
         if len(content) > MAX_FILE_BYTES:
-            raise ConfigError(f"{path} is no configuration file: it is larger than 1 MiB")
+            raise ConfigError(f"{path} is too large for a configuration file: the limit is 1 MiB")
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise ConfigError(f"open {path}: {reason}") from None
@@ -187,17 +188,17 @@ def _shown(value: Any) -> str:
 
 
 def _items(mapping: Mapping[str, Any]) -> list[tuple[str, Any]]:
-    """Keys match in any case. Of `name` and `Name` the first counts, so it comes last."""
+    """Return the items with lowercase keys last, so that `name` overrides `Name`."""
     return [(key, mapping[key]) for key in sorted(mapping, key=str.islower)]
 
 
 def _as_wanted(name: str, value: Any, version: Version) -> Any:
-    """The value of a key whose type or meaning in a file is not that of its flag."""
+    """Normalize a value whose type or meaning in the file differs from its flag's."""
     if name == _EMULATED and isinstance(value, float):
         return str(value)
     if name == "auto-compaction-retention" and type(value) is int and version < Version(3, 3):
         return str(value)  # hours
-    if name == "log-output" and isinstance(value, str):  # a list in 3.4 alone
+    if name == "log-output" and isinstance(value, str):  # a list only in 3.4
         return value.split(",") if value else []
     if name in {"initial-cluster-state", "proxy"} and value == "":
         return flags_of(version)[name].default
@@ -209,7 +210,7 @@ def _as_wanted(name: str, value: Any, version: Version) -> Any:
 def _discovery(
     value: Any, flags: Mapping[str, Any], where: str, unknown: list[str]
 ) -> Iterator[tuple[str, Any]]:
-    """The flags that the section `discovery-config` sets; keys that are none go to `unknown`."""
+    """Yield the flags that `discovery-config` sets, and add other keys to `unknown`."""
     if value is None:
         return
     if not isinstance(value, dict):
@@ -226,7 +227,7 @@ def _discovery(
 
 
 def _socket_options(value: Any, unknown: list[str]) -> dict[str, Given]:
-    """The flags that the mapping `socket-options` sets; keys that are none go to `unknown`."""
+    """Return the flags that `socket-options` sets, and add other keys to `unknown`."""
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -248,7 +249,7 @@ def _socket_options(value: Any, unknown: list[str]) -> dict[str, Given]:
 def _security(
     section: str, value: Any, flags: Mapping[str, Flag], unknown: list[str]
 ) -> dict[str, Given]:
-    """The flags that a mapping about TLS sets; keys that are none go to `unknown`."""
+    """Return the flags that a TLS section sets, and add other keys to `unknown`."""
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -270,7 +271,7 @@ def _security(
 
 
 def _decode(flag: Flag, value: Any) -> Any:
-    """The value of a flag as `Flag.parse` would have made it."""
+    """Decode a file value to what `Flag.parse` would return."""
     field = f"struct field {_STRUCT}.{flag.name} of type {flag.kind.go_type}"
     return _DECODERS.get(flag.kind, _decode_string)(flag, value, field)
 
@@ -294,7 +295,7 @@ def _decode_string(flag: Flag, value: Any, field: str) -> Any:
 
 
 def _check_text(flag: Flag, text: str) -> None:
-    if "\0" in text:  # no flag can have one, and no system call takes it
+    if "\0" in text:  # flags cannot contain NUL, and system calls reject it
         raise ConfigError(f"{flag.name} in the configuration file has a NUL character")
 
 
@@ -327,7 +328,7 @@ def _decode_number(flag: Flag, value: Any, field: str) -> int | float:
         value = int(Decimal(repr(value)))  # the digits that Go writes into the JSON
     low, high = _BOUNDS[flag.kind]
     if type(value) in {int, float} and not (isinstance(value, int) and low <= value <= high):
-        raise _decode_error(value, field, f"number {value}")
+        raise _decode_error(value, field, show_number=True)
     if type(value) is not int:
         raise _decode_error(
             value, field, hint=_in_ns(value) if flag.kind is Kind.FLAG_DURATION else ""
@@ -344,26 +345,15 @@ _DECODERS: dict[Kind, Callable[[Flag, Any, str], Any]] = {
 
 
 def _in_ns(value: Any) -> str:
-    """What to write in place of a duration such as `10m`."""
+    """Return a hint with the nanosecond equivalent of a duration such as `10m`."""
     try:
         return f"; write it in nanoseconds: {parse_duration_ns(str(value))}"
     except ConfigError:
         return "; write a number of nanoseconds"
 
 
-def _decode_error(value: Any, where: str, shown: str = "", hint: str = "") -> ConfigError:
-    return ConfigError(
-        "error unmarshaling JSON: while decoding JSON: "
-        f"json: cannot unmarshal {shown or _json_kind(value)} into Go {where}{hint}"
-    )
-
-
-def _json_kind(value: Any) -> str:
-    """What Go's decoder calls a value."""
-    if isinstance(value, bool):
-        return "bool"
-    if isinstance(value, int | float):
-        return "number"
-    if isinstance(value, list):
-        return "array"
-    return "object" if isinstance(value, dict) else "string"
+def _decode_error(
+    value: Any, where: str, *, show_number: bool = False, hint: str = ""
+) -> ConfigError:
+    text = describe_type_error(value, where, show_number=show_number)
+    return ConfigError(f"error unmarshaling JSON: while decoding JSON: {text}{hint}")

@@ -1,6 +1,6 @@
-"""One flag of the server: its name, its default as a text, and how its value is read.
+"""`Flag`: a server flag's name, default and value parser.
 
-Source: docs/facts/flags.md, "Flags"; texts of refused values checked against 3.5.1.
+Source: docs/facts/flags.md, "Flags"; error texts checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kvorum.option import Kind, Option, Section
 
 
 class Given(NamedTuple):
-    """The value of one flag: parsed, and as it was written."""
+    """A flag's parsed value and its original text."""
 
     value: Any
     text: str
@@ -35,19 +35,19 @@ class Given(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Flag(Option):
-    """One flag."""
+    """A server flag."""
 
     name: str
     default: str
-    """As it would be given; the value that is taken even when the flag is not supported."""
+    """The default as command-line text. It is accepted even if the flag is unsupported."""
     field: str = ""
-    """Of `Config`; empty: not supported."""
+    """The `Config` field that it sets, or empty if the flag is unsupported."""
     replaced_by: str = ""
-    """The flag that this old name stands for."""
+    """The current name, if this is an old one."""
     is_alias: bool = False
     """Whether this is Kvorum's old name for `replaced_by`, with which it may be combined."""
     gate: str = ""
-    """The feature gate that this old flag stands for."""
+    """The feature gate that replaces this flag."""
 
     @property
     def variable(self) -> str:
@@ -61,23 +61,23 @@ class Flag(Option):
 
     @property
     def is_old_name(self) -> bool:
-        """Left out of `--help`."""
+        """Whether this is a superseded name, which `--help` omits."""
         return bool(self.replaced_by or self.gate)
 
     @property
     def supported(self) -> bool:
-        """Whether values other than the default are taken."""
+        """Whether values other than the default are accepted."""
         return bool(self.field or self.gate)
 
     def check_supported(self, value: Any, shown: str) -> None:
-        """Refuse a parsed value of a flag that is not supported, unless it changes nothing.
+        """Reject the value of an unsupported flag, unless it changes nothing.
 
         Args:
-            value: what `parse` made of it, or what the file holds.
-            shown: the value as given, for the text.
+            value: The result of `parse`, or the value from the file.
+            shown: The original text, for the error message.
 
         Raises:
-            ConfigError
+            ConfigError: The value is not supported.
         """
         if self.supported or any(value == self.parse(text) for text in (self.default, *self.inert)):
             return
@@ -86,30 +86,30 @@ class Flag(Option):
         raise not_supported(f"--{self.name}")
 
     def parse(self, text: str) -> Any:
-        """The value that `Config` gets: durations in seconds, lists as tuples.
+        """Parse a value for `Config`: durations become seconds, and lists become tuples.
 
         Raises:
-            ConfigError: the reason alone, as it stands behind the colon of etcd's text.
+            ConfigError: With only the reason, which follows the colon in etcd's text.
         """
         if self.kind is Kind.CHOICE:
             if text not in self.choices:
                 known = f" (known: {', '.join(self.choices)})"
-                ours = self.section is Section.KVORUM  # other texts are etcd's
+                ours = self.section is Section.KVORUM  # etcd's own texts must not change
                 raise ConfigError(f"invalid value {quote(text)}{known if ours else ''}")
             return text
         return _PARSERS[self.kind](text)
 
 
 def parse_strings(text: str) -> tuple[str, ...]:
-    """A comma-separated list, sorted, each once."""
+    """Parse a comma-separated list, sorted and without duplicates."""
     return tuple(sorted(set(text.split(","))))
 
 
 def parse_origins(text: str) -> tuple[str, ...]:
-    """`*`, or a comma-separated list of URLs with host and port.
+    """Parse `*`, or a comma-separated list of URLs with host and port.
 
     Raises:
-        ConfigError: with etcd's text, about the first bad one.
+        ConfigError: With etcd's text for the first invalid URL.
     """
     return ("*",) if text == "*" else parse_urls(text)
 
@@ -122,7 +122,7 @@ def _duration_s(text: str) -> float:
 
 
 def _uint32(text: str) -> int:
-    """Of a type that is etcd's own, not package flag's: the error is strconv's."""
+    """Parse a uint32. etcd has its own flag type for it, so the error is strconv's."""
     try:
         return parse_uint(text, 32)
     except ConfigError as error:

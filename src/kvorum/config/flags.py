@@ -1,8 +1,9 @@
-"""The server's flags, read from the fields of `Config`.
+"""The table of server flags, derived from the fields of `Config`.
 
-Command line, environment, configuration file, `--help` and docs/configuration.md all use these.
+The command line, the environment, the configuration file, `--help` and docs/configuration.md all
+use it.
 
-Source: docs/facts/flags.md, "Flags"; types and texts of refused values checked against 3.5.1.
+Source: docs/facts/flags.md, "Flags"; types and error texts checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ IGNORED: Final = (
     "v",
     "vv",
 )
-"""Flags of long ago, which etcd takes with any value and without effect."""
+"""Legacy flags that etcd accepts with any value and ignores."""
 
 GATES_FLAG: Final = Flag(
     name="feature-gates",
@@ -46,11 +47,11 @@ GATES_FLAG: Final = Flag(
     field="feature_gates",
     help="Comma-separated feature gates, as 'Name=true' or 'Name=false'.",
 )
-"""The one flag that sets several fields."""
+"""The only flag that sets several fields."""
 
 
 def _declared() -> Iterator[tuple[str, Any]]:
-    """What the parts of `Config` declare, in the order of `--help`."""
+    """Yield the attributes of the bases of `Config`, in the order of `--help`."""
     for part in Config.__mro__[1:]:
         yield from vars(part).items()
 
@@ -76,7 +77,7 @@ def _flag(name: str, option: Option, default: str, *, field: str = "") -> Flag:
 
 
 def _text_of(value: Any) -> str:
-    """A default as it would be given."""
+    """Format a default as command-line text."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, tuple):
@@ -114,10 +115,10 @@ SUPPORTED: Final = (*_supported(), GATES_FLAG)
 REFUSED: Final = tuple(
     _flag(name, one.option, one.default) for name, one in _declared() if isinstance(one, Refused)
 )
-"""Flags of etcd that are taken with their defaults alone."""
+"""Unsupported etcd flags, which accept only their defaults."""
 
 FLAGS: Final[dict[str, Flag]] = {
     flag.name: flag
     for flag in (*SUPPORTED, *REFUSED, *_old_names((*SUPPORTED, *REFUSED)), *_gate_flags())
 }
-"""Every flag that sets something, by name."""
+"""All flags by name, including old names."""

@@ -1,4 +1,4 @@
-"""Feature gates: `--feature-gates=A=true,B=false`, and the older flag that each replaces.
+"""Feature gates (`--feature-gates=A=true,B=false`) and the flags that they replace.
 
 Source: etcd server/features/etcd_features.go (3.6); docs/facts/flags.md, "Flags".
 """
@@ -17,14 +17,14 @@ from kvorum.proto.versions import Version
 
 ALPHA, BETA = "ALPHA", "BETA"
 GATES_SINCE = Version(3, 6)
-"""Members that present themselves as older know the gates of 3.6 all the same."""
+"""Members that emulate an older version still accept the gates of 3.6."""
 
 
 class Gate(NamedTuple):
-    """A gate that etcd knows.
+    """An etcd feature gate.
 
-    `field` of `Config`; empty: its default is how it is here, and `help` says why not otherwise.
-    `flag`: the older one that the gate replaces.
+    `field` is the `Config` field that it sets. If it is empty, the gate is fixed at its default and
+    `help` says why. `flag` is the older flag that the gate replaces.
     """
 
     default: bool
@@ -36,7 +36,7 @@ class Gate(NamedTuple):
 
 
 ALL_OF_STAGE: Mapping[str, str] = {"AllAlpha": ALPHA, "AllBeta": BETA}
-"""Gates that set all others of a stage which are not set themselves."""
+"""Gates that set every gate of a stage that is not set explicitly."""
 
 _FIXED: Mapping[str, Gate] = {
     "FastLeaseKeepAlive": Gate(
@@ -53,7 +53,7 @@ _FIXED: Mapping[str, Gate] = {
 
 
 def _declared() -> Iterator[tuple[str, Gate]]:
-    """The gates that set a field."""
+    """Yield the gates that set a `Config` field."""
     for field in fields(Config):
         known: GateOption | None = field.metadata.get(GATE)
         if known is not None:
@@ -64,10 +64,10 @@ GATES: Mapping[str, Gate] = dict(sorted([*_FIXED.items(), *_declared()]))
 
 
 def parse_gates(text: str) -> dict[str, bool]:
-    """Read the flag's value.
+    """Parse `--feature-gates`.
 
     Raises:
-        ConfigError: a gate that no version has, or that has no value.
+        ConfigError: A gate is unknown in every version, or has no valid value.
     """
     chosen: dict[str, bool] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
@@ -85,14 +85,14 @@ def parse_gates(text: str) -> dict[str, bool]:
 
 
 def gate_fields(chosen: Mapping[str, bool], version: Version) -> dict[str, bool]:
-    """The fields of `Config` that gates set.
+    """Return the `Config` fields that the gates set.
 
     Args:
-        chosen: by name, as given.
-        version: presented; gates that came later are not known.
+        chosen: The given gates, by name.
+        version: The emulated version. Newer gates are unknown.
 
     Raises:
-        ConfigError: a gate is not known, or set to what cannot be here.
+        ConfigError: A gate is unknown, or a fixed gate is changed.
     """
     known = {name: gate for name, gate in GATES.items() if gate.since <= version}
     fields: dict[str, bool] = {}
@@ -115,7 +115,7 @@ def gate_fields(chosen: Mapping[str, bool], version: Version) -> dict[str, bool]
 
 
 def feature_values(config: Config) -> dict[str, dict[tuple[str, ...], float]]:
-    """Every gate, and whether it is on, for the metrics."""
+    """Return the state of every gate as the metric `etcd_server_feature_enabled`."""
     values = dict.fromkeys(ALL_OF_STAGE.items(), 0.0)
     for name, gate in GATES.items():
         if gate.since <= max(config.version, GATES_SINCE):

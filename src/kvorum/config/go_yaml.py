@@ -1,8 +1,8 @@
-"""A YAML document as etcd reads it: by go-yaml v2, and then converted to JSON.
+"""Parses YAML as etcd does: with go-yaml v2's rules, converted to JSON types.
 
-go-yaml's parser is a port of libyaml, so libyaml parses here too. What differs from PyYAML is built
-from its events: the types of plain scalars, merges, unknown tags, and that only the first document
-counts.
+go-yaml's parser is a port of libyaml, so libyaml parses here too. The document is built from its
+events where go-yaml differs from PyYAML: plain scalar types, merges, unknown tags, and reading only
+the first document.
 
 Source: sigs.k8s.io/yaml 1.4.0; checked against etcd 3.6.
 """
@@ -41,13 +41,13 @@ _UNFINISHED: Final = object()
 
 
 def load_yaml(content: bytes) -> Any:
-    """The first document, made of JSON's types; None if there is none.
+    """Return the first document as JSON types, or None if there is none.
 
     Args:
         content: UTF-8, or UTF-16 with a byte order mark.
 
     Raises:
-        ConfigError: with the text of Go's decoder.
+        ConfigError: With the text of Go's decoder.
     """
     try:
         events = yaml.parse(content, _PARSER)
@@ -55,7 +55,7 @@ def load_yaml(content: bytes) -> Any:
         if first is None:
             return None
         document = _Builder(events).build(first)
-        next(events)  # its end
+        next(events)  # the document end event
     except yaml.MarkedYAMLError as error:
         raise _error(_with_line(error)) from None
     except yaml.reader.ReaderError as error:
@@ -68,7 +68,7 @@ def load_yaml(content: bytes) -> Any:
 
 
 class _Builder:
-    """Builds values from events. An alias shares its anchor's value, so nothing multiplies."""
+    """Builds values from events. Aliases share their anchor's value, so they cannot blow up."""
 
     def __init__(self, events: Iterator[yaml.Event]) -> None:
         self._events = events
@@ -138,7 +138,7 @@ def _scalar(event: yaml.ScalarEvent) -> Any:
 
 
 def _resolve(text: str) -> Any:
-    """The value of a plain scalar. `12:30` and dates are strings, `1e3` and `0o17` numbers."""
+    """Resolve a plain scalar. `12:30` and dates are strings; `1e3` and `0o17` are numbers."""
     if text in _WORDS:
         return _WORDS[text]
     if text[0] not in "+-.0123456789":
@@ -153,7 +153,7 @@ def _resolve(text: str) -> Any:
 
 
 def _with_line(error: yaml.MarkedYAMLError) -> str:
-    """The problem and its line, counted as Go's decoder counts: none at all for the first."""
+    """Format an error with Go's line number, which is omitted for the first line."""
     for mark in (error.problem_mark, error.context_mark):
         if mark is not None and mark.line:
             line = mark.line + isinstance(error, yaml.scanner.ScannerError)

@@ -1,4 +1,4 @@
-"""The options that `kvorum.embed` obeys: it makes a whole member from a server and its ports.
+"""The options of `kvorum.embed`: discovery, listeners, the process and tracing.
 
 Source: docs/facts/flags.md, "Flags".
 """
@@ -13,7 +13,7 @@ LEAVE_KVORUM, LEAVE_ETCD = LEAVE_FORMATS = ("kvorum", "etcd")
 
 @part
 class DiscoveryOptions(Options):
-    """How the members of a new cluster find each other, if they are not named one by one."""
+    """Options for bootstrapping through DNS SRV, v2 or v3 discovery."""
 
     discovery: str = option(
         "",
@@ -87,13 +87,13 @@ class DiscoveryOptions(Options):
         Section.CLUSTERING,
         kind=Kind.BOOL,
         refusal="--discovery-insecure-skip-tls-verify is not supported: gRPC for Python always "
-        "checks certificates; name the CA in --discovery-cacert",
+        "verifies certificates; pass the CA with --discovery-cacert",
     )
 
 
 @part
 class ListenOptions(Options):
-    """What is served where. A port of 0 means any free one; lists of URLs are kept sorted."""
+    """The listen URLs. Port 0 selects a free port. URL lists are kept sorted."""
 
     listen_peer_urls: tuple[str, ...] = option(
         ("http://localhost:2380",),
@@ -124,7 +124,7 @@ class ListenOptions(Options):
 
 @part
 class ProcessOptions(Options):
-    """How the process behaves."""
+    """Options for memory locking, sockets and shutdown."""
 
     memory_mlock: bool = option(
         False,
@@ -156,7 +156,7 @@ class ProcessOptions(Options):
 
 @part
 class TracingOptions(Options):
-    """Who is told of gRPC calls; see `kvorum.embed.tracing`."""
+    """Options for OpenTelemetry tracing; see `kvorum.embed.tracing`."""
 
     enable_distributed_tracing: bool = option(
         False,

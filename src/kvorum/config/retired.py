@@ -1,7 +1,7 @@
-"""The flags of etcd 3.2 to 3.5 that 3.6 lacks, and what Kvorum does with each.
+"""The flags of etcd 3.2 to 3.5 that 3.6 removed.
 
-A flag sets its successor, or has no effect and gives a warning, or asks for something that Kvorum
-lacks and is refused. Which versions have it is in `kvorum.proto.flag_versions`.
+Each one sets its successor, is ignored with a warning, or is rejected because Kvorum lacks the
+feature. `kvorum.proto.flag_versions` records which versions have it.
 
 Source: `etcd --help` of 3.2.21, 3.3.15, 3.4.23 and 3.5.1.
 """
@@ -22,7 +22,7 @@ from kvorum.proto.versions import Version
 
 _NO_V2: Final = "Kvorum does not serve the v2 API"
 _CORS_URLS_SINCE: Final = Version(3, 4)
-"""Before, an origin needed no port."""
+"""Earlier versions accept origins without a port."""
 _PROXY_DEFAULTS_MS: Final = {
     "proxy-dial-timeout": "1000",
     "proxy-failure-wait": "5000",
@@ -62,18 +62,18 @@ RETIRED: Final[Mapping[str, Flag]] = {
         ),
     )
 }
-"""By name. Each has a successor, a `refusal`, or in `help` the reason why it has no effect."""
+"""By name. Each has a successor, a `refusal`, or a `help` that says why it is ignored."""
 
 RETIRED_VALUES: Final[Mapping[str, tuple[str, str]]] = {
     "logger": ("capnslog", "logs always have the format of --logger=zap"),
     "discovery-fallback": ("proxy", "there is no v2 proxy, so the member exits if discovery fails"),
 }
-"""By flag: a default of older versions, and why it has no effect."""
+"""By flag: a default of older versions, and why it is ignored."""
 
 
 @cache
 def flags_of(version: Version) -> Mapping[str, Flag]:
-    """The flags of a member that emulates `version`; those of later versions are among them."""
+    """Return the flags accepted when emulating `version`, including those of later versions."""
     flags = dict(FLAGS)
     for name, flag in RETIRED.items():
         if version < removed_in(name):
@@ -121,7 +121,7 @@ def replace_retired(given: Mapping[str, Given]) -> dict[str, Given]:
 
 
 def retired_warnings(given: Mapping[str, Given]) -> Iterator[str]:
-    """What to log about the given flags and values that have no effect."""
+    """Yield warnings about the given flags and values that are ignored."""
     for flag, _ in _changed(given):
         if flag.help:
             yield f"--{flag.name} has no effect: {flag.help}"
@@ -131,7 +131,7 @@ def retired_warnings(given: Mapping[str, Given]) -> Iterator[str]:
 
 
 def _changed(given: Mapping[str, Given]) -> Iterator[tuple[Flag, Given]]:
-    """The retired flags that are neither empty nor at their default."""
+    """Yield the retired flags that are neither empty nor at their default."""
     for name, one in given.items():
         flag = RETIRED.get(name)
         if flag and one.text and one.value != flag.parse(flag.default):

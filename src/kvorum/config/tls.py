@@ -1,7 +1,7 @@
-"""The options of TLS.
+"""The TLS options.
 
-How TLS is to be spoken is checked, and has no effect while no URL asks for TLS. So it is in etcd,
-whose sample of a configuration file sets all of it.
+Versions and cipher suites are validated, but have no effect unless a URL uses TLS. etcd does the
+same, and its sample configuration file sets all of them.
 
 Source: etcd client/pkg/tlsutil, Go crypto/tls; texts checked against 3.6.
 """
@@ -20,7 +20,7 @@ _IDLE: Final = "No effect without TLS, as in etcd."
 
 @part
 class TlsOptions(Options):
-    """Who is trusted, what is shown to others, and how TLS is spoken."""
+    """Options for client and peer certificates, mTLS, TLS versions and cipher suites."""
 
     cert_file: str = option(
         "",
@@ -123,10 +123,10 @@ class TlsOptions(Options):
 
 
 def check_tls(config: TlsOptions) -> None:
-    """Refuse what no TLS can be.
+    """Validate the TLS options.
 
     Raises:
-        ConfigError: with etcd's text.
+        ConfigError: With etcd's text.
     """
     lowest, highest = config.tls_min_version, config.tls_max_version
     for version in (lowest, highest):
@@ -144,7 +144,7 @@ def check_tls(config: TlsOptions) -> None:
 
 
 def _check_rules(config: TlsOptions) -> None:
-    """Refuse rules that exclude each other."""
+    """Reject mutually exclusive options."""
     if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
         raise ConfigError(
             "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"
@@ -152,6 +152,6 @@ def _check_rules(config: TlsOptions) -> None:
     wants = config.peer_client_cert_auth or config.peer_trusted_ca_file
     if config.peer_auto_tls and wants and not config.peer_cert_file:
         raise ConfigError(
-            "--peer-auto-tls makes certificates that no CA has signed: leave out "
-            "--peer-client-cert-auth and --peer-trusted-ca-file, or name certificates of that CA"
+            "--peer-auto-tls generates self-signed certificates: remove --peer-client-cert-auth "
+            "and --peer-trusted-ca-file, or use certificates signed by that CA"
         )

@@ -1,7 +1,6 @@
-"""Values of the server's flags: read as `kvorum.golang.values` reads them, refused in other words.
+"""Parsers for server flag values: `kvorum.golang.values` with the errors of Go's `flag`.
 
-Source: Go's package flag, which has two short texts for all that strconv says; checked against etcd
-3.5.1.
+Source: Go's package flag, which reduces strconv's errors to two texts; checked against etcd 3.5.1.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ RANGE_ERROR = "value out of range"
 
 
 def parse_bool(text: str) -> bool:
-    """Read a truth value.
+    """Parse a boolean.
 
     Raises:
         ConfigError: `parse error`.
@@ -29,7 +28,7 @@ def parse_bool(text: str) -> bool:
 
 
 def parse_uint(text: str, bits: int = 64) -> int:
-    """Read a number that may have no sign.
+    """Parse an unsigned integer.
 
     Raises:
         ConfigError: `parse error` or `value out of range`.
@@ -41,7 +40,7 @@ def parse_uint(text: str, bits: int = 64) -> int:
 
 
 def parse_int(text: str, bits: int = 64) -> int:
-    """Read a number with or without a sign.
+    """Parse a signed integer.
 
     Raises:
         ConfigError: `parse error` or `value out of range`.
@@ -53,10 +52,10 @@ def parse_int(text: str, bits: int = 64) -> int:
 
 
 def parse_duration_ns(text: str) -> int:
-    """Read a duration such as `1h15m30.5s` as nanoseconds.
+    """Parse a duration such as `1h15m30.5s` to nanoseconds.
 
     Raises:
-        ConfigError: `time: invalid duration "…"`, or what else Go says.
+        ConfigError: With Go's text, such as `time: invalid duration "…"`.
     """
     try:
         return values.parse_duration_ns(text)

@@ -1,4 +1,4 @@
-"""A whole member as an object: `async with Member(config)`."""
+"""Run a member inside a Python program: `async with Member(Config(...))`."""
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -13,7 +13,7 @@ _PLACES = {"Config": "kvorum.config.config", "Member": "kvorum.embed.member"}
 
 
 def __getattr__(name: str) -> Any:
-    """Import what is asked for: some modules of this package are of use without a member."""
+    """Import lazily, so that the package's helper modules load without the server."""
     if name not in _PLACES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(_PLACES[name]), name)

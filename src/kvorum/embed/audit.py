@@ -1,4 +1,4 @@
-"""The audit log that `--audit-log` asks for."""
+"""Setup of the audit log (`--audit-log`)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from kvorum.rpc.audit.log import AuditLog
 
 
 class Auditing:
-    """An open audit log.
+    """An open audit log file.
 
     Attributes:
-        log: what calls are told to.
+        log: Records the requests.
     """
 
     def __init__(self, config: Config, log: Logger) -> None:
@@ -29,14 +29,14 @@ class Auditing:
         )
 
     async def close(self) -> None:
-        """Write what is left, if the disk takes it in time."""
+        """Flush the buffered lines, with a timeout, and close the file."""
         await asyncio.to_thread(self._file.close)
 
 
 def open_auditing(config: Config, log: Logger) -> Auditing | None:
-    """What the configuration asks for; None: no audit log.
+    """Open the audit log, or return None if it is not configured.
 
     Raises:
-        ConfigError: the file cannot be opened.
+        ConfigError: The file cannot be opened.
     """
     return Auditing(config, log) if config.audit_log else None

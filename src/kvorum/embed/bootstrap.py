@@ -1,11 +1,10 @@
-"""What a member without data starts from: the members that are named, and what they say.
+"""Cluster bootstrap: determines the initial members for a member without a WAL.
 
-It asks the others before it starts. The founder of a new cluster asks whether the cluster has not
-been founded long ago (its data may have been lost). Who joins asks which cluster it is, and by
-which ids its members go.
+The member queries its peers first. For a new cluster it checks that it has not already been
+bootstrapped, which would mean that it lost its data. To join an existing cluster it fetches the
+cluster ID and member IDs.
 
-A member with data takes its identity and its cluster from its own log, whatever the flags say, as
-in etcd.
+As in etcd, a member that has a WAL takes its identity from there and ignores these flags.
 
 Source: docs/facts/peer.md, "Founding and joining"; etcd server/config (VerifyBootstrap),
 server/embed; texts checked against 3.5.1.
@@ -42,14 +41,14 @@ from kvorum.server.interfaces.peers import PeerError
 from kvorum.wal import exists
 
 FOUNDERS_S: Final = 2.0
-"""How long the other founders may take to answer. Stock waits a second for one after the other."""
+"""Timeout for querying the other initial members. Stock waits one second for each in turn."""
 
 
 async def find_founding(config: Config, security: Security, log: Logger) -> Founding:
-    """What the member starts from, should it have no data.
+    """Return a callable that gives the initial cluster, for use if the member has no data.
 
     Raises:
-        ConfigError: the flags contradict each other, or the cluster as it is.
+        ConfigError: The flags contradict each other or the running cluster.
     """
     token = config.discovery or config.discovery_token
     discovers = bool(token or config.discovery_srv)
@@ -79,16 +78,16 @@ async def find_founding(config: Config, security: Security, log: Logger) -> Foun
 def founding_cluster(
     config: Config, resolve: Resolve = resolve, *, named: Founders | None = None, token: str = ""
 ) -> tuple[Bootstrap, Member]:
-    """The cluster to found, and which of its members we are.
+    """Return the cluster to bootstrap and the local member in it.
 
     Args:
-        config: the member's.
-        resolve: how host names become addresses.
-        named: the founding members, if they are known otherwise than from `--initial-cluster`.
-        token: likewise.
+        config: The member's configuration.
+        resolve: Resolves host names.
+        named: The initial members, if they come from discovery instead of `--initial-cluster`.
+        token: Overrides `--initial-cluster-token`.
 
     Raises:
-        ConfigError: the cluster is named wrongly, or does not hold us.
+        ConfigError: The initial members are invalid or do not include this member.
     """
     named = initial_cluster(config) if named is None else named
     check_named(named, config.name)
@@ -99,10 +98,10 @@ def founding_cluster(
 
 
 def initial_cluster(config: Config) -> dict[str, tuple[str, ...]]:
-    """Peer URLs by name, as `--initial-cluster` has them.
+    """Parse `--initial-cluster` into peer URLs by member name.
 
     Raises:
-        ConfigError: it cannot be read.
+        ConfigError: The value is malformed.
     """
     if not config.initial_cluster:
         return {config.name: config.initial_advertise_peer_urls}
@@ -113,15 +112,15 @@ def initial_cluster(config: Config) -> dict[str, tuple[str, ...]]:
 
 
 def _unfinished() -> tuple[Bootstrap, Member]:
-    """For data that holds no entry yet: what was discovered when it was made is forgotten."""
+    """Fail for a WAL without entries: the result of the earlier discovery was not stored."""
     raise ConfigError(
-        "the first start of this member did not get as far as its log; remove its data directory "
-        "and start it again"
+        "the first start of this member ended before it wrote any WAL entry; remove its data "
+        "directory and start it again"
     )
 
 
 async def _named(config: Config, log: Logger) -> Founders:
-    """The members that flags, or the DNS, name."""
+    """Return the members listed in `--initial-cluster` or in DNS SRV records."""
     if config.discovery_srv:
         from kvorum.embed.discovery_srv import srv_cluster  # noqa: PLC0415 - it needs the client
 
@@ -130,10 +129,10 @@ async def _named(config: Config, log: Logger) -> Founders:
 
 
 async def _check_not_bootstrapped(founded: Bootstrap, own: Member, queries: PeerRequests) -> None:
-    """Refuse to found what others know as founded: this member has lost its data then.
+    """Fail if a peer reports this member as already started, meaning that its data was lost.
 
-    All are asked at once, and the first that knows a cluster counts. A founder of stock that starts
-    at the same moment has its port open, and says nothing while it asks us.
+    Peers are queried concurrently, and the first member list decides. A stock member that is
+    starting at the same time has its port open but does not respond while it queries us.
     """
 
     async def told_by(member: Member) -> list[dict[str, Any]] | None:
@@ -173,7 +172,7 @@ async def _join(
     _match(cluster_id, members, named, config.initial_cluster_token)
     by_urls = {frozenset(_resolved(member.peer_urls)): member for member in members}
     own = by_urls[frozenset(_resolved(named[config.name]))]
-    # Not ourselves: our port is open already, and nobody answers there before we have started.
+    # Skip ourselves: our peer port is open, but does not respond until we have started.
     await _check_version(config, [one for one in members if one is not own], queries, log)
     return Joining(cluster_id=cluster_id, members=tuple(members)), own
 
@@ -193,7 +192,7 @@ async def _cluster_of(
 
 
 def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -> None:
-    """Refuse an `--initial-cluster` that is not the cluster."""
+    """Fail if `--initial-cluster` does not match the cluster's actual members."""
     told = " ".join(map(_printed, theirs))
     problem = ""
     if len(theirs) != len(named):
@@ -209,7 +208,7 @@ def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -
 
 
 def _unmatched(theirs: list[Member], named: Founders, token: str) -> str:
-    """Which of the cluster's members is not named, and how it differs from the last that is."""
+    """Describe the first member missing from `named`, in etcd's words, or return ""."""
     ours = {frozenset(_resolved(urls)) for urls in named.values()}
     for member in sorted(theirs, key=lambda one: one.id):
         if frozenset(_resolved(member.peer_urls)) not in ours:
@@ -224,7 +223,7 @@ def _unmatched(theirs: list[Member], named: Founders, token: str) -> str:
 
 
 def _printed(member: Member) -> str:
-    """A member as Go prints its struct."""
+    """Format a member as Go prints its struct."""
     return (
         f"&{{ID:{hex_id(member.id)} RaftAttributes:{{PeerURLs:[{' '.join(member.peer_urls)}] "
         f"IsLearner:{str(member.is_learner).lower()}}} Attributes:{{Name:{member.name} "
@@ -233,7 +232,7 @@ def _printed(member: Member) -> str:
 
 
 def _resolved(urls: Sequence[str]) -> list[str]:
-    """URLs with their hosts as addresses, so that two names of one place are one."""
+    """Resolve the hosts in URLs, so that two names for one address compare equal."""
     found = []
     for text in urls:
         scheme, _, address = text.partition("://")
@@ -248,7 +247,7 @@ def _resolved(urls: Sequence[str]) -> list[str]:
 async def _check_version(
     config: Config, members: list[Member], queries: PeerRequests, log: Logger
 ) -> None:
-    """Refuse a cluster that this version cannot be a part of."""
+    """Fail if the cluster version is incompatible with this member's version."""
     ours = config.version
     newest = (ours.major, ours.minor + await _is_downgraded(members, queries))
     reached = False
@@ -259,7 +258,7 @@ async def _check_version(
         except PeerError:
             continue
         except ConfigError:
-            reached = True  # it has none yet
+            reached = True  # its cluster version is not decided yet
             continue
         if not MIN_CLUSTER_VERSION[:2] <= version[:2] <= newest:
             log.warn(
@@ -275,7 +274,7 @@ async def _check_version(
 
 
 async def _is_downgraded(members: list[Member], queries: PeerRequests) -> bool:
-    """Whether the cluster is on its way to a version below: members of that one may join it."""
+    """Return whether a downgrade is enabled, which lets members of the lower version join."""
     for member in members:
         try:
             return await queries.downgrade_enabled(member.peer_urls)

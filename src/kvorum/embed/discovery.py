@@ -1,8 +1,7 @@
-"""Founding members that find each other through a service (`--discovery`, `--discovery-endpoints`).
+"""Bootstrap through a discovery service (`--discovery`, `--discovery-endpoints`).
 
-Somebody puts the size of the new cluster there, under a token that nobody else uses. Each member
-writes itself down and waits until `size` have. Those that came first are the cluster; who comes
-later is refused.
+An operator stores the cluster size under a unique token. Each member registers there and waits
+until `size` members have. The first `size` members form the cluster; later ones are rejected.
 
 Source: etcd server/etcdserver/api, v3discovery and v2discovery (3.6, read); texts from there.
 """
@@ -13,6 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from kvorum.client.calls.retry import exponential_delays
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.initial_cluster import Founders
@@ -27,22 +27,22 @@ from kvorum.logs.logger import Logger
 T = TypeVar("T")
 
 RETRY_S, RETRY_S_MAX = 1.0, 16.0
-"""Between attempts to reach the discovery service; doubled each time."""
+"""Initial and maximum exponential backoff for reaching the discovery service."""
 
 
 async def discover_cluster(config: Config, token: str, log: Logger) -> Founders:
-    """Write this member down and wait for the others. Returns peer URLs by name.
+    """Register this member, wait for the others, and return the peer URLs by member name.
 
-    Waits as long as it takes: the others may be started tomorrow. A member that is started again
-    while it waits goes on; stock refuses it with `--discovery`, for it has been there before.
+    There is no timeout, since the others may start much later. A member that is restarted while
+    waiting resumes; stock rejects it with `--discovery` as a duplicate.
 
     Args:
-        config: the member's.
-        token: which of the clusters that meet there this is; the ids are made of it.
-        log: where to tell who is missing.
+        config: The member's configuration.
+        token: Identifies the cluster. Member IDs are derived from it.
+        log: Receives progress messages.
 
     Raises:
-        ConfigError: the token has no size, all places are taken, or what stands there is bad.
+        ConfigError: The token has no size, the cluster is full, or a registration is invalid.
     """
     urls = config.initial_advertise_peer_urls
     alone = bootstrap({config.name: urls}, token)
@@ -57,7 +57,7 @@ async def discover_cluster(config: Config, token: str, log: Logger) -> Founders:
 
 
 async def _meet(service: Service, own: Registered, log: Logger) -> Registry:
-    """Return when as many members are there as there are to be, this one among them."""
+    """Register this member and wait until the cluster has reached its size."""
     registry = await _persist(service.read, log)
     _check_place(registry, own, before=True)
     if all(one.id_hex != own.id_hex for one in registry.members):
@@ -78,29 +78,29 @@ async def _meet(service: Service, own: Registered, log: Logger) -> Registry:
         try:
             await service.wait_change(registry)
         except UnavailableError as error:
-            log.warn("watching the discovery service ended", error=error)
+            log.warn("the watch on the discovery service ended", error=error)
 
 
 async def _persist(attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
-    """Try until the service can be reached."""
-    delay_s = RETRY_S
+    """Retry `attempt` with backoff until the service is reachable."""
+    delays = exponential_delays(RETRY_S, RETRY_S_MAX)
     while True:
+        delay_s = next(delays)
         try:
             return await attempt()
         except UnavailableError as error:
             log.warn(
-                "failed to reach the discovery service; trying again",
+                "failed to reach the discovery service; retrying",
                 retry_after=f"{delay_s:g}s",
                 error=error,
             )
         await asyncio.sleep(delay_s)
-        delay_s = min(2 * delay_s, RETRY_S_MAX)
 
 
 def _check_place(registry: Registry, own: Registered, *, before: bool) -> None:
-    """Refuse a member for which there is no place.
+    """Fail if the cluster is full without this member.
 
-    `before`: it has not written itself down yet, or did so in an earlier life.
+    `before` is true before registering; the member may still be registered from an earlier run.
     """
     first = [one.id_hex for one in registry.members[: registry.size]]
     if own.id_hex in first or (before and len(first) < registry.size):

@@ -1,4 +1,4 @@
-"""What a discovery service holds for one token, whichever protocol it is asked by."""
+"""The interface and data types shared by v2 and v3 discovery."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ SIZE_NOT_FOUND = "discovery: size key not found"
 
 
 class Registered(NamedTuple):
-    """A member that has written itself down: `name=peer URL,…`."""
+    """A registered member. `urls` has the form `name=peer URL,…`."""
 
     id_hex: str
     urls: str
 
 
 class Registry(NamedTuple):
-    """`members` stand in the order in which they came."""
+    """The state of a discovery token. `members` are in registration order."""
 
     size: int
     members: tuple[Registered, ...]
@@ -25,10 +25,10 @@ class Registry(NamedTuple):
 
 
 class Service(Protocol):
-    """A discovery service, asked about one token.
+    """A client of a discovery service, for one token.
 
-    Asking raises UnavailableError when it cannot be reached, and ConfigError when what it answers
-    cannot be.
+    Methods raise `UnavailableError` if the service is unreachable, and `ConfigError` if its
+    response is invalid.
     """
 
     async def read(self) -> Registry: ...
@@ -36,17 +36,17 @@ class Service(Protocol):
     async def register(self, member: Registered) -> None: ...
 
     async def wait_change(self, registry: Registry) -> None:
-        """Return when there may be more than `registry` has."""
+        """Wait until the registry may have changed since `registry` was read."""
         ...
 
     async def close(self) -> None: ...
 
 
 def size_of(text: str | bytes) -> int:
-    """The number of members that there are to be.
+    """Parse the cluster size.
 
     Raises:
-        ConfigError: it is none.
+        ConfigError: It is not a positive integer.
     """
     try:
         size = int(text)

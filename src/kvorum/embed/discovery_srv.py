@@ -1,8 +1,8 @@
-"""The founding members by DNS SRV records (`--discovery-srv`).
+"""Bootstrap from DNS SRV records (`--discovery-srv`).
 
-Records name places, not members. A member knows itself by its advertised peer URLs, which must
-resolve to the same address as one of the records; all others get numbers for names until they
-publish themselves. The member ids are made of the URLs as the records have them.
+SRV records carry no member names. A member recognizes its own record by resolving its advertised
+peer URLs, and numbers the others until they publish their names. Member IDs are derived from the
+URLs as they appear in the records.
 
 Source: etcd client/pkg/srv (GetCluster), server/embed; texts checked against 3.5.1.
 """
@@ -32,10 +32,10 @@ def srv_cluster(
     lookup: LookupService = lookup,
     resolve: Resolve = resolve,
 ) -> Founders:
-    """Peer URLs by name. Blocks while names are looked up.
+    """Return the initial members' peer URLs by name. Blocks on DNS lookups.
 
     Raises:
-        ConfigError: there are no records, or this member is in none of them.
+        ConfigError: There are no records, or none matches this member.
     """
     own = _own_addresses(config, resolve)
     numbers = count()
@@ -78,7 +78,7 @@ def srv_cluster(
 
 
 def _own_addresses(config: Config, resolve: Resolve) -> dict[str, str]:
-    """Advertised peer URLs by what they resolve to."""
+    """Return the advertised peer URLs, keyed by resolved address."""
     found = {}
     for text in config.initial_advertise_peer_urls:
         url = split_url(text)

@@ -1,11 +1,11 @@
-"""Discovery by the version 2 protocol (`--discovery`), over HTTP and through `--discovery-proxy`.
+"""v2 discovery (`--discovery`) over HTTP, optionally through `--discovery-proxy`.
 
-The URL names the token, as `http://10.0.0.9:2379/v2/keys/discovery/6c007a14`. Below it are
+The URL includes the token, as in `http://10.0.0.9:2379/v2/keys/discovery/6c007a14`. Its keys:
 
     _config/size     3
     <id, hex>        infra0=http://10.0.0.1:2380     (one per member)
 
-Source: etcd server/etcdserver/api/v2discovery (3.6, read); answers checked against 3.5.1.
+Source: etcd server/etcdserver/api/v2discovery (3.6, read); responses checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.info import TlsInfo
 
 REQUEST_S: Final = 5.0
-"""Also what a stop may have to wait for: a request cannot be taken back."""
+"""Also the longest delay of a shutdown, since a request cannot be cancelled."""
 POLL_S: Final = 1.0
 ANSWER_BYTES_MAX: Final = 1 << 20
 _CONFIG: Final = "_config"
 _NOT_FOUND, _EXISTS = 100, 105
-"""Error codes."""
+"""v2 API error codes."""
 
 
 class _HttpsHandler(HTTPSHandler):
-    """HTTPS with the system's CAs, by the same rules as between members."""
+    """HTTPS with the system's CAs, verified by the same rules as peer connections."""
 
     def https_open(self, req: Request) -> HTTPResponse:
         from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
@@ -54,24 +54,24 @@ class _HttpsHandler(HTTPSHandler):
 
 
 class KeysService:
-    """See `discovery_registry.Service`."""
+    """A `DiscoveryService` on the v2 keys API."""
 
     def __init__(self, config: Config) -> None:
         self._url = config.discovery.rstrip("/")
         proxy = config.discovery_proxy
-        # Without the flag there is none: the variables of the environment do not count, as in etcd.
+        # As in etcd, proxy environment variables are ignored.
         proxies = ProxyHandler({"http": proxy, "https": proxy} if proxy else {})
         self._opener = build_opener(proxies, _HttpsHandler())
 
     async def close(self) -> None:
-        """Nothing stays open between two requests."""
+        """Do nothing: no connection is kept between requests."""
 
     async def read(self) -> Registry:
         size = await self._ask(f"/{_CONFIG}/size")
         if size.get("errorCode") == _NOT_FOUND:
             raise ConfigError(
-                f"{SIZE_NOT_FOUND}: is the token in the URL the right one? Whoever chose it puts "
-                f"the number of founders at <URL>/{_CONFIG}/size"
+                f"{SIZE_NOT_FOUND}: check the token in the URL; the number of initial members "
+                f"must be stored at <URL>/{_CONFIG}/size"
             )
         found = _node(await self._ask("")).get("nodes", [])
         try:
@@ -86,7 +86,7 @@ class KeysService:
 
     async def register(self, member: Registered) -> None:
         told = await self._ask(f"/{member.id_hex}?prevExist=false", {"value": member.urls})
-        if told.get("errorCode") != _EXISTS:  # an attempt whose answer was lost
+        if told.get("errorCode") != _EXISTS:  # it exists if an earlier response was lost
             _node(told)
 
     async def wait_change(self, registry: Registry) -> None:
@@ -96,7 +96,7 @@ class KeysService:
                 return
 
     async def _ask(self, path: str, form: dict[str, str] | None = None) -> dict[str, Any]:
-        """Get a key, or put one."""
+        """GET a key, or PUT it if `form` is given."""
         data = urlencode(form).encode() if form else None
         request = Request(self._url + path, data, method="PUT" if form else "GET")
         try:
@@ -126,10 +126,10 @@ class KeysService:
 
 
 def _node(told: dict[str, Any]) -> dict[str, Any]:
-    """The key that an answer is about.
+    """Return the node in a response.
 
     Raises:
-        ConfigError: the service refused.
+        ConfigError: The response is an error.
     """
     node = told.get("node")
     if isinstance(node, dict):

@@ -1,4 +1,4 @@
-"""Discovery by an etcd (`--discovery-endpoints`, `--discovery-token`).
+"""v3 discovery through another etcd cluster (`--discovery-endpoints`, `--discovery-token`).
 
     /_etcd/registry/<token>/_config/size        3
     /_etcd/registry/<token>/members/<id, hex>   infra0=http://10.0.0.1:2380     (one per member)
@@ -17,7 +17,7 @@ PREFIX = "/_etcd/registry"
 
 
 class EtcdService:
-    """See `discovery_registry.Service`."""
+    """A `DiscoveryService` on the v3 API."""
 
     def __init__(self, config: Config) -> None:
         self._client = _client(config)
@@ -33,8 +33,8 @@ class EtcdService:
             size = await self._client.kv.get(self._size_key)
             if not size.kvs:
                 raise ConfigError(
-                    f"{SIZE_NOT_FOUND}: is the token the right one? Whoever chose it puts the "
-                    f"number of founders at {PREFIX}/<token>/_config/size"
+                    f"{SIZE_NOT_FOUND}: check the token; the number of initial members must be "
+                    f"stored at {PREFIX}/<token>/_config/size"
                 )
             answer = await self._client.kv.get(self._members, prefix_end(self._members))
         except WireError as error:
@@ -71,7 +71,7 @@ class EtcdService:
 
 
 def _told(error: WireError) -> Exception:
-    """What will do again is tried again; anything else ends the start."""
+    """Keep a retryable error, and turn any other into a `ConfigError` that aborts startup."""
     return error if isinstance(error, UnavailableError) else ConfigError(f"discovery: {error}")
 
 

@@ -1,10 +1,9 @@
-"""Whose directory a member leaves behind when it is stopped: Kvorum's, or stock etcd's.
+"""Converts the data directory to stock etcd's format when the member stops.
 
-Stock's while a downgrade is under way, for the program that comes next is an older one, when
-`kvorum migrate` has asked for it, and at every stop with `--format-on-stop=etcd`.
- `datadir.export_etcd` does it: the database is written beside
-ours and takes its name at the very end. So whoever loses patience and kills the member finds
-Kvorum's directory, whole, and may stop a member on it once more.
+This happens during a downgrade (the next binary is an older one), when `kvorum migrate` has
+requested it, and always with `--format-on-stop=etcd`. `datadir.export_etcd` writes the new database
+to a separate file and renames it last. A member that is killed meanwhile leaves an intact Kvorum
+directory, and can be started and stopped again.
 """
 
 from __future__ import annotations
@@ -24,21 +23,21 @@ if TYPE_CHECKING:
     from kvorum.config.config import Config
 
 SLOWEST_BYTES_PER_S: Final = 10 * 1024 * 1024
-"""Half of what was done where two cores had six times as much to do."""
+"""Half the throughput measured on two CPUs at sixfold overload."""
 OTHER_WORK_S: Final = 60
 
 
 async def leave_directory(config: Config, downgrade_target: Version | None, log: Logger) -> None:
-    """Give the directory to stock etcd. The member has let go of its files.
+    """Export the data directory to etcd's format. The member must have closed its files.
 
     Args:
-        config: the member's.
-        downgrade_target: the version that its cluster may go down to; None: there is none.
-        log: told what is done, and why a directory stays Kvorum's where it cannot be done.
+        config: The member's configuration.
+        downgrade_target: The target version if a downgrade is enabled.
+        log: Receives progress, and a warning if the export fails.
     """
     _ask_for_time((config.snap_path / "db").stat().st_size)
     try:
-        # In a thread: a program around this member may have other things to do.
+        # Use a thread, so that an embedding program's event loop keeps running.
         await asyncio.to_thread(
             give_back,
             config.data_path,
@@ -46,15 +45,19 @@ async def leave_directory(config: Config, downgrade_target: Version | None, log:
             downgrade_target,
             force=False,
             log=log,
-            progress=logged(log, "writing the database for stock etcd"),
+            progress=logged(log, "exporting the database to etcd's format"),
         )
     except (KvorumError, OSError) as error:
-        log.warn("the data directory stays Kvorum's: stock etcd cannot start on it", error=error)
+        log.warn(
+            "failed to export the data directory; it stays in Kvorum's format, and stock etcd "
+            "cannot start on it",
+            error=error,
+        )
 
 
 def _ask_for_time(size_bytes: int) -> None:
-    """Have systemd wait longer than `TimeoutStopSec` before it kills the process."""
+    """Ask systemd to extend `TimeoutStopSec` by the time that the export may take."""
     if sd_notify.is_listening():
         wanted_s = OTHER_WORK_S + size_bytes // SLOWEST_BYTES_PER_S
-        with suppress(OSError):  # then it waits as long as it was told to
+        with suppress(OSError):  # the configured timeout then applies
             sd_notify.notify(f"EXTEND_TIMEOUT_USEC={wanted_s * 1_000_000}")

@@ -1,9 +1,9 @@
-"""The ports of a member: what is bound, and what answers on each.
+"""Binds a member's listeners and attaches the services to them.
 
-peer      other members
-client    gRPC and plain HTTP; gRPC alone when there are ports for HTTP
-http      plain HTTP for clients (`--listen-client-http-urls`)
-metrics   probes and metrics (`--listen-metrics-urls`)
+peer      the peer protocol
+client    gRPC and HTTP; only gRPC if there are separate HTTP listeners
+http      non-gRPC client traffic (`--listen-client-http-urls`)
+metrics   health checks and metrics (`--listen-metrics-urls`)
 """
 
 from __future__ import annotations
@@ -41,31 +41,34 @@ if TYPE_CHECKING:
     from kvorum.rpc.frontend.supervisor import Fronts
 
 UNHEARD_MS_MAX: Final = 5_000
-"""A connection from another member, on which that acknowledges nothing for so long, breaks. It has
-given the connection up after as much silence (`--raft-read-timeout`) while the network was
-cut; without this, messages would wait on it until TCP tries again, long after the network is whole.
-Accepted sockets have it from the one that listens."""
+"""TCP_USER_TIMEOUT of peer connections, which inherit it from the listening socket.
+
+During a partition the peer abandons a connection after the same time (`--raft-read-timeout`).
+Without this, messages would wait on it for a TCP retransmission long after the partition has
+healed.
+"""
 METRICS_CONNECTIONS_MAX: Final = 32
-"""On the ports for metrics, whose probes are answered also when no client gets in."""
+"""A separate limit, so that probes succeed even when client connections are exhausted."""
 FRONTS_END_S_MAX: Final = 2.0
-"""The fronts of a killed member keep its ports for a moment. A start with fronts waits so long."""
+"""How long to retry binding: a killed member's frontend workers briefly keep its ports."""
 BIND_AGAIN_S: Final = 0.02
 LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
 
 class MemberPort(ServerPort, ProbePort, Protocol):
-    """Everything that the ports ask of a member."""
+    """The member API that the listeners need."""
 
 
 class Sockets:
-    """Bound sockets of each kind, and their URLs with the ports that were bound."""
+    """The bound sockets of each kind, and their URLs with the actual ports."""
 
     def __init__(self, config: Config, security: Security, log: Logger) -> None:
-        """Bind them.
+        """Bind all listen URLs.
 
         Raises:
-            ConfigError: an address cannot be had, or no client could connect; nothing stays bound.
+            ConfigError: An address is unavailable, or the file descriptor limit leaves none for
+                clients. No socket stays bound.
         """
         self.clients_max = client_connections_max()
         self.client_tls = security.client_info
@@ -73,7 +76,7 @@ class Sockets:
         self._reuse_port = config.socket_reuse_port
         self._wait_s = FRONTS_END_S_MAX if fronts_count(config.frontend_workers) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
-        """How TLS is spoken on those that have it."""
+        """The TLS settings of each TLS listener."""
         try:
             log.info("configuring peer listeners", listen_peer_urls=config.listen_peer_urls)
             self.peer, self.peer_urls = self._bind(config.listen_peer_urls, security.peer_port)
@@ -97,7 +100,7 @@ class Sockets:
     def _bind(
         self, urls: Iterable[str], secure: Callable[[], Secured]
     ) -> tuple[list[socket.socket], tuple[str, ...]]:
-        """Bind to each place once: `http` and `https` may share a port."""
+        """Bind each address once: `http` and `https` may share a port."""
         places: dict[str, socket.socket] = {}
         bound: list[str] = []
         plain: set[socket.socket] = set()
@@ -105,7 +108,7 @@ class Sockets:
             url = parse_url(text)
             place = text if url.is_any_port else url.socket_path if url.is_unix else url.address
             if not (url.is_any_port or url.is_unix) and is_wildcard(url.host):
-                place = f":{url.port}"  # one socket serves both families
+                place = f":{url.port}"  # one dual-stack socket
             listener = places.get(place) or self._listen_when_free(url)
             places[place] = listener
             bound.append(text if url.is_unix else with_port(text, listener.getsockname()[1]))
@@ -144,11 +147,11 @@ class Sockets:
 
 
 class Serving:
-    """What answers on a member's ports for clients and for metrics.
+    """The services on a member's client and metrics listeners.
 
     Attributes:
-        metrics: listens on the metrics ports; started before the member is ready.
-        client: the listeners for clients.
+        metrics: The metrics listener, which starts before the member is ready.
+        client: The client listeners.
     """
 
     def __init__(
@@ -237,7 +240,7 @@ class Serving:
         return found
 
     def _fronts(self, count: int, config: Config, api: MemberPort, listener: Listener) -> Fronts:
-        """The processes that accept clients in place of `listener`."""
+        """Create the frontend workers that accept client connections instead of `listener`."""
         from kvorum.rpc.frontend.supervisor import Fronts  # noqa: PLC0415 - few members have them
 
         sockets = self._sockets
@@ -246,9 +249,9 @@ class Serving:
             config=config,
             ports=[how and how.allows_plain for how in secured],
             tls=sockets.client_tls,
-            # One of them alone may need two files for each client.
+            # A single worker may need two file descriptors per client.
             connections_max=sockets.clients_max // max(count, 2),
-            # A tracer wants to see each call as it came.
+            # With tracing, calls must reach the member with their original headers.
             unary=frozenset(() if self._tracing else self.services.unary_methods),
         )
         fronts = Fronts(
@@ -265,7 +268,7 @@ class Serving:
         return fronts
 
     async def start_metrics(self) -> None:
-        """Serve probes and metrics: also while the member is not ready, which they tell."""
+        """Serve health checks and metrics, even before the member is ready."""
         self._endpoints.pauses.start()
         await self.metrics.start()
         for url in self._sockets.metrics_urls:
@@ -291,7 +294,7 @@ class Serving:
                 )
 
     async def stop(self) -> None:
-        """Stop serving; requests under way are let end for a while."""
+        """Stop serving, after a grace period for requests in flight."""
         self._endpoints.pauses.stop()
         for listener in (*self.client, self.metrics):
             await listener.stop()

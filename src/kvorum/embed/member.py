@@ -1,11 +1,7 @@
-"""A whole member as an object.
+"""`Member`: an embedded server, the counterpart of etcd's `embed.Etcd`.
 
-    config = Config(data_dir="data", listen_client_urls=("http://127.0.0.1:0",))
-    async with Member(config) as member:
-        print(member.client_urls)
-
-Opening binds the ports first, then the files, so that a port in use is told before anything is
-written; the client port answers when the member has a leader and has published itself.
+Startup binds the ports before it opens any file, so a port conflict is reported before anything is
+written. Clients are served once the member has a leader and has published its attributes.
 """
 
 from __future__ import annotations
@@ -38,31 +34,44 @@ from kvorum.server.bootstrap import DIRECTORY_MODE, Founding, open_member
 from kvorum.server.server import EtcdServer
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)
-"""Young collections are rare and old ones rarer: what a request makes dies by reference count."""
+"""Collect rarely: per-request objects are freed by reference counting."""
 
 SWITCH_INTERVAL_S: Final = 0.001
-"""The log's and the committer's threads want the interpreter for short turns; at the default of
-5 ms a commit of 10,000 rows beside a busy loop takes 500 to 900 ms, at 1 ms 130 to 190."""
+"""The WAL and commit threads need the GIL often and briefly.
+
+Next to a busy event loop, a commit of 10,000 rows takes 500 to 900 ms at the default of 5 ms, and
+130 to 190 ms at 1 ms.
+"""
 
 REUSED_BYTES: Final = 4 << 20
-"""Once glibc has freed a block of this size, it keeps up to twice as much for the next use. Else it
-gives each long answer's memory back, and a list spends a tenth of its time on new pages. Source:
-mallopt(3), M_MMAP_THRESHOLD."""
+"""After freeing a block of this size, glibc keeps up to twice as much for reuse.
+
+Otherwise it unmaps every large response, and a list spends a tenth of its time on page faults.
+Source: mallopt(3), M_MMAP_THRESHOLD.
+"""
 
 
 class Member:
-    """One member. `start` and `stop`, or an `async with` block, run it on the current loop.
+    """A cluster member that runs on the current event loop.
+
+    Use `async with`, or `start` and `stop`:
+
+        config = Config(data_dir="data", listen_client_urls=("http://127.0.0.1:0",))
+        async with Member(config) as member:
+            print(member.client_urls)
+
+    Starting a member changes the process's garbage collector thresholds and GIL switch interval.
 
     Args:
-        config: see `kvorum.config.config.Config`.
-        log: where it tells what happens; None: the standard library's logger `kvorum`.
+        config: The member's configuration.
+        log: The server log. Defaults to the standard library's logger `kvorum`.
     """
 
     def __init__(self, config: Config, log: Logger | None = None) -> None:
         self.config = config
         self.log = log or stdlib_logger()
         self.client_urls: tuple[str, ...] = ()
-        """What it listens on, with the ports that were bound."""
+        """The client listen URLs with the ports that were bound. Set by `start`."""
         self.http_urls: tuple[str, ...] = ()
         self.metrics_urls: tuple[str, ...] = ()
         self._server: EtcdServer | None = None
@@ -82,7 +91,7 @@ class Member:
         """The running server.
 
         Raises:
-            RuntimeError: the member has not been started.
+            RuntimeError: The member is not running.
         """
         if self._server is None:
             raise RuntimeError("the member is not running: start it first")
@@ -93,11 +102,11 @@ class Member:
         return self.server.member_id
 
     async def start(self) -> None:
-        """Return when clients are served.
+        """Start the member, and return once it serves clients.
 
         Raises:
-            ConfigError: a port or the data directory cannot be used.
-            CorruptionError: something in the data directory is damaged.
+            ConfigError: A port or the data directory cannot be used.
+            CorruptionError: The data directory is corrupt.
         """
         config, log = self.config, self.log
         if config.memory_mlock:
@@ -111,9 +120,9 @@ class Member:
         try:
             await self._start_server(sockets, security)
         except BaseException as error:
-            # Stopped while it waits for the others, it is stopped in order all the same.
+            # Cancellation while waiting for peers still counts as a graceful stop.
             await self._stop(in_order=isinstance(error, asyncio.CancelledError))
-            if self._peer is not None:  # it is there before the server
+            if self._peer is not None:  # it starts before the server
                 await self._peer.stop()
             sockets.close()
             raise
@@ -143,10 +152,10 @@ class Member:
         await serving.start_clients()
 
     async def stop(self) -> None:
-        """Stop serving, write down what is applied, close the files. A second call does nothing.
+        """Stop serving, commit the applied state and close all files. Idempotent.
 
-        Where stock etcd is to have the directory next, it is brought into that one's format, which
-        takes about 10 s per GiB: see `kvorum.embed.export_on_stop`.
+        With `format_on_stop="etcd"`, during a downgrade, or on request of `kvorum migrate`, this
+        also converts the data directory to stock etcd's format, which takes about 10 s per GiB.
         """
         await self._stop(in_order=True)
 
@@ -159,7 +168,7 @@ class Member:
             self._security.stop()
         await server.leave()
         if self._serving is not None:
-            await self._serving.stop()  # first: requests under way end with the others' help
+            await self._serving.stop()  # first: requests in flight still need the peers
         server.stopping.set()
         server.transport.stop()
         if self._peer is not None:
@@ -175,16 +184,16 @@ class Member:
         self.log.info("closed etcd server", name=self.config.name)
 
     async def wait_failed(self) -> None:
-        """Wait for an error that ends the member (a disk that fails), and raise it."""
+        """Wait for a fatal error, such as a disk failure, and raise it."""
         await asyncio.shield(self.server.failed)
 
 
 def warn_of_permissions(directory: Path, log: Logger) -> None:
-    """Tell that a data directory is open to others; what we make ourselves is not."""
+    """Warn if an existing data directory does not have mode 0700."""
     try:
         mode = directory.stat().st_mode
     except OSError:
-        return  # there is none yet, or opening it says what is wrong
+        return  # it does not exist yet, or opening it will report the error
     if stat.S_IMODE(mode) != DIRECTORY_MODE:
         log.warn(
             "check file permission",
@@ -201,13 +210,13 @@ def _open_server(
     client_urls: tuple[str, ...],
     log: Logger,
 ) -> tuple[EtcdServer, PeerNetwork]:
-    """Open the data, and keep the interpreter out of the way of requests from then on.
+    """Open the data directory, and tune the interpreter for low request latency.
 
-    What is read back stays: looking for garbage in it would double the time of a start. And what a
-    request makes dies by its reference count. A host program lives well with these settings.
+    The loaded state is long-lived, so it is frozen: scanning it for garbage would double startup
+    time. The settings are process-wide, but benign for an embedding program.
     """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    bytes(REUSED_BYTES)  # made to be freed
+    bytes(REUSED_BYTES)  # see REUSED_BYTES
     gc.disable()
     try:
         opened = open_member(config, founding, log)
@@ -225,7 +234,7 @@ def _open_server(
 
 
 def _advertised(config: Config, bound: tuple[str, ...]) -> tuple[str, ...]:
-    """What clients are told to connect to: with the ports that were bound, where any would do."""
+    """Return the client URLs to advertise: the bound ones if the configuration has port 0."""
     urls = config.advertise_client_urls
     return bound if any(parse_url(url).is_any_port for url in urls) else urls
 

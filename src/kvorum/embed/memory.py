@@ -1,8 +1,8 @@
-"""`--memory-mlock`: what a member has in memory stays in memory.
+"""`--memory-mlock`: keeps the member's memory from being swapped out.
 
-The whole process is locked, not the database alone as in etcd: an answer waits for a swapped page
-of the index as well. Pages count from when they are first used, so that the address space which the
-database reserves takes no memory.
+etcd locks only the database. Kvorum locks the whole process, because a swapped-out index page
+delays a response too. Pages are locked on first use, so the database's reserved address space costs
+no RAM.
 
 Source: mlockall(2); etcd server/storage/backend locks the pages of bbolt.
 """
@@ -22,15 +22,15 @@ MCL_ONFAULT: Final = 4
 
 
 def lock_memory() -> None:
-    """Lock the memory of this process, what it will get included.
+    """Lock the current and future memory of this process.
 
     Raises:
-        ConfigError: the system does not allow it.
+        ConfigError: The system does not permit it.
     """
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mlockall(MCL_CURRENT | MCL_FUTURE | MCL_ONFAULT) != 0:
         reason = os.strerror(ctypes.get_errno()).lower()
         raise ConfigError(
-            f"--memory-mlock: the memory cannot be locked: {reason}; allow it (ulimit -l "
-            "unlimited, LimitMEMLOCK=infinity, CAP_IPC_LOCK) or leave the flag out"
+            f"--memory-mlock: cannot lock memory: {reason}; allow it (ulimit -l unlimited, "
+            "LimitMEMLOCK=infinity, CAP_IPC_LOCK) or remove the flag"
         )

@@ -1,4 +1,4 @@
-"""The ways of one member to the others, put together."""
+"""Wires the peer transport and the peer API client to a member."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kvorum.server.interfaces.peers import RaftPort
 def peer_options(
     config: Config, security: Security, member_id: int, cluster_id: int
 ) -> PeerOptions:
-    """What the peer protocol is told."""
+    """Build the options of the peer protocol."""
     return PeerOptions(
         config=config,
         member_id=member_id,
@@ -26,13 +26,13 @@ def peer_options(
 def peer_requests(
     config: Config, security: Security, member_id: int = 0, cluster_id: int = 0
 ) -> PeerRequests:
-    """How other members are asked."""
+    """Build the client for the peers' HTTP API."""
     options = peer_options(config, security, member_id, cluster_id)
     return PeerRequests(options, timeout_s=config.request_timeout_s)
 
 
 class PeerNetwork:
-    """See `kvorum.server.interfaces.peers.Network`."""
+    """The implementation of `kvorum.server.interfaces.peers.Network`."""
 
     def __init__(
         self, config: Config, security: Security, member_id: int, cluster_id: int, log: Logger

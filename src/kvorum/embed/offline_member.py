@@ -1,9 +1,9 @@
-"""A program that starts a member on a restored backup, prints its hash, and ends.
+"""A subprocess that starts a member on a restored backup, prints its KV hash and exits.
 
     python -m kvorum.embed.offline_member REVISION
 
-The working directory is the data directory. The member listens only on sockets in it, so no other
-user can read the keys. The program asks the member from inside, so it needs no password.
+The working directory is the data directory. The member listens only on Unix sockets there, so other
+users cannot read the keys. The hash is computed in process, so no credentials are needed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import threading
 
 from kvorum.embed.member import Config, Member
 from kvorum.errors import KvorumError
-from kvorum.logs.logger import Level, Logger
+from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS
 
 
@@ -24,14 +24,14 @@ async def _tell_hash(revision: int) -> None:
         data_dir=".",
         listen_client_urls=("unix://clients:0",),
         listen_peer_urls=("unix://peers:0",),
-        emulated_version=EMULATED_MINORS[-1],  # it starts on the data of every older one
+        emulated_version=EMULATED_MINORS[-1],  # can read the data of every older version
         unsafe_no_fsync=True,
     )
-    member = Member(config, Logger(lambda _: None, Level.ERROR))
+    member = Member(config, NO_LOG)
     await member.start()
     found, _, _ = member.server.state.store.hash_kv(revision)
     os.write(sys.stdout.fileno(), b"%d\n" % found)
-    os._exit(0)  # nobody needs the directory again
+    os._exit(0)  # the directory is discarded
 
 
 def _end_with_parent() -> None:

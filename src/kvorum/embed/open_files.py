@@ -1,4 +1,4 @@
-"""How many files the process may have open, and how many connections that leaves for clients."""
+"""The file descriptor limit, and the client connection limit derived from it."""
 
 from __future__ import annotations
 
@@ -10,22 +10,24 @@ from typing import Final
 from kvorum.errors import ConfigError
 
 RESERVED_FILES: Final = 150
-"""Kept for the member itself: its log, its database, its workers, other members, the ports for
-metrics. Source: etcd server/embed (reservedInternalFDNum)."""
+"""Reserved for the WAL, the database, workers, peers and metrics listeners.
+
+Source: etcd server/embed (reservedInternalFDNum).
+"""
 
 
 def raise_file_limit() -> None:
-    """Let this process have as many files open as the system allows it, as Go's programs do."""
+    """Raise the soft RLIMIT_NOFILE to the hard limit, as the Go runtime does."""
     _, allowed = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # "unlimited" is refused by some systems
+    with contextlib.suppress(ValueError, OSError):  # some systems reject "unlimited"
         resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, allowed))
 
 
 def client_connections_max() -> int:
-    """How many connections clients may have.
+    """Return the maximum number of client connections.
 
     Raises:
-        ConfigError: the limit of open files leaves none.
+        ConfigError: The file descriptor limit leaves none.
     """
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if files_max == resource.RLIM_INFINITY:
@@ -33,6 +35,7 @@ def client_connections_max() -> int:
     if files_max <= RESERVED_FILES:
         raise ConfigError(
             "file descriptor limit of etcd process is too low; please set higher (ulimit -n, "
-            f"LimitNOFILE): it is {files_max}, and the member keeps {RESERVED_FILES} for itself"
+            f"LimitNOFILE): it is {files_max}, and the member reserves {RESERVED_FILES} for "
+            "internal use"
         )
     return files_max - RESERVED_FILES

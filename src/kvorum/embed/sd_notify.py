@@ -1,4 +1,4 @@
-"""What a service tells systemd: that it serves, and that its end takes longer.
+"""systemd notifications: readiness and stop timeout extension.
 
 Source: sd_notify(3).
 """
@@ -10,15 +10,15 @@ import socket
 
 
 def is_listening() -> bool:
-    """Whether the process was started by systemd, and it wants to be told."""
+    """Return whether systemd expects notifications from this process."""
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
 
 def notify(state: str) -> None:
-    """Send `state`, such as `READY=1`. Only where `is_listening`.
+    """Send a state such as `READY=1`. Requires `is_listening`.
 
     Raises:
-        OSError: it cannot be sent.
+        OSError: Sending failed.
     """
     address = os.environ["NOTIFY_SOCKET"]
     address = "\0" + address[1:] if address.startswith("@") else address

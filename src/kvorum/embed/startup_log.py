@@ -1,6 +1,6 @@
-"""The fields of the line `starting an etcd server`: how a member is configured, at a glance.
+"""The fields of the log line `starting an etcd server`.
 
-Source: etcd server/embed/etcd.go; names, order and forms checked against 3.5.1 and 3.6.
+Source: etcd server/embed/etcd.go; names, order and formats checked against 3.5.1 and 3.6.
 """
 
 from __future__ import annotations
@@ -53,16 +53,16 @@ _UNTIL_35: Final = ("quota_size_bytes",)
 
 
 def go_platform() -> tuple[str, str]:
-    """System and machine, as Go names them."""
+    """Return GOOS and GOARCH for this machine."""
     machine = os.uname().machine
     return sys.platform, _GO_MACHINES.get(machine, machine)
 
 
 def start_fields(config: Config) -> dict[str, Any]:
-    """The fields in their order, with underscores for hyphens.
+    """Return the fields in etcd's order, with underscores for hyphens.
 
     Raises:
-        ConfigError: `--initial-cluster` is needed and cannot be read.
+        ConfigError: `--initial-cluster` is needed and malformed.
     """
     initialized = exists(config.wal_path)
     fields = {
@@ -150,7 +150,7 @@ def _upkeep(config: Config) -> dict[str, Any]:
 def _discovery(config: Config) -> dict[str, Any]:
     return {
         "discovery_url": config.discovery,
-        "discovery_proxy": config.discovery_proxy.rpartition("@")[2],  # not its password
+        "discovery_proxy": config.discovery_proxy.rpartition("@")[2],  # without credentials
         "discovery_token": _BLANK if config.discovery_token else "",
         "discovery_endpoints": ",".join(config.discovery_endpoints),
         "discovery_dial_timeout": duration_text(config.discovery_dial_timeout_s),
@@ -167,7 +167,7 @@ def _discovery(config: Config) -> dict[str, Any]:
 
 
 def _founders(config: Config) -> tuple[str, str]:
-    """Who founds the cluster, as far as it is known before anybody was asked; and the token."""
+    """Return the initial cluster as known before discovery, and its token."""
     named = {config.name: config.initial_advertise_peer_urls}
     token = config.discovery or config.discovery_token
     if token:
@@ -178,7 +178,7 @@ def _founders(config: Config) -> tuple[str, str]:
 
 
 def _changed_gates(config: Config) -> str:
-    """The gates that are not as they are by default, as the flag takes them."""
+    """Return the non-default feature gates, in the syntax of `--feature-gates`."""
     return ",".join(
         f"{name}={str(not gate.default).lower()}"
         for name, gate in GATES.items()

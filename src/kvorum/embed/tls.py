@@ -1,4 +1,4 @@
-"""What a member speaks TLS with, from its configuration: with clients, and with other members."""
+"""A member's client and peer TLS contexts, auto TLS, and certificate expiry warnings."""
 
 from __future__ import annotations
 
@@ -26,31 +26,31 @@ if TYPE_CHECKING:
 
 
 LOOK_S: Final = 3600.0
-"""Time between two looks at how long certificates are valid still."""
+"""Interval between certificate expiry checks."""
 WARNING_S: Final = 86_400.0
-"""A warning is repeated so often."""
+"""Interval between repeated warnings about one certificate."""
 WARNED_BEFORE: Final = timedelta(days=30)
-"""Warnings begin so long before a certificate ends, but only in the last quarter of its life."""
+"""Warn this long before expiry, but only in the last quarter of the certificate's lifetime."""
 
 
 class Security:
-    """Opens the files when the first connection needs them: a member without TLS has none.
+    """The TLS contexts of a member. They are created lazily: a member without TLS needs none.
 
     Args:
-        config: checked.
-        log: told of the files, now and later.
+        config: The member's configuration.
+        log: Receives messages about the TLS files, at startup and on reload.
 
     Raises:
-        ConfigError: a file that will be needed cannot be used.
+        ConfigError: A required TLS file is unusable.
     """
 
     def __init__(self, config: Config, log: Logger) -> None:
         self._config = config
         self._log = log
         self._sides: list[TlsServer | TlsClient] = []
-        """What is in use."""
+        """The contexts in use."""
         self._told: dict[str, float] = {}
-        """When the log told last that a certificate ends."""
+        """When the next expiry warning is due, by certificate."""
         self._looking: asyncio.TimerHandle | None = None
         clients = _client_urls(config)
         peers = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
@@ -67,21 +67,21 @@ class Security:
 
     @cached_property
     def for_clients(self) -> TlsServer:
-        """Of the listeners for clients and for metrics."""
+        """The context of the client and metrics listeners."""
         from kvorum.tls.contexts import TlsServer  # noqa: PLC0415 - 100 ms that only TLS needs
 
         return TlsServer(self.client_info, self._log)
 
     @cached_property
     def for_peers(self) -> TlsServer:
-        """Of the listeners for other members."""
+        """The context of the peer listeners."""
         from kvorum.tls.contexts import TlsServer  # noqa: PLC0415 - as above
 
         return TlsServer(self.peer_info, self._log)
 
     @cached_property
     def to_peers(self) -> TlsClient:
-        """Of connections to other members. One without TLS can go to others that have it."""
+        """The context for dialing peers. Even a member without TLS can dial `https` peers."""
         from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - as above
 
         return TlsClient(self.peer_info, self._log)
@@ -99,10 +99,10 @@ class Security:
             refusal="rejected connection on peer endpoint",
         )
 
-    # Certificates that end.
+    # Certificate expiry
 
     def watch_expiry(self) -> None:
-        """Warn of certificates that end soon, from now on."""
+        """Warn about certificates that expire soon, now and periodically."""
         now_s = monotonic_s()
         for cert in self._certificates():
             left = cert.valid_until - datetime.now(UTC)
@@ -111,7 +111,7 @@ class Security:
             if left < min(WARNED_BEFORE, lifetime / 4) and now_s >= self._told.get(known, 0.0):
                 self._told[known] = now_s + WARNING_S
                 self._log.warn(
-                    "a certificate ends soon; replace its file, no restart is needed",
+                    "a certificate expires soon; replace its file, no restart is needed",
                     path=cert.source,
                     common_name=cert.common_name,
                     valid_until=f"{cert.valid_until:%FT%TZ}",
@@ -123,7 +123,7 @@ class Security:
             self._looking.cancel()
 
     def values(self) -> Values:
-        """Until when the certificates are valid, as metrics."""
+        """Return the certificates' expiry times as metrics."""
         return {
             "kvorum_certificate_expiration_timestamp_seconds": {
                 (cert.common_name, cert.source): cert.valid_until.timestamp()
@@ -135,10 +135,10 @@ class Security:
         for side in self._sides:
             yield from side.certificates()
 
-    # The start.
+    # Startup
 
     def _tell_open(self, plane: str, info: TlsInfo, urls: Iterable[str]) -> None:
-        """Warn of ports that are open to everybody although there are rules."""
+        """Warn about TLS settings that do not actually protect a listener."""
         for url in urls:
             if info.cert_file and not parse_url(url).secure:
                 self._log.warn(
@@ -149,8 +149,8 @@ class Security:
         chosen = info.allowed_cns or info.allowed_hostnames or info.crl_file
         if chosen and not info.wants_certificate:
             self._log.warn(
-                f"everybody gets in by the {plane} port: names and lists of revoked certificates "
-                "are looked at only if a CA is trusted as well"
+                f"the {plane} listener accepts any client: allowed names and CRLs are checked "
+                "only if a trusted CA is set as well"
             )
 
     def _begin(self, plane: str, info: TlsInfo, side: TlsServer) -> None:
@@ -162,10 +162,10 @@ class Security:
         )
         for key_file in {info.key_file, info.own_client_pair[1]}:
             if os.stat(key_file).st_mode & stat.S_IROTH:
-                self._log.warn(f"everybody may read a private key: chmod 600 {key_file}")
+                self._log.warn(f"a private key is world-readable: chmod 600 {key_file}")
 
     def _with_own(self, info: TlsInfo, makes: bool, folder: str, urls: Iterable[str]) -> TlsInfo:
-        """With a certificate that the member makes itself, if that is wanted."""
+        """Return `info` with a self-signed certificate if auto TLS is enabled."""
         if not makes:
             return info
         if info.cert_file:
@@ -185,9 +185,9 @@ class Security:
 
 
 def tls_refusal(config: Config) -> str:
-    """Return why a member with `config` would refuse its TLS files at startup, or else "".
+    """Return the TLS file error that a member with `config` would fail with at startup, or "".
 
-    Reads the files and writes nothing: certificates of `--auto-tls` are not made.
+    Read-only: `--auto-tls` certificates are not generated.
     """
     from kvorum.tls.contexts import TlsClient, TlsServer  # noqa: PLC0415 - as above
 
@@ -234,7 +234,7 @@ def peer_info(config: Config) -> TlsInfo:
         allowed_cns=config.peer_cert_allowed_cn,
         allowed_hostnames=config.peer_cert_allowed_hostname,
         has_common_ca=True,
-        # Who is found by DNS has the domain in the certificate. Source: etcd server/embed.
+        # With SRV discovery, peer certificates name the domain. Source: etcd server/embed.
         server_name="" if trusted else config.discovery_srv,
         cipher_suites=config.cipher_suites,
         min_version=config.tls_min_version,

@@ -1,10 +1,9 @@
-"""Traces by OpenTelemetry (`--enable-distributed-tracing`): a span for each gRPC call.
+"""OpenTelemetry tracing (`--enable-distributed-tracing`): one span per gRPC call.
 
-Spans go to a collector by OTLP over gRPC, in batches, from a thread of their own; when they come
-faster than the collector takes them, spans are dropped. Like etcd's, a member tells of calls whose
-caller is traced and sampled (header `traceparent`), and of so many in a million of the others as
-`--distributed-tracing-sampling-rate` says. The packages needed are those of the extra
-`tracing`; they are imported here and only when they are used.
+A background thread exports batches of spans over OTLP/gRPC, and drops spans if the collector cannot
+keep up. As in etcd, a call is traced if its `traceparent` is sampled, or else at
+`--distributed-tracing-sampling-rate` per million. The packages of the `tracing` extra are imported
+only here, on first use.
 
 Source: etcd server/embed/config_tracing.go; names and attributes: otelgrpc.
 """
@@ -26,7 +25,7 @@ if TYPE_CHECKING:
 
 EXPORT_TIMEOUT_S: Final = 5
 CLOSE_TIMEOUT_S: Final = 3.0
-"""How long the end of a member waits for its last spans."""
+"""How long shutdown waits to flush the remaining spans."""
 
 _FAULTS: Final = frozenset(
     {
@@ -38,15 +37,15 @@ _FAULTS: Final = frozenset(
         Code.DATA_LOSS,
     }
 )
-"""Statuses that make a span of a server a failed one."""
+"""Status codes that mark a server span as an error."""
 _PROPAGATED: Final = (b"traceparent", b"tracestate", b"baggage")
 
 
 class Tracing:
-    """An open way to a collector.
+    """A tracer provider that exports to a collector.
 
     Attributes:
-        tracer: what calls are told to.
+        tracer: Creates the spans.
     """
 
     def __init__(self, provider: Any) -> None:
@@ -54,7 +53,7 @@ class Tracing:
         self.tracer = OtelTracer(provider.get_tracer("kvorum"))
 
     async def close(self) -> None:
-        """Send what is left, if it can be sent in time."""
+        """Flush the remaining spans, for at most `CLOSE_TIMEOUT_S`."""
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
@@ -63,7 +62,7 @@ class Tracing:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(done.set)
 
-        # A thread of its own: those of the loop's executor are waited for at the program's end.
+        # A daemon thread: the loop's executor threads would block process exit.
         threading.Thread(target=shut_down, name="kvorum-tracing", daemon=True).start()
         try:
             await asyncio.wait_for(done.wait(), CLOSE_TIMEOUT_S)
@@ -72,7 +71,7 @@ class Tracing:
 
 
 class OtelTracer:
-    """See `kvorum.rpc.grpc.tracing.Tracer`."""
+    """The OpenTelemetry implementation of `kvorum.rpc.grpc.tracing.Tracer`."""
 
     def __init__(self, tracer: Any) -> None:
         from opentelemetry.baggage.propagation import W3CBaggagePropagator  # noqa: PLC0415
@@ -114,7 +113,7 @@ class OtelTracer:
 
 
 class OtelSpan:
-    """See `kvorum.rpc.grpc.tracing.Span`."""
+    """The OpenTelemetry implementation of `kvorum.rpc.grpc.tracing.Span`."""
 
     __slots__ = ("_span",)
 
@@ -133,10 +132,10 @@ class OtelSpan:
 
 
 def open_tracing(config: Config, log: Logger) -> Tracing | None:
-    """What the configuration asks for; None: no tracing.
+    """Set up tracing, or return None if it is disabled.
 
     Raises:
-        ConfigError: the packages for it are not installed.
+        ConfigError: The OpenTelemetry packages are not installed.
     """
     if not config.enable_distributed_tracing:
         return None
@@ -144,8 +143,8 @@ def open_tracing(config: Config, log: Logger) -> Tracing | None:
         provider = _provider(config)
     except ImportError as error:
         raise ConfigError(
-            "--enable-distributed-tracing needs the packages of OpenTelemetry: "
-            f"pip install '.[tracing]' in Kvorum's source ({error})"
+            "--enable-distributed-tracing requires the OpenTelemetry packages: run pip install "
+            f"'.[tracing]' in Kvorum's checkout ({error})"
         ) from error
     log.info(
         "distributed tracing setup enabled",

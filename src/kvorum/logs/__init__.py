@@ -1,1 +1,1 @@
-"""Log lines, and where they go."""
+"""The structured server log and its outputs, and the audit log file."""

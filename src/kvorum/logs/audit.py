@@ -1,7 +1,7 @@
-"""The file of `--audit-log`. A thread writes it: no request waits for the disk.
+"""The `--audit-log` file, written by a thread so that requests never wait for the disk.
 
-When lines come faster than the disk takes them, or it takes none, lines are dropped. The file says
-how many, as soon as it can be written: `{"ts":"…","dropped":1234}`. So does the log of the member.
+If the disk is too slow or fails, lines are dropped. The count is written to the file as soon as
+possible (`{"ts":"…","dropped":1234}`) and to the server log.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
 
 WAITING_CHARS_MAX: Final = 8 * 1024 * 1024
-"""Of lines that are not written yet."""
+"""The limit on buffered lines."""
 GATHER_S: Final = 0.05
-"""Lines are written together so often. A member that is killed loses those of this time."""
+"""The batching interval. A killed member loses the lines of the last interval."""
 CLOSE_S_MAX: Final = 3.0
-"""How long the end of a member waits for the disk."""
+"""How long shutdown waits for the final write."""
 
 
 class AuditFile:
-    """The file of `--audit-log`, written by a thread.
+    """The audit log file and its writer thread.
 
-    `write` is called by one thread only.
+    `write` must be called from a single thread.
 
     Raises:
-        ConfigError: the file cannot be opened.
+        ConfigError: The file cannot be opened.
     """
 
     def __init__(self, path: str, rotation: Rotation, log: Logger) -> None:
         try:
-            # It tells the names of keys and users.
+            # Mode 0600: the file contains key names and user names.
             os.close(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600))
             self._file = RotatedFile(path, rotation)
         except OSError as error:
@@ -45,9 +45,9 @@ class AuditFile:
         self._log = log
         self._lines: deque[str] = deque()
         self._put_chars = self._taken_chars = 0
-        """Each is changed by one thread: the writer of lines, and ours."""
+        """Each counter is written by only one thread (producer, writer), so no lock is needed."""
         self._refused = self._lost = 0
-        """Lines that found no room, and lines that the disk did not take; likewise."""
+        """Lines dropped for a full buffer and for write errors. Also one thread each."""
         self._told = 0
         self._wake = threading.Event()
         self._closing = threading.Event()
@@ -55,7 +55,7 @@ class AuditFile:
         self._thread.start()
 
     def write(self, line: str) -> None:
-        """Have a line written. It ends with a newline."""
+        """Queue a line, which must end with a newline."""
         if self._put_chars - self._taken_chars > WAITING_CHARS_MAX:
             self._refused += 1
             return
@@ -65,7 +65,7 @@ class AuditFile:
             self._wake.set()
 
     def close(self) -> None:
-        """Write what is left, if the disk takes it in time."""
+        """Flush the remaining lines, waiting at most `CLOSE_S_MAX`."""
         self._closing.set()
         self._wake.set()
         self._thread.join(CLOSE_S_MAX)

@@ -1,11 +1,10 @@
-"""The journal of systemd as a place for a log (`--log-outputs=systemd/journal`).
+"""Logging to the systemd journal (`--log-outputs=systemd/journal`).
 
-Each line goes as one entry by the journal's own protocol, with etcd's fields: MESSAGE is the whole
-line, PRIORITY follows the level, PACKAGE is the folder of the caller, SYSLOG_IDENTIFIER the name of
-the program. A line that the journal does not take (it is too long, or nobody listens) goes to
-stderr, as in etcd.
+Each line is one entry in the native protocol, with etcd's fields: MESSAGE (the whole line),
+PRIORITY (from the level), PACKAGE (the caller's directory) and SYSLOG_IDENTIFIER (the program
+name). As in etcd, a line that cannot be sent goes to stderr.
 
-Source: systemd, "Native Journal Protocol"; etcd client/pkg/logutil; refusal checked against 3.5.1.
+Source: systemd, "Native Journal Protocol"; etcd client/pkg/logutil; error checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -29,8 +28,8 @@ _CRITICAL: Final = 2
 class Journal:
     """A connection to the journal.
 
-    Raises (when made):
-        ConfigError: there is none; the text is etcd's.
+    Raises:
+        ConfigError: The journal socket is unavailable. The text is etcd's.
     """
 
     def __init__(self, path: str = JOURNAL_SOCKET) -> None:
@@ -56,7 +55,7 @@ class Journal:
             self._program,
         )
         message = line.encode()
-        # Of a value that may hold newlines the length is told, in eight bytes.
+        # A value that may contain newlines is prefixed with its 8-byte length.
         entry += b"MESSAGE\n" + len(message).to_bytes(8, "little") + message + b"\n"
         try:
             self._socket.send(entry)

@@ -1,22 +1,21 @@
-"""The log of a member: events with fields, in the order and with the keys that etcd's has.
+"""The structured logger, with the keys and field order of etcd's zap logs.
 
     log.info("published local member to cluster through raft", local_member_id=hex_id(n))
 
 writes `{"level":"info","ts":"…","caller":"server/server.py:120","msg":"published …",
-"local-member-id":"…"}`: an underscore in a field's name comes out as a hyphen (none at its end).
-Where the lines go and in which form is set up by `kvorum.logs.outputs`; here is only what the
-layers below need.
+"local-member-id":"…"}`. Underscores in field names become hyphens, and trailing ones are dropped.
+`kvorum.logs.outputs` configures outputs and formats.
 
-Of lines with the same level and message the first `SAMPLED_FIRST` of a second are written, then
-each `SAMPLED_NEXT`th: when everything is slow, telling of each slow request makes it slower.
+Lines are sampled, because logging every slow request would slow an overloaded member further: per
+second, level and message, the first `SAMPLED_FIRST` are written, then every `SAMPLED_NEXT`th.
 Source: etcd's zap configuration (sampling: initial 100, thereafter 100).
 
-A call below the level costs some 170 ns (measured with one field, CPython 3.11), and its arguments
-are made all the same: the path of a request does not log.
+A call below the level costs about 170 ns (one field, CPython 3.11) and still evaluates its
+arguments, so the request path does not log.
 
-Values: str, bool, int, float and None as they are; lists, tuples and dicts of them; an exception
-is its text; anything else its `str()`. Fields whose name says that they hold a secret are blanked,
-whatever they hold.
+Field values may be str, bool, int, float, None, or lists, tuples and dicts of them. Anything else,
+including an exception, is logged as its `str()`. Fields with names such as `password` or `token`
+are redacted.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ SAMPLED_NEXT: Final = 100
 
 
 class Level(IntEnum):
-    """Importance of an event, ordered."""
+    """The severity of a log event, in ascending order."""
 
     DEBUG = 0
     INFO = 1
@@ -47,7 +46,7 @@ class Level(IntEnum):
 
 
 class Event(NamedTuple):
-    """One line before it is written. `logger` is the part that speaks, often empty."""
+    """A log event before encoding. `logger` names the component, and is often empty."""
 
     level: Level
     logger: str
@@ -55,18 +54,18 @@ class Event(NamedTuple):
     message: str
     fields: Mapping[str, Any]
     stack: str
-    """The stack, for errors and worse; else empty."""
+    """The stack trace for ERROR and above, otherwise empty."""
 
 
 Sink = Callable[[Event], None]
-"""Writes an event. Must not raise: a full disk does not end the member."""
+"""Writes an event. Must not raise: a full disk must not stop the member."""
 
 _SECRETS = frozenset({"password", "hashed-password", "token", "secret", "authorization", "key-pem"})
 _BLANK = "<redacted>"
 
 
 class _Sampler:
-    """Which lines are written when there are too many alike; see the module."""
+    """Limits identical messages per second, as zap's sampler does."""
 
     __slots__ = ("_counts", "_until_s")
 
@@ -84,7 +83,7 @@ class _Sampler:
 
 
 class Logger:
-    """Hands events of at least `level` to a sink, with fields common to all of them."""
+    """Passes events at or above `level` to a sink, adding any bound fields."""
 
     __slots__ = ("__weakref__", "_common", "_family", "_name", "_sampler", "_sink", "level")
 
@@ -103,22 +102,22 @@ class Logger:
         self._common = dict(common or {})
         self._sampler = sampler or _Sampler()
         self.level = level
-        # Each has its level at hand, as that is asked for often and set never, or nearly.
+        # Each logger keeps a copy of the level, which is read often and rarely changed.
         self._family: weakref.WeakSet[Logger] = weakref.WeakSet() if family is None else family
         self._family.add(self)
 
     def set_level(self, level: Level) -> None:
-        """Another level, from now on: here, and in all loggers that come from the same one."""
+        """Set the level of this logger and of all loggers derived from the same root."""
         for logger in tuple(self._family):
             logger.level = level
 
     def named(self, name: str) -> Logger:
-        """A logger of a part: its lines have `"logger":name`."""
+        """Return a child logger whose lines have `"logger":name`."""
         full = f"{self._name}.{name}" if self._name else name
         return self._related(full, self._common)
 
     def bound(self, **fields: Any) -> Logger:
-        """A logger whose lines all have these fields."""
+        """Return a child logger that adds these fields to every line."""
         return self._related(self._name, self._common | fields)
 
     def _related(self, name: str, common: Mapping[str, Any]) -> Logger:
@@ -132,7 +131,7 @@ class Logger:
         )
 
     def takes(self, level: Level, message: str) -> bool:
-        """Whether a line would be written. Ask before making costly fields, then use `emit`."""
+        """Return whether a line passes the level and sampling. Follow it with `emit`."""
         return level >= self.level and self._sampler.takes(level, message)
 
     def debug(self, message: str, **fields: Any) -> None:
@@ -152,13 +151,13 @@ class Logger:
             self.emit(Level.ERROR, message, fields)
 
     def fatal(self, message: str, **fields: Any) -> None:
-        """The last line before the caller ends the process; ending it is the caller's business."""
+        """Log a fatal error. The caller is responsible for exiting."""
         self.emit(Level.FATAL, message, fields)
 
     def emit(
         self, level: Level, message: str, fields: Mapping[str, Any], *, caller: str = ""
     ) -> None:
-        """Write one line that `takes` has let pass; `caller` is found on the stack unless given."""
+        """Write a line unconditionally. `caller` defaults to the calling location."""
         frame = sys._getframe(2)
         shown = {_key(name): value for name, value in {**self._common, **fields}.items()}
         for name in _SECRETS & shown.keys():
@@ -169,17 +168,17 @@ class Logger:
 
 
 def _key(name: str) -> str:
-    """`listen_client_urls` → `listen-client-urls`; `from_`, which Python needs so, → `from`."""
+    """Convert a field name: `listen_client_urls` to `listen-client-urls`, `from_` to `from`."""
     return name.rstrip("_").replace("_", "-")
 
 
 def short_path(path: str) -> str:
-    """The last folder and the file name, as in etcd's `embed/etcd.go`."""
+    """Return the last directory and the file name, as in etcd's `embed/etcd.go`."""
     return "/".join(path.rsplit("/", 2)[-2:])
 
 
 def _stack(frame: FrameType, error: Any) -> str:
-    """Where an exception came from, else who called; innermost first, as Go prints it."""
+    """Format the exception's traceback or the current stack, innermost first as in Go."""
     if isinstance(error, BaseException) and error.__traceback__ is not None:
         frames = traceback.extract_tb(error.__traceback__)
     else:
@@ -193,4 +192,4 @@ def _drop(event: Event) -> None:
 
 
 NO_LOG = Logger(_drop, Level.FATAL)
-"""Writes nothing: for tools and tests."""
+"""A logger that discards everything, for tools and tests."""

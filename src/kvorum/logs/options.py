@@ -1,4 +1,4 @@
-"""The options of a member's log.
+"""The options of the server log and the audit log.
 
 Source: docs/facts/flags.md, "Flags"; texts checked against 3.5.1.
 """
@@ -11,7 +11,7 @@ from kvorum.option import Options, Section, option, part, refused
 
 @part
 class LogOptions(Options):
-    """Where the log goes and how its lines look."""
+    """Options for log outputs, level, format and rotation, and for the audit log."""
 
     log_outputs: tuple[str, ...] = option(
         ("default",),

@@ -1,17 +1,17 @@
-"""Where a member's log goes and how its lines look.
+"""The outputs and encoders of the server log.
 
     log = open_log(config)          # outputs, format and level from the configuration
     log.logger.info("…")
     log.close()
 
-Two forms, as in etcd: `json` (one object a line; keys level, ts, logger, caller, msg, fields,
-stacktrace) and `console` (the same, parted by tabs, fields as JSON). Times are UTC with
-microseconds. Outputs: `default` and `stderr`, `stdout`, `systemd/journal`, or paths of files, which
-are appended to, and one of which may be rotated (`rotation`).
+As in etcd there are two formats: `json` (one object per line, with level, ts, logger, caller, msg,
+the fields and stacktrace) and `console` (the same, tab-separated, with the fields as JSON). Times
+are UTC with microseconds. The outputs are `default`, `stderr`, `stdout`, `systemd/journal` and
+files, which are opened for appending. One file may be rotated (`rotation`).
 
-A line that cannot be written (full disk, closed pipe) is dropped: a member does not die of its log.
+A line that cannot be written (full disk, closed pipe) is dropped, so logging never stops a member.
 
-Source: docs/facts/flags.md, "Log lines"; texts of refused outputs and levels checked against 3.5.1.
+Source: docs/facts/flags.md, "Log lines"; error texts checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -35,21 +35,21 @@ DEFAULT_OUTPUT = "default"
 JOURNAL_OUTPUT = "systemd/journal"
 _STREAMS = (DEFAULT_OUTPUT, "stdout", "stderr")
 _FORMATS = ("json", "console")
-_LIBRARIES = ("h2corn", "asyncio", "kvorum", "opentelemetry")
-"""Standard-library loggers whose lines are wanted in the member's log."""
+_LIBRARIES = ("asyncio", "kvorum", "opentelemetry")
+"""The standard library loggers that are routed to the server log."""
 
 _PLAIN = (str, bool, int, float, type(None))
 Encode = Callable[[Event], str]
 
 
 class Output(Protocol):
-    """Where lines go."""
+    """A destination for log lines."""
 
     def write(self, line: str, event: Event) -> None:
-        """Write a line, which ends with a newline.
+        """Write a line that ends with a newline.
 
         Raises:
-            OSError, ValueError: it cannot be written.
+            OSError, ValueError: The write failed.
         """
         ...
 
@@ -57,7 +57,7 @@ class Output(Protocol):
 
 
 class _Stream:
-    """A text stream; closed only when it has been opened for the log."""
+    """A text stream output. It is closed only if it was opened for the log."""
 
     def __init__(self, stream: TextIO, *, opened: bool = False) -> None:
         self._stream, self._opened = stream, opened
@@ -83,7 +83,7 @@ class _Rotated:
 
 
 class Log:
-    """An open log: its logger, and what must be closed and put back at the end."""
+    """An open server log: its logger, outputs and routed library loggers."""
 
     def __init__(self, logger: Logger, outputs: Iterable[Output] = ()) -> None:
         self.logger = logger
@@ -91,10 +91,10 @@ class Log:
         self._routed: list[tuple[logging.Logger, logging.Handler, bool]] = []
 
     def route_libraries(self, names: Iterable[str] = _LIBRARIES) -> None:
-        """Bring what libraries log through Python's `logging` into this log.
+        """Route the named `logging` loggers to this log.
 
-        For the `etcd` program, which owns its process. An embedded member leaves the loggers of the
-        program it is part of alone.
+        Only for the `etcd` program, which owns its process. An embedded member leaves the host
+        program's loggers alone.
         """
         handler = _LibraryHandler(self.logger)
         for name in names:
@@ -116,10 +116,10 @@ class Log:
 
 
 def open_log(settings: LogOptions) -> Log:
-    """Open the outputs that the configuration names.
+    """Open the configured log outputs.
 
     Raises:
-        ConfigError: unknown level, format or output, or a file that cannot be opened.
+        ConfigError: The level, format or an output is invalid, or a file cannot be opened.
     """
     level = parse_level(settings.log_level)
     encode = _encoder(settings.log_format)
@@ -135,12 +135,12 @@ def open_log(settings: LogOptions) -> Log:
 
 
 def early_logger() -> Logger:
-    """For what is said before the configuration is known: JSON on stderr, from `info` on."""
+    """Return the logger used before the configuration is loaded: JSON on stderr at `info`."""
     return Logger(_sink(encode_json, [_Stream(sys.stderr)]))
 
 
 def stdlib_logger(name: str = "kvorum", level: Level = Level.INFO) -> Logger:
-    """A logger that hands its lines to Python's `logging`: for members inside a program."""
+    """Return a logger that forwards to Python's `logging`, for embedded members."""
     target = logging.getLogger(name)
 
     def sink(event: Event) -> None:
@@ -151,10 +151,10 @@ def stdlib_logger(name: str = "kvorum", level: Level = Level.INFO) -> Logger:
 
 
 def parse_level(text: str) -> Level:
-    """Read `--log-level`.
+    """Parse `--log-level`.
 
     Raises:
-        ConfigError: not the name of a level.
+        ConfigError: The level is unknown.
     """
     try:
         return Level[text.upper() or "INFO"]
@@ -163,10 +163,10 @@ def parse_level(text: str) -> Level:
 
 
 def check_log_settings(settings: LogOptions) -> None:
-    """Refuse what `open_log` would refuse, without opening anything.
+    """Validate the settings as `open_log` does, without opening anything.
 
     Raises:
-        ConfigError: unknown level, format or output.
+        ConfigError: The level, format or an output is invalid.
     """
     parse_level(settings.log_level)
     _encoder(settings.log_format)
@@ -217,7 +217,7 @@ def _open(output: str, settings: LogOptions) -> Output:
 
 
 def open_append(path: str) -> TextIO:
-    """Open a log file; an empty path is refused as the system call would refuse it."""
+    """Open a log file for appending. An empty path raises ENOENT, as open(2) would."""
     if not path:
         raise FileNotFoundError(2, "No such file or directory")
     return Path(path).open("a", encoding="utf-8")
@@ -238,7 +238,7 @@ def _timestamp() -> str:
 
 
 def _plain(value: Any) -> Any:
-    """A value that `json` can write."""
+    """Convert a value to JSON-serializable types."""
     if isinstance(value, _PLAIN):
         return value
     if isinstance(value, dict):
@@ -255,19 +255,19 @@ def _dumps(value: dict[str, Any]) -> str:
 
 
 def encode_json(event: Event) -> str:
-    """One JSON object, keys in etcd's order."""
+    """Encode an event as one JSON object, with keys in etcd's order."""
     head: dict[str, Any] = {"level": event.level.name.lower(), "ts": _timestamp()}
     if event.logger:
         head["logger"] = event.logger
     head |= {"caller": event.caller, "msg": event.message}
-    # A field may not hide one of the above.
+    # A field must not overwrite one of the keys above.
     fields = {f"{key}_" if key in head else key: value for key, value in event.fields.items()}
     tail = {"stacktrace": event.stack} if event.stack else {}
     return _dumps(head | fields | tail)
 
 
 def encode_console(event: Event) -> str:
-    """The same for people: parted by tabs, fields as one JSON object, the stack below."""
+    """Encode an event as tab-separated text, with the fields as JSON and the stack below."""
     parts = [_timestamp(), event.level.name.lower()]
     if event.logger:
         parts.append(event.logger)
@@ -294,7 +294,7 @@ _STDLIB_LEVELS = {
 
 
 class _LibraryHandler(logging.Handler):
-    """Passes records of libraries on as events of `logger`."""
+    """Forwards `logging` records to a `Logger`."""
 
     def __init__(self, logger: Logger) -> None:
         super().__init__()
@@ -306,7 +306,7 @@ class _LibraryHandler(logging.Handler):
             return
         try:
             message = record.getMessage()
-        except Exception as error:  # a library's bad format string is no reason to die
+        except Exception as error:  # a library's bad format string must not crash the member
             message = f"{record.msg} ({error})"
         fields = {"error": record.exc_info[1]} if record.exc_info else {}
         caller = f"{short_path(record.pathname)}:{record.lineno}"

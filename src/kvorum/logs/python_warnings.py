@@ -1,4 +1,4 @@
-"""Python's warnings as lines of the log: printed as they are, they would break its format."""
+"""Routes Python warnings to the server log, whose format they would otherwise break."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from kvorum.logs.logger import Level, Logger, short_path
 
 
 def route_warnings(logger: Logger) -> None:
-    """Send every warning of this process to `logger`. For programs that own their process."""
+    """Send all warnings to `logger`. Only for programs that own their process."""
 
     def show(
         message: Warning | str,

@@ -1,13 +1,12 @@
-"""Log files that are begun anew when they are full, as `--enable-log-rotation` asks for it.
+"""Log rotation by size (`--enable-log-rotation`).
 
     rotated = RotatedFile(path, parse_rotation('{"maxsize": 10, "compress": true}'))
 
-A full file is renamed: `etcd.log` becomes `etcd-2026-11-21T10-18-00.123.log` (time of the renaming)
-and, with `compress`, then `etcd-2026-11-21T10-18-00.123.log.gz`. Names and sizes are those of the
-library that etcd uses, so that what operators have for its files works for ours. Old files are
-compressed and removed on a thread of their own, a log line never waits for that.
+A full `etcd.log` is renamed to `etcd-2026-11-21T10-18-00.123.log` (the time of rotation), and gets
+`.gz` with `compress`. Names and sizes match the library that etcd uses, so existing tooling works.
+A background thread compresses and deletes old files, so logging never waits for that.
 
-Source: docs/facts/flags.md, "Log lines"; refusals and files checked against 3.5.1.
+Source: docs/facts/flags.md, "Log lines"; errors and files checked against 3.5.1.
 """
 
 from __future__ import annotations
@@ -24,12 +23,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.errors import ConfigError
+from kvorum.golang.json_errors import describe_type_error
 from kvorum.golang.json_syntax import whole_fault
 
 LOG_ROTATION: Final = (
     '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 )
-"""Default of `--log-rotation-config-json`: a new file after 100 MB, old ones are kept."""
+"""The default of `--log-rotation-config-json`: rotate at 100 MB and keep all old files."""
 
 MIB: Final = 1 << 20
 _SIZE_MIB_DEFAULT: Final = 100
@@ -40,23 +40,23 @@ _GZIP: Final = ".gz"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rotation:
-    """When a new file is begun, and what becomes of old ones."""
+    """The rotation size and the retention of rotated files."""
 
     size_bytes_max: int = _SIZE_MIB_DEFAULT * MIB
     age_days_max: int = 0
-    """Older files are removed; 0: none is."""
+    """Delete older files; 0 is unlimited."""
     backups_max: int = 0
-    """How many old files stay; 0: all."""
+    """The number of rotated files to keep; 0 is unlimited."""
     local_time: bool = False
-    """In the names of old files; else UTC."""
+    """Use local time instead of UTC in file names."""
     compress: bool = False
 
 
 def parse_rotation(text: str) -> Rotation:
-    """Read `--log-rotation-config-json`. Keys match in any case; unknown ones are left alone.
+    """Parse `--log-rotation-config-json`. Keys are case-insensitive; unknown ones are ignored.
 
     Raises:
-        ConfigError: it is not JSON, or a value has the wrong type or is negative.
+        ConfigError: The text is not JSON, or a value is negative or has the wrong type.
     """
     try:
         document = json.loads(text)
@@ -96,25 +96,16 @@ def _switch(values: dict[str, Any], name: str) -> bool:
 
 
 def _wrong_type(value: Any, where: str) -> ConfigError:
-    """In the words of Go's decoder, which names the value of a number that does not fit."""
-    if isinstance(value, bool):
-        shown = "bool"
-    elif isinstance(value, int | float):
-        shown = f"number {value}" if where.endswith("int") else "number"
-    elif isinstance(value, list):
-        shown = "array"
-    else:
-        shown = "object" if isinstance(value, dict) else "string"
-    return ConfigError(
-        f"invalid log rotation config: json: cannot unmarshal {shown} into Go {where}"
-    )
+    """Return Go's type error, which includes the value of a number that does not fit."""
+    text = describe_type_error(value, where, show_number=where.endswith("int"))
+    return ConfigError(f"invalid log rotation config: {text}")
 
 
 class RotatedFile:
-    """A log file. Its old files are seen to on a thread of its own.
+    """A rotating log file, with retention and compression in a background thread.
 
-    Raises (when made, and by `write`):
-        OSError: the file cannot be opened or written.
+    Raises:
+        OSError: The file cannot be opened or written.
     """
 
     def __init__(self, path: str, rotation: Rotation) -> None:
@@ -129,29 +120,29 @@ class RotatedFile:
         self._tidy()
 
     def write(self, line: str) -> None:
-        """Write a line; into a new file, where it does not fit into this one."""
+        """Write a line, rotating first if it would exceed the size limit."""
         data = line.encode()
-        with self._lock:  # libraries log from threads of their own
+        with self._lock:  # libraries log from their own threads
             if self._size_bytes and self._size_bytes + len(data) > self._rotation.size_bytes_max:
-                with contextlib.suppress(OSError):  # then the file goes on growing
+                with contextlib.suppress(OSError):  # if rotation fails, the file keeps growing
                     self._rotate()
             self._size_bytes += len(data)
             self._file.write(data)
 
     def close(self) -> None:
-        """Close the file, and wait for what is being done to old ones."""
+        """Close the file, and finish compressing and deleting old ones."""
         self._file.close()
         if self._tidying is not None:
             self._tidying.join()
             with contextlib.suppress(OSError):
-                self._tidy_now()  # the thread has not seen what was rotated while it worked
+                self._tidy_now()  # for files rotated while the thread was running
 
     def _rotate(self) -> None:
         now = datetime.now(UTC)
         if self._rotation.local_time:
             now = now.astimezone()
         name = self._old_name(now)
-        while self._is_taken(name):  # two in one millisecond
+        while self._is_taken(name):  # two rotations in one millisecond
             now += timedelta(milliseconds=1)
             name = self._old_name(now)
         mode = self._path.stat().st_mode & 0o777
@@ -163,7 +154,7 @@ class RotatedFile:
         self._tidy()
 
     def _is_taken(self, name: str) -> bool:
-        """In this order: a file goes only when its compressed form is there."""
+        """Check the plain name first: it is deleted only after the compressed file exists."""
         return any(self._path.with_name(one).exists() for one in (name, name + _GZIP))
 
     def _old_name(self, time: datetime) -> str:
@@ -177,7 +168,7 @@ class RotatedFile:
         if self._tidying is not None:
             self._tidying.join(0)
             if self._tidying.is_alive():
-                return  # it is at work; what it does not see is seen to next time
+                return  # still running; the next run catches up
         self._tidying = threading.Thread(target=self._tidy_now, name="kvorum-log", daemon=True)
         self._tidying.start()
 
@@ -196,11 +187,11 @@ class RotatedFile:
         if rotation.compress:
             for _, path in kept:
                 if path not in doomed and path.suffix != _GZIP:
-                    with contextlib.suppress(OSError):  # a full disk: it stays as it is
+                    with contextlib.suppress(OSError):  # on a full disk it stays uncompressed
                         _compress(path)
 
     def _old_files(self) -> list[tuple[str, Path]]:
-        """Time stamp and path of each."""
+        """Return the timestamp and path of each rotated file."""
         found = []
         head, tail = f"{self._path.stem}-", self._path.suffix
         for path in self._path.parent.iterdir():
@@ -215,12 +206,12 @@ class RotatedFile:
         try:
             time = datetime.strptime(stamp, "%Y-%m-%dT%H-%M-%S.%f")
         except ValueError:
-            return datetime.now(UTC)  # not a time, so not one of ours: it stays
+            return datetime.now(UTC)  # not one of our files, so keep it
         return time.astimezone() if self._rotation.local_time else time.replace(tzinfo=UTC)
 
 
 def _compress(path: Path) -> None:
-    """Put `path.gz` in the place of a file; a crash leaves one of the two whole."""
+    """Replace a file by `path.gz`. A crash leaves at least one of them intact."""
     target = path.with_name(path.name + _GZIP)
     building = path.with_name(path.name + ".tmp")
     with path.open("rb") as source, building.open("wb") as packed:

@@ -1,4 +1,4 @@
-"""The options that the peer protocol obeys, what it is told of its own member, and its bounds."""
+"""The options, identity and buffer limits of the peer protocol."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsClient
 
 LEGACY_BEFORE: Final = Version(3, 6)
-"""Members below write and expect raft messages in the older form; see `Message.encode`."""
+"""Members below this version use the legacy Raft message encoding; see `Message.encode`."""
 RAFT_TIMEOUT_S_MIN: Final = 5.0
 DIAL_S_MIN: Final = 1.0
-"""Connecting may take this and an election timeout. Source: etcd (peerDialTimeout)."""
+"""The dial timeout is this plus an election timeout. Source: etcd (peerDialTimeout)."""
 
 
 @part
 class TransportOptions(Options):
-    """How connections to other members behave."""
+    """Options for peer connections."""
 
     set_member_local_addr: bool = gate(
         "SetMemberLocalAddr",
@@ -47,7 +47,7 @@ class TransportOptions(Options):
 
 
 class PeerConfig(ServerOptions, TransportOptions):
-    """The configuration as the peer protocol sees it."""
+    """The part of `Config` that the peer protocol uses."""
 
     @property
     def dial_timeout_s(self) -> float:
@@ -55,18 +55,17 @@ class PeerConfig(ServerOptions, TransportOptions):
 
     @property
     def local_address(self) -> str:
-        """Where connections to others come from, with the feature gate SetMemberLocalAddr.
+        """The source address of peer connections, for the feature gate SetMemberLocalAddr.
 
-        Returns:
-            The first address in the advertised peer URLs that others can reach; empty: the system's
-            choice.
+        It is the first routable IP address in the advertised peer URLs, or empty to let the system
+        choose.
         """
         if not self.set_member_local_addr:
             return ""
         for url in self.initial_advertise_peer_urls:
             place = parse_url(url)
             host = "" if place.is_unix else place.host
-            with contextlib.suppress(ValueError):  # a name is no address
+            with contextlib.suppress(ValueError):  # skip host names
                 address = ipaddress.ip_address(host)
                 if not (address.is_loopback or address.is_unspecified):
                     return host
@@ -75,36 +74,36 @@ class PeerConfig(ServerOptions, TransportOptions):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerLimits:
-    """Bounds of what waits for one peer. At a bound a message is dropped, as a network drops it."""
+    """Per-peer buffer limits. Beyond them messages are dropped, as a network might."""
 
     stream_bytes_max: int = 64 * 1024 * 1024
-    """Unsent on one stream. A leader has at most 512 appends of 1 MiB under way to a follower."""
+    """Unsent bytes on one stream. A leader has at most 512 appends of 1 MiB in flight."""
     pipeline_count_max: int = 64
     pipeline_connections: int = 4
     remotes_max: int = 64
-    """Members that are not in our log and are known by their own word only."""
+    """Remotes: senders that are not in our membership yet, known only by their own headers."""
     snapshot_retry_s: float = 1.0
-    """After a snapshot that did not arrive; there is one at a time for each peer."""
+    """The delay after a failed snapshot transfer. Each peer has at most one at a time."""
 
 
 ONE_AT_A_TIME: Final = PeerLimits(pipeline_count_max=1, pipeline_connections=1)
-"""For signs of life: while one is under way only the next one waits."""
+"""Limits for heartbeats: one in flight and one queued."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerOptions:
-    """What every part of the peer protocol knows of its own member. A new one has the ids 0."""
+    """The local member's identity and settings. Both IDs are 0 before it has joined."""
 
     config: PeerConfig
     member_id: int
     cluster_id: int
     limits: PeerLimits = field(default_factory=PeerLimits)
     tls: Callable[[], TlsClient] | None = None
-    """Gives what members with `https` URLs are connected to with; None: they cannot be."""
+    """Returns the TLS context for `https` peers. If None, they cannot be dialed."""
 
     @property
     def version(self) -> Version:
-        """The version that this member presents itself as."""
+        """The emulated etcd version."""
         return self.config.version
 
     @property
@@ -113,12 +112,12 @@ class PeerOptions:
 
     @property
     def link_heartbeat_s(self) -> float:
-        """How often something is sent on a stream, so that a dead one is told from a silent one."""
+        """The interval of link heartbeats, which distinguish an idle stream from a dead one."""
         return self.config.raft_read_timeout_s / 3
 
 
 def request_headers(options: PeerOptions) -> list[tuple[str, str]]:
-    """What every request to another member says of who sends it."""
+    """Return the headers that identify the sender of every peer request."""
     return [
         ("X-Server-From", f"{options.member_id:x}"),
         ("X-Server-Version", str(options.version)),

@@ -1,15 +1,13 @@
-"""What stands between clients and a cluster: `etcd gateway` and `etcd grpc-proxy`.
+"""The TCP proxy (`etcd gateway`) and the gRPC proxy (`etcd grpc-proxy`).
 
-gateway     passes connections on, and does not look into them
-proxy       the grpc-proxy: ports, services, client of the cluster
-
-Of the grpc-proxy:
-
-services    most methods are passed on (`passing`), for whoever asks (`callers`)
-keys        ranges from the `cache`
-watches     a client's stream of watches; `watching` has one watch at the member for all clients
-leases      one renewal for all clients
-members     what clients hear of the members
-namespace   keys below a prefix
-endpoints   plain HTTP
+tcp_proxy        the gateway: forwards connections without inspecting them
+proxy            the gRPC proxy: listeners, services and the upstream client
+services         most RPCs are forwarded (`forward`) with the caller's token (`connections`)
+kv               serializable ranges, served from the `cache`
+watches          a client's Watch stream; `watch_broadcast` coalesces watches upstream
+leases           coalesced keep-alives
+members          MemberList and proxy registration
+namespace        key prefixing
+endpoints        health and metrics over HTTP
+discovery        DNS SRV discovery of the members
 """

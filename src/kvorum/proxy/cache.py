@@ -1,8 +1,8 @@
-"""Answers to ranges, for clients that want them quickly rather than newest (`serializable`).
+"""The cache of Range responses that serves serializable reads.
 
-An answer is forgotten when a write goes through this proxy that touches its keys, also one that was
-on its way then: it may be from before the write. Writes that go elsewhere are not seen here, so an
-answer is given for `AGE_S_MAX` at most. Stock gives it for ever.
+A write through this proxy invalidates the entries that it overlaps, and also reads in flight, whose
+responses may predate it. Writes that bypass the proxy are not seen, so entries expire after
+`AGE_S_MAX`. Stock keeps them indefinitely.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from kvorum.clock import monotonic_s
 
 AGE_S_MAX: Final = 1.0
 ENTRIES_MAX: Final = 2048
-"""The oldest go first. Source: etcd server/proxy/grpcproxy/cache."""
+"""The oldest entries are evicted first. Source: etcd server/proxy/grpcproxy/cache."""
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of requests, their keys and responses together."""
+"""The total size of the cached requests, keys and responses."""
 
 
 class Asked:
-    """The keys of one range that was passed on, whose answer is to be kept."""
+    """The key range of a forwarded read whose response is to be cached."""
 
     __slots__ = ("_end", "_start")
 
@@ -32,7 +32,7 @@ class Asked:
         return len(self._start) + len(self._end or b"")
 
     def meets(self, start: bytes, end: bytes | None) -> bool:
-        """Whether it has keys of `[start, end)`."""
+        """Return whether the range overlaps `[start, end)`."""
         return (end is None or self._start < end) and (self._end is None or start < self._end)
 
 
@@ -44,12 +44,12 @@ class _Entry(NamedTuple):
 
 
 class RangeCache:
-    """Responses by request, both as bytes. The metrics read the counts."""
+    """Encoded responses by encoded request, with hit and miss counters."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         self._under_way: set[Asked] = set()
-        """Whose answers may be kept when they come."""
+        """Reads in flight that no write has invalidated."""
         self._size_bytes = 0
         self.hits = 0
         self.misses = 0
@@ -58,7 +58,7 @@ class RangeCache:
         return len(self._entries)
 
     def get(self, request: bytes) -> bytes | None:
-        """The answer, if there is a fresh one."""
+        """Return the cached response, or None if it is missing or expired."""
         self._evict()
         entry = self._entries.get(request)
         if entry is None:
@@ -68,7 +68,7 @@ class RangeCache:
         return entry.response
 
     def ask(self, key: bytes, range_end: bytes) -> Asked:
-        """A range is passed on now. Tell `over` when that is over, whatever came of it."""
+        """Register a read in flight. Always call `end_read` afterwards."""
         asked = Asked(key, range_end)
         self._under_way.add(asked)
         return asked
@@ -77,7 +77,7 @@ class RangeCache:
         self._under_way.discard(asked)
 
     def add(self, request: bytes, asked: Asked, response: bytes) -> None:
-        """Keep an answer that came just now, if no write has touched its keys meanwhile."""
+        """Cache a response, unless a write invalidated its range while it was in flight."""
         size_bytes = len(request) + asked.size_bytes + len(response)
         if asked not in self._under_way or size_bytes > BYTES_MAX:
             return
@@ -97,7 +97,7 @@ class RangeCache:
             self._remove(request)
 
     def forget(self, key: bytes, range_end: bytes = b"") -> None:
-        """What was kept of these keys is out of date. Cost: 75 ns for each entry."""
+        """Invalidate everything that overlaps the range. Costs 75 ns per entry."""
         if not (self._entries or self._under_way):
             return
         start, end = interval(key, range_end)
@@ -120,7 +120,7 @@ class RangeCache:
 
 
 def interval(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
-    """The keys of a request as `[start, end)`."""
+    """Convert a request's key range to `[start, end)`; None is unbounded."""
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == b"\0" else range_end

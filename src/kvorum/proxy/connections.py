@@ -1,7 +1,6 @@
-"""Who asks, and the connections to the members for his calls.
+"""Per-caller state of the gRPC proxy, keyed by auth token and the require-leader flag.
 
-All use the same connections. What differs is the token that goes with the calls, and whether the
-member is to refuse them while it knows no leader.
+All callers share the same upstream connections.
 """
 
 from __future__ import annotations
@@ -21,11 +20,11 @@ if TYPE_CHECKING:
     from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
 
 CALLERS_MAX: Final = 1000
-"""Known at a time; calls under way keep theirs."""
+"""The size of the caller table. Calls in flight keep their `Caller` when it is cleared."""
 
 
 class Caller:
-    """One token, or none."""
+    """The clients that share a token (or have none) and a require-leader setting."""
 
     __slots__ = ("feeds", "has_token", "renewals", "requires_leader", "transport")
 
@@ -34,17 +33,17 @@ class Caller:
         self.has_token = has_token
         self.requires_leader = requires_leader
         self.feeds: Feeds | None = None
-        """What he watches, once he does."""
+        """The caller's upstream watches, created on first use."""
         self.renewals: Renewals | None = None
-        """Of his leases, likewise."""
+        """The caller's lease renewals, created on first use."""
 
 
 class ProxyCallers:
-    """The methods of the proxy, as `rpc.grpc.routing` wants them.
+    """Binds the proxy's methods to the caller of each request, for `rpc.grpc.routing`.
 
     Args:
-        transport: to the members.
-        unary, streams: the methods by path, which are told who asks.
+        transport: The upstream transport.
+        unary, streams: The methods by path. They take the caller as their first argument.
     """
 
     by_certificate = False
@@ -61,7 +60,7 @@ class ProxyCallers:
         self._callers: dict[tuple[bytes | None, bool], Caller] = {}
 
     def user(self, headers: Headers, common_name: bytes) -> bytes:
-        """Only the members know."""
+        """Return no user: only the members can resolve a token."""
         return b""
 
     def unary(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
@@ -85,6 +84,6 @@ class ProxyCallers:
 
 
 class EverybodyAsks:
-    """It always matters who asks: the members decide what he may do."""
+    """An auth state that is always enabled, so that every call is bound to its caller."""
 
     enabled = True

@@ -1,9 +1,9 @@
-"""The members of a cluster by DNS, as a gateway and a proxy look for them (`--discovery-srv`).
+"""DNS SRV discovery for the gateway and the gRPC proxy (`--discovery-srv`).
 
-Anybody may answer for a name server. So only members are taken that speak TLS, and whose
-certificate is of a trusted CA and good for the domain, unless that is switched off.
+DNS responses can be spoofed. Unless `--insecure-discovery` is set, an endpoint is used only if it
+has a trusted TLS certificate for the domain.
 
-Source: etcd server/etcdmain (lines of the log).
+Source: etcd server/etcdmain (log lines).
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ HANDSHAKE_S_MAX: Final = 5.0
 def discover(
     domain: str, suffix: str, ca_file: str, *, insecure: bool, log: Logger
 ) -> dict[str, int]:
-    """URLs of the members that `domain` names, and their priorities; empty: none can be trusted.
+    """Return the trusted client URLs that `domain` publishes, with their SRV priorities.
 
-    Blocks while names are looked up and members are connected to.
+    Blocks on DNS lookups and TLS handshakes.
 
     Args:
-        domain: whose records are read.
+        domain: The domain to query.
         suffix: `--discovery-srv-name`.
-        ca_file: CAs of the members; empty: those that the system trusts.
-        insecure: take all, unseen.
-        log: told what was found.
+        ca_file: The CAs to trust. If empty, the system's.
+        insecure: Accept all endpoints without verification.
+        log: Receives the results.
 
     Raises:
-        ConfigError: there are no records, or the CAs cannot be read.
+        ConfigError: There are no records, or the CA file is unreadable.
     """
     found = client_priorities(domain, suffix)
     log.info("discovered cluster from SRV", srv_server=domain, endpoints=list(found))
@@ -67,6 +67,6 @@ def discover(
 def _check(url: str, session: Session) -> None:
     """Raise OSError unless the member at `url` has a certificate that `session` accepts."""
     if not url.startswith("https://"):
-        raise ConnectionError("it does not speak TLS; --insecure-discovery would take it")
+        raise ConnectionError("the endpoint does not use TLS; --insecure-discovery allows that")
     place = split_url(url)
     shake_hands((place.host, place.port), session, HANDSHAKE_S_MAX)

@@ -1,9 +1,9 @@
-"""Plain HTTP of the proxy.
+"""The HTTP endpoints of the gRPC proxy.
 
-    /metrics         of a member
-    /health          whether the cluster answers a read
-    /proxy/metrics   of the proxy itself
-    /proxy/health    as /health
+    /metrics         a member's metrics
+    /health          whether the cluster serves a read
+    /proxy/metrics   the proxy's own metrics
+    /proxy/health    the same as /health
     /debug/pprof/    with --enable-pprof
 
 Source: observed on stock 3.5.1 and 3.6.
@@ -38,7 +38,7 @@ METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class ProxyEndpoints:
-    """Answers them. `tls` and `verify` are for the way to the members."""
+    """The proxy's HTTP handler. `tls` is used for connections to the members."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class ProxyEndpoints:
         except UnavailableError as failure:
             reason = f"GET ERROR:{failure.message}"
         except WireError:
-            pass  # the proxy may not read the key: it has been answered all the same
+            pass  # a permission error still shows that the cluster responds
         shown: dict[str, Any] = {"health": "false" if reason else "true", "reason": reason}
         body = as_json(shown)
         if not reason:
@@ -106,11 +106,11 @@ class ProxyEndpoints:
         return error(503, body.decode())
 
     def _metrics_of_member(self) -> HttpResponse:
-        """Those of any that gives them."""
+        """Return the metrics of the first member that responds."""
         problem = ""
         for endpoint in self._transport.ring.endpoints:
             if endpoint.target.startswith("unix:"):
-                problem = "members at Unix sockets are not asked"
+                problem = "metrics cannot be fetched from Unix socket endpoints"
                 continue
             try:
                 connection = plain_connection(
@@ -127,4 +127,4 @@ class ProxyEndpoints:
                     connection.close()
             except (OSError, HTTPException) as failure:
                 problem = str(failure)
-        return error(503, f"no member gives its metrics: {problem}")
+        return error(503, f"failed to fetch metrics from any member: {problem}")

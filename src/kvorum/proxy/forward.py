@@ -1,7 +1,7 @@
-"""Calls that are passed on: what a client sends goes to a member, and its answer back.
+"""Forwards unary and server-streaming RPCs to the members.
 
-Messages stay bytes but for a namespace, which is inside them. The client's token goes with its
-calls, so the member decides what it may do.
+Messages are forwarded as bytes, unless a namespace must rewrite them. The client's token is
+forwarded too, so the member does the authorization.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.services.streamed import StreamedAnswer
 
 SEARCH_S_MAX: Final = 5.0
-"""So long members are tried one after the other. Then the client hears that there is none."""
+"""How long to try members before returning UNAVAILABLE."""
 UNSENT_BYTES_MAX: Final = 256 * 1024
-"""Of an answer in pieces: while the client does not read, the member is not read from."""
+"""The send buffer of a streamed response. Above it, the proxy stops reading upstream."""
 
 _ELECTION: Final = "/v3electionpb.Election"
 _MORE: Final = {
@@ -39,18 +39,18 @@ _MORE: Final = {
     f"{_ELECTION}/Proclaim": election.ProclaimRequest,
     f"{_ELECTION}/Resign": election.ResignRequest,
 }
-"""Calls that the client library does not make."""
+"""RPCs that the client library does not have."""
 STREAMS: Final[Mapping[str, Any]] = {
     "/etcdserverpb.Maintenance/Snapshot": rpc.SnapshotRequest,
     "/etcdserverpb.KV/RangeStream": rpc.RangeRequest,
     f"{_ELECTION}/Observe": election.LeaderRequest,
 }
-"""Calls with one request and many answers: class of the request, by path."""
+"""The server-streaming RPCs: request class by path."""
 _BIDI: Final = (known.WATCH.path, known.LEASE_KEEP_ALIVE.path)
 
 
 class Encoded:
-    """A message that is bytes already, for the client library."""
+    """Wraps encoded bytes in the message interface that the client library expects."""
 
     __slots__ = ("data",)
 
@@ -70,12 +70,12 @@ Encoded.FromString = Encoded
 
 
 class Passed(NamedTuple):
-    """A unary method."""
+    """A forwarded unary method."""
 
     request: Any
-    """Class of its requests."""
+    """The request class."""
     method: Method[Any, Any]
-    """The same for `Encoded` messages."""
+    """The method with `Encoded` messages."""
 
 
 def _unary() -> dict[str, Passed]:
@@ -83,7 +83,7 @@ def _unary() -> dict[str, Passed]:
     for one in vars(known).values():
         if not isinstance(one, Method) or one.path in STREAMS or one.path in _BIDI:
             continue
-        # Of a path that is there twice, reads may be repeated and the rest may not.
+        # A path that is listed twice is retried only if both entries are reads.
         is_read = one.is_read and (one.path not in found or found[one.path].method.is_read)
         found[one.path] = Passed(one.request, encoded(one.path, is_read=is_read))
     for path, request in _MORE.items():
@@ -92,20 +92,20 @@ def _unary() -> dict[str, Passed]:
 
 
 def encoded(path: str, *, is_read: bool = False) -> Method[Any, Any]:
-    """The method at `path`, for `Encoded` messages."""
+    """Return the method at `path` with `Encoded` messages."""
     kind: Any = Encoded
     return Method(path, kind, kind, is_read=is_read)
 
 
 UNARY: Final = _unary()
-"""Every unary method that is passed on, by path."""
+"""All forwarded unary methods, by path."""
 
 Pass = Callable[[Caller, Any, bytes], Awaitable[bytes]]
-"""Given who asks, the request, and the request as bytes."""
+"""A unary handler. It takes the caller, the parsed request and the encoded request."""
 
 
 def passing(path: str, namespace: Namespace | None) -> Pass:
-    """What passes calls of the unary method at `path` on."""
+    """Return a handler that forwards the unary method at `path`."""
     method = UNARY[path].method
 
     async def call(caller: Caller, request: Any, raw: bytes) -> bytes:
@@ -127,14 +127,14 @@ def passing(path: str, namespace: Namespace | None) -> Pass:
 
 
 async def send(transport: Transport, method: Method[Any, Any], raw: bytes) -> bytes:
-    """Make a call. The client's own deadline ends it from outside.
+    """Forward a call. It has no timeout: the client's deadline cancels it.
 
     Raises:
-        WireError: what the member answers, or that there is none.
+        WireError: The member's error, or UNAVAILABLE if no member is reachable.
     """
     try:
         answer = await transport.unary(
-            method, Encoded(raw), timeout_s=None, search_s=SEARCH_S_MAX, is_told=False
+            method, Encoded(raw), timeout_s=None, search_s=SEARCH_S_MAX, report=False
         )
     except ConnectDeadlineError as error:
         raise no_member(error) from None
@@ -143,7 +143,7 @@ async def send(transport: Transport, method: Method[Any, Any], raw: bytes) -> by
 
 
 def no_member(error: ConnectDeadlineError) -> StatusError:
-    """What a client is told when no member can be connected to: others may be able to."""
+    """Return UNAVAILABLE for an unreachable cluster, so that the client tries another proxy."""
     return StatusError(Code.UNAVAILABLE, error.connection_error.message)
 
 
@@ -157,7 +157,7 @@ def _changed(kind: Any, change: Callable[[Any], None], raw: bytes) -> bytes:
 def stream_passing(
     path: str, namespace: Namespace | None, log: Logger
 ) -> Callable[[Caller, Call], CallHandler]:
-    """What passes calls of the method at `path` on, which has many answers to one request."""
+    """Return a handler factory that forwards the server-streaming method at `path`."""
     method = encoded(path)
     to_member = None if namespace is None else namespace.to_member.get(path)
     kind, to_client = (None, None)

@@ -1,4 +1,4 @@
-"""The KV service of the proxy: ranges come from the cache where that may be."""
+"""The proxy's KV service: caches ranges, and invalidates them on writes."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _KV = "/etcdserverpb.KV"
 
 
 class CachedKeys:
-    """Methods of KV around those that pass calls on.
+    """Wraps the forwarding KV handlers with the range cache.
 
     Args:
-        passed: these, by path.
-        cache: what is kept; keys in it are as clients write them.
+        passed: The forwarding handlers, by path.
+        cache: The cache. Its keys are without the namespace prefix.
     """
 
     def __init__(self, passed: Mapping[str, Pass], cache: RangeCache) -> None:
@@ -26,7 +26,7 @@ class CachedKeys:
         self._cache = cache
 
     def methods(self) -> dict[str, Pass]:
-        """By path."""
+        """Return the wrapped handlers by path."""
         return {
             f"{_KV}/Range": self.range,
             f"{_KV}/Put": self._after(f"{_KV}/Put"),
@@ -36,14 +36,14 @@ class CachedKeys:
         }
 
     async def range(self, caller: Caller, request: Any, raw: bytes) -> bytes:
-        """Also a linearizable answer is kept, for others that ask the same less strictly.
+        """Serve a range. Linearizable responses are cached too, for later serializable reads.
 
-        Nothing is kept for users: each may read other keys.
+        Authenticated requests bypass the cache, because permissions differ by user.
         """
         if caller.has_token:
             return await self._passed[f"{_KV}/Range"](caller, request, raw)
         cache = self._cache
-        key, range_end = request.key, request.range_end  # a namespace will change them
+        key, range_end = request.key, request.range_end  # before a namespace rewrites them
         if request.serializable:
             kept = cache.get(raw)
             if kept is not None:
@@ -61,7 +61,7 @@ class CachedKeys:
         return response
 
     def _after(self, path: str) -> Pass:
-        """A write that makes what is kept of its keys old."""
+        """Wrap a write so that it invalidates its keys in the cache."""
         write = self._passed[path]
 
         async def call(caller: Caller, request: Any, raw: bytes) -> bytes:
@@ -89,7 +89,7 @@ class CachedKeys:
 
 
 def _written(txn: Any) -> list[tuple[bytes, bytes]]:
-    """What a transaction may write, whichever branch it takes."""
+    """Return the ranges that a transaction may write in either branch."""
     found: list[tuple[bytes, bytes]] = []
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("request")
@@ -104,9 +104,9 @@ def _written(txn: Any) -> list[tuple[bytes, bytes]]:
 
 
 def in_order(range_: Pass) -> Pass:
-    """Ranges that are never behind an earlier answer, whichever member gave that.
+    """Wrap a range handler so that response revisions never decrease.
 
-    Who asked a member that is behind gets an answer of the whole cluster instead.
+    A stale response from a lagging member is replaced by a linearizable read.
     """
     newest = 0
 

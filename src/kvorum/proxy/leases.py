@@ -1,8 +1,7 @@
-"""Keeping leases alive, for many clients at once.
+"""Coalesces the lease keep-alives of many clients.
 
-Clients that keep the same lease alive (the processes of one program) cause one renewal: who asks
-while one is under way gets its answer, and who asks just after gets that answer again. Renewals go
-over one stream. One that fails there is made again by itself, at any member.
+Requests for the same lease share a renewal that is in flight or has just completed. Renewals use
+one upstream stream. One that fails there is retried separately, on any member.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, 
 from kvorum.proxy.connections import Caller
 
 FRESH_PART: Final = 20
-"""An answer is given again for this part of the lease's time. Clients ask every third of it."""
+"""A response is reused for TTL divided by this. Clients renew every TTL / 3."""
 KNOWN_MAX: Final = 100_000
 IDLE_S_MAX: Final = 60.0
-"""Without a renewal for so long, the stream is ended."""
+"""The upstream stream is closed after this idle time."""
 
 _KeepAlives = Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]
 _Answer = asyncio.Future[LeaseKeepAliveResponse | None]
@@ -35,21 +34,21 @@ class _Renewal(NamedTuple):
 
 
 class Renewals:
-    """The leases of one caller, as `rpc.services.lease.KeepAlives` asks for them."""
+    """One caller's lease renewals, as the backend of `rpc.services.lease.KeepAlives`."""
 
     def __init__(self, caller: Caller) -> None:
         self._leases = Leases(caller.transport)
         self._stream = _SharedStream(caller.transport)
         self._known: dict[int, _Renewal] = {}
-        """The newest renewal of each lease, those that were asked for first first."""
+        """The latest renewal of each lease, oldest first."""
         self._header = b""
 
     def header(self) -> bytes:
-        """The newest from a member, as field 1 of a response."""
+        """Return the latest upstream response header, encoded as field 1 of a response."""
         return self._header
 
     def lease_renew(self, lease_id: int) -> asyncio.Future[int]:
-        """Start the lease's time anew. The answer is that time; 0: there is no such lease."""
+        """Renew a lease. The result is its TTL, or 0 if it does not exist."""
         now_s = monotonic_s()
         known = self._known.get(lease_id)
         if known is None or not _is_fresh(known, now_s):
@@ -58,11 +57,11 @@ class Renewals:
                 del self._known[next(iter(self._known))]
             answer = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
             known = self._known[lease_id] = _Renewal(answer, now_s)
-        # Whoever gives up waiting does not take the answer away from the others.
+        # One cancelled waiter must not cancel the shared renewal.
         return asyncio.shield(known.answer)
 
     def forget(self, lease_id: int) -> None:
-        """The lease was revoked."""
+        """Drop the cached renewal of a revoked lease."""
         self._known.pop(lease_id, None)
 
     async def _renew(self, lease_id: int) -> int:
@@ -79,7 +78,7 @@ class Renewals:
 
 
 class _SharedStream:
-    """A stream to one member, open while there are renewals."""
+    """An upstream keep-alive stream that is open while there are renewals."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -87,10 +86,10 @@ class _SharedStream:
         self._stream: _KeepAlives | None = None
         self._listening: asyncio.Task[None] | None = None
         self._answers: dict[int, _Answer] = {}
-        """Of those that are under way, by lease; there is one of each."""
+        """The renewals in flight, at most one per lease."""
 
     async def renew(self, lease_id: int) -> LeaseKeepAliveResponse | None:
-        """The member's answer; its TTL is 0 if there is no such lease. None: it gives none."""
+        """Return the response (TTL 0 if the lease does not exist), or None on failure."""
         answer: _Answer = asyncio.get_running_loop().create_future()
         self._answers[lease_id] = answer
         try:
@@ -107,7 +106,7 @@ class _SharedStream:
             return None
         except TimeoutError:
             if self._listening is not None:
-                self._listening.cancel()  # the others need not wait for this member either
+                self._listening.cancel()  # fail the other waiters on this member too
             return None
         finally:
             if self._answers.get(lease_id) is answer:

@@ -1,9 +1,9 @@
-"""What clients hear when they ask for the members: proxies, so that they stay with them.
+"""The proxy's MemberList, which returns proxies so that syncing clients keep using them.
 
-With `--resolver-prefix` the proxies of a cluster know each other: each keeps a key there, with a
-lease that ends with it.
+With `--resolver-prefix`, each proxy registers itself under that prefix with a leased key, and lists
+the others.
 
-Source: etcd client/v3/naming (the value of such a key); observed on stock 3.5.1 and 3.6.
+Source: etcd client/v3/naming (the key's value); observed on stock 3.5.1 and 3.6.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from kvorum.proto.rpc_pb2 import Member, MemberListResponse
 from kvorum.proxy.connections import Caller
 
 AGAIN_S: Final = 1.0
-"""Pause before a proxy that could not register tries again."""
+"""The delay before retrying a failed registration."""
 
 
 class Members:
-    """See the module.
+    """Registers this proxy and serves MemberList.
 
     Args:
-        client: of the cluster, as the proxy itself.
-        address: `--advertise-client-url`; empty: clients hear of the real members.
-        prefix: `--resolver-prefix`, with the namespace before it; empty: no others are known.
-        ttl_s: of the key.
-        log: told of the registration.
+        client: The proxy's own upstream client.
+        address: `--advertise-client-url`. If empty, clients see the real members.
+        prefix: `--resolver-prefix`, including the namespace. If empty, there is no registration.
+        ttl_s: The TTL of the registration.
+        log: Receives registration messages.
     """
 
     def __init__(
@@ -51,12 +51,12 @@ class Members:
         return bool(self._address)
 
     def start(self) -> None:
-        """Register, if there is where, and stay so."""
+        """Keep this proxy registered, if a prefix is set."""
         if self._folder:
             self._task = asyncio.create_task(self._register(), name="kvorum-proxy-register")
 
     async def stop(self) -> None:
-        """Take the key away."""
+        """Deregister this proxy."""
         if self._task is not None:
             self._task.cancel()
             with suppress(asyncio.CancelledError):
@@ -77,11 +77,11 @@ class Members:
                     await session.wait_done()
                 self._log.warn("session expired; possible network partition or server restart")
             except WireError as error:
-                self._log.warn("failed to register; trying again", error=error)
+                self._log.warn("failed to register the proxy; retrying", error=error)
             await asyncio.sleep(AGAIN_S)
 
     async def answer(self, caller: Caller, request: Any, raw: bytes) -> bytes:
-        """The method MemberList."""
+        """Handle MemberList."""
         members = await self._registered() if self._folder else []
         if not members:
             members = [Member(name=socket.gethostname(), clientURLs=[self._address])]
@@ -91,7 +91,7 @@ class Members:
         found = await self._client.kv.get(self._folder, prefix_end(self._folder))
         members = []
         for kv in found.kvs:
-            with suppress(ValueError, KeyError, TypeError):  # somebody else's key
+            with suppress(ValueError, KeyError, TypeError):  # not a registration
                 value = json.loads(kv.value)
                 name = json.loads(value["Metadata"])["name"]
                 members.append(Member(name=name, clientURLs=[value["Addr"]]))

@@ -1,9 +1,9 @@
-"""`--namespace`: clients see the keys below a prefix, and see them without it.
+"""`--namespace`: confines clients to a key prefix, which is hidden from them.
 
-Names of locks and elections are keys too. It is no protection: who wants to keep clients from other
-keys gives them users and roles, whose permissions are for whole keys.
+Lock and election names are prefixed too. This is not access control: use RBAC for that, with
+permissions on the full keys.
 
-Source: etcd client/v3/namespace (what counts as a key).
+Source: etcd client/v3/namespace (which fields are keys).
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ _ELECTION: Final = "/v3electionpb.Election"
 
 
 class Namespace:
-    """Changes messages in place: requests on their way to the member, responses on their way back.
+    """Adds the prefix to requests and strips it from responses, in place.
 
-    `to_member` and `to_client` have what is to be done, by the path of the method; and `to_client`
-    the class of the response.
+    `to_member` and `to_client` map method paths to their rewrite functions. `to_client` also gives
+    the response class.
     """
 
     def __init__(self, prefix: bytes) -> None:
@@ -62,18 +62,18 @@ class Namespace:
             f"{_ELECTION}/Observe": (election.LeaderResponse, self._strip_kv),
         }
 
-    # On the way to the member. An empty key stays so: the member refuses it.
+    # Requests. An empty key is left empty, so that the member rejects it.
 
     def _add_to_key(self, message: Any) -> None:
         if message.key:
             message.key = self._prefix + message.key
 
     def _add_to_name(self, message: Any) -> None:
-        """The member accepts an empty name, whose keys begin with `/`."""
+        """Prefix even an empty name, which the member accepts; its keys begin with `/`."""
         message.name = self._prefix + message.name
 
     def add_to_range(self, message: Any) -> None:
-        """Of anything with a key and a `range_end`."""
+        """Prefix the `key` and `range_end` of any message."""
         if not message.key:
             return
         message.key = self._prefix + message.key
@@ -98,13 +98,13 @@ class Namespace:
         message.leader.name = self._prefix + message.leader.name
         message.leader.key = self._prefix + message.leader.key
 
-    # On the way to the client.
+    # Responses
 
     def _strip_key(self, message: Any) -> None:
         message.key = message.key.removeprefix(self._prefix)
 
     def strip_event(self, event: Any) -> None:
-        """Of a watch."""
+        """Strip the prefix from a watch event."""
         self._strip_key(event.kv)
         if event.HasField("prev_kv"):
             self._strip_key(event.prev_kv)
@@ -136,7 +136,7 @@ class Namespace:
             strip[kind](getattr(operation, kind))
 
     def _strip_lease(self, response: Any) -> None:
-        """A lease may have keys elsewhere, which are nobody's business here."""
+        """Strip the prefix from a lease's keys, and hide those outside the namespace."""
         own = [key for key in response.keys if key.startswith(self._prefix)]
         del response.keys[:]
         response.keys.extend(key.removeprefix(self._prefix) for key in own)

@@ -1,4 +1,4 @@
-"""A whole grpc-proxy: its port, its services, and its client of the cluster."""
+"""The gRPC proxy: its listeners, services and upstream client."""
 
 from __future__ import annotations
 
@@ -22,33 +22,33 @@ from kvorum.tls.handshakes import Secured
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProxyOptions:
-    """What a proxy is besides its sockets and its client."""
+    """The settings of a gRPC proxy."""
 
     address: str = ""
-    """What clients hear that the members are; see `proxy.members`."""
+    """The client URL that MemberList returns; see `proxy.members`."""
     namespace: bytes = b""
     resolver_prefix: bytes = b""
     resolver_ttl_s: int = 0
     pprof: bool = False
     logs_calls: bool = False
-    """Have each call in the log, at level debug."""
+    """Log every call at debug level."""
     keeps_order: bool = False
     """See `proxy.kv.in_order`."""
     connections_max: int
     rpc: RpcConfig
-    """How it speaks with clients."""
+    """The settings of client connections."""
 
 
 class Proxy:
-    """See the module.
+    """A gRPC proxy.
 
     Args:
-        client: of the cluster. The proxy closes it.
-        tls: the client's.
-        listener: for clients of the proxy; gRPC and plain HTTP.
-        metrics: for plain HTTP alone; None: there is none.
-        secured: how TLS is spoken on these; those that are not in it have none.
-        log: the proxy's.
+        client: The upstream client. The proxy closes it.
+        tls: The upstream client's TLS options.
+        listener: The socket for clients, serving gRPC and HTTP.
+        metrics: An optional socket that serves only HTTP.
+        secured: The TLS settings of these sockets. Others are plaintext.
+        log: The proxy's log.
     """
 
     def __init__(
@@ -109,14 +109,14 @@ class Proxy:
             )
 
     async def start(self) -> None:
-        """Return when clients are served."""
+        """Start serving clients."""
         await self._client.__aenter__()
         for listener in self._listeners:
             await listener.start()
         self._members.start()
 
     async def stop(self) -> None:
-        """End everything; calls under way may end for a moment."""
+        """Stop serving, after a short grace period for calls in flight."""
         await self._members.stop()
         for listener in self._listeners:
             await listener.stop()

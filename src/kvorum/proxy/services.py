@@ -1,4 +1,4 @@
-"""The gRPC services of the proxy: most are passed on, some are its own."""
+"""The proxy's gRPC routing table: forwarded, cached and coalesced methods."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from kvorum.rpc.services.lease import KeepAlives
 
 
 class ProxyServices:
-    """Makes the services.
+    """Builds the proxy's gRPC application.
 
     Args:
-        transport: to the members.
-        members: answers who they are.
-        namespace: None: there is none.
-        calls: counts them.
-        config: how clients are spoken with.
-        log: told of failures of our own.
-        keeps_order: see `proxy.kv.in_order`.
+        transport: The upstream transport.
+        members: Serves MemberList.
+        namespace: The key prefix, if any.
+        calls: The call metrics.
+        config: The settings of client connections.
+        log: Receives internal errors.
+        keeps_order: See `proxy.kv.in_order`.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class ProxyServices:
             {path: (UNARY[path].request, _nobody) for path in unary},
             {path: (kinds[path], _nobody) for path in streams},
             config=config,
-            has_leader=lambda: True,  # the member is asked, with the call itself
+            has_leader=lambda: True,  # the member checks it on the forwarded call
             size_max=config.message_bytes_max,
             log=log,
             figures=calls,
@@ -93,10 +93,10 @@ class ProxyServices:
         try:
             return await self._revoke(caller, request, raw)
         finally:
-            self.cache.clear()  # it had keys, perhaps
+            self.cache.clear()  # the lease may have had keys
             for renewals in self._renewals:
                 renewals.forget(request.ID)
 
 
 def _nobody(*_: Any) -> Any:
-    raise AssertionError("every caller has methods of his own")
+    raise AssertionError("methods are bound per caller")

@@ -1,10 +1,9 @@
-"""`etcd gateway`: passes connections on to members, and does not look into them.
+"""`etcd gateway`: a layer 4 proxy that forwards connections to members, round-robin.
 
-So whatever a client speaks goes through, TLS as well. Members take turns. One that cannot be
-connected to is left out, and tried again after `--retry-delay`. A client whom nobody else takes
-tries it sooner: the cluster may be back.
+It does not inspect the bytes, so TLS passes through. A member that cannot be dialed is deactivated
+and retried after `--retry-delay`, or sooner if no active member accepts a connection.
 
-Source: etcd server/proxy/tcpproxy (lines of the log); observed on 3.5.1.
+Source: etcd server/proxy/tcpproxy (log lines); observed on 3.5.1.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import OF_CONNECTIONS
 
 DIAL_S_MAX: Final = 5.0
-"""A member that answers nothing is given up after this."""
+"""The dial timeout."""
 WRITE_BUFFER_BYTES_MAX: Final = 256 * 1024
-"""Bytes that one side has sent and the other has not taken; above, the first is not read from."""
+"""The write buffer limit. Above it, the proxy stops reading from the other side."""
 
 
 class Remote:
-    """One member, or whatever else listens at an address.
+    """An upstream address.
 
-    Those with the lowest priority take turns; others are for when none of these takes a client.
+    Those with the lowest priority value are used round-robin; the others are fallbacks.
     """
 
     __slots__ = ("host", "is_active", "port", "priority")
@@ -43,14 +42,14 @@ class Remote:
 
 
 class Gateway:
-    """Passes connections on to members, and does not look into them.
+    """The TCP proxy.
 
     Args:
-        listener: bound and listening.
-        remotes: where connections are passed on to.
-        retry_delay_s: how long one that failed is left out.
-        log: told of members that fail and come back.
-        acceptor: accepts on `listener`; it has the limit of connections.
+        listener: A listening socket.
+        remotes: The upstream addresses.
+        retry_delay_s: How long a failed remote stays inactive.
+        log: Receives activations and deactivations.
+        acceptor: Accepts on `listener` and enforces the connection limit.
     """
 
     def __init__(
@@ -70,17 +69,17 @@ class Gateway:
         self._turn = -1
         self._retrying: asyncio.Task[None] | None = None
         self.ends: set[End] = set()
-        """Of clients."""
+        """The open client connections."""
 
     def start(self) -> None:
-        """From now on connections are accepted."""
+        """Start accepting connections."""
         self.acceptor.start(self._listener, lambda: End(self))
         self._log.info(
             "ready to proxy client requests", endpoints=[one.address for one in self._remotes]
         )
 
     async def stop(self) -> None:
-        """Accept no more, and break all connections off."""
+        """Stop accepting, and abort all connections."""
         if self._retrying is not None:
             self._retrying.cancel()
         await self.acceptor.stop(self._listener)
@@ -88,7 +87,7 @@ class Gateway:
             end.transport.abort()
 
     async def dial(self, near: End) -> bool:
-        """Connect a client to the next member that takes it; False: none does."""
+        """Connect a client to the next reachable member. Return False if there is none."""
         for remote in self._in_turn():
             try:
                 await _connect(remote, near)
@@ -100,7 +99,7 @@ class Gateway:
         return False
 
     def _in_turn(self) -> list[Remote]:
-        """All members: whose turn it is first, those that are left out last."""
+        """Return all remotes in dial order: round-robin first, inactive ones last."""
         self._turn += 1
         rest = sorted(self._remotes, key=lambda one: (not one.is_active, one.priority))
         best = [one for one in rest if one.is_active and one.priority == rest[0].priority]
@@ -126,7 +125,7 @@ class Gateway:
             self._retrying = asyncio.create_task(self._retry(), name="kvorum-gateway-retry")
 
     async def _retry(self) -> None:
-        """Try those that are left out, until none is."""
+        """Probe the inactive remotes until all are active."""
         while any(not one.is_active for one in self._remotes):
             await asyncio.sleep(self._retry_delay_s)
             for remote in self._remotes:
@@ -154,7 +153,7 @@ async def _connect(remote: Remote, near: End | None) -> End:
 
 
 def dial_error(remote: Remote, error: OSError) -> str:
-    """Why a connection could not be made, in Go's words."""
+    """Describe a dial error as Go does."""
     if isinstance(error, TimeoutError):
         return f"dial tcp {remote.address}: i/o timeout"
     if isinstance(error, socket.gaierror):
@@ -165,11 +164,11 @@ def dial_error(remote: Remote, error: OSError) -> str:
 
 
 class End(asyncio.Protocol):
-    """One end of what is passed on: that of the client, or that of the member.
+    """One side of a proxied connection: the client's or the member's.
 
     Args:
-        gateway: of the client's end: who finds the other one.
-        near: of the member's end: the client's.
+        gateway: For the client's side, the gateway that dials the member.
+        near: For the member's side, the client's side.
     """
 
     __slots__ = ("_dialling", "_early", "_gateway", "_is_ended", "_is_lost", "_other", "transport")
@@ -178,14 +177,14 @@ class End(asyncio.Protocol):
         self._gateway = gateway
         self._other = near
         self._early = b""
-        """What has come before there is another end; the socket is not read from meanwhile."""
+        """Data received before the member is connected. Reading is paused meanwhile."""
         self._is_ended = False
-        """Nothing more will come from this side."""
+        """Whether this side has sent EOF."""
         self._is_lost = False
         self._dialling: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)  # uvloop's is no instance
+        self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
         self.transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES_MAX)
         for option, value in OF_CONNECTIONS:
             transport.get_extra_info("socket").setsockopt(*option, value)
@@ -202,8 +201,8 @@ class End(asyncio.Protocol):
             self.transport.abort()
 
     def linked(self, other: End) -> None:
-        """There is a connection to a member."""
-        if self._is_lost:  # a moment ago
+        """Attach the member's side."""
+        if self._is_lost:  # the client has just disconnected
             other.transport.abort()
             return
         self._other = other
@@ -226,7 +225,7 @@ class End(asyncio.Protocol):
             return True
         if not self._other._is_ended:
             self._other.transport.write_eof()
-            return True  # the other side may go on
+            return True  # half-close: the other side may still send
         return False
 
     def pause_writing(self) -> None:

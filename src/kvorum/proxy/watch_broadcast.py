@@ -1,20 +1,19 @@
-"""Watches of clients that watch the same: one watch at the member for all of them.
+"""Watch coalescing: one upstream watch serves all client watches on the same keys.
 
-A *feed* is one watch at the member; its receivers are watches of clients. Each watch begins with a
-feed of its own, so the member itself answers it, with the revision at which it begins. As soon as
-the main feed of the same keys is not ahead of it any more, its receivers go over to that, and its
-own ends. So it is with a watch that begins in the past, when it has caught up.
+A *feed* is an upstream watch (etcd's watchBroadcast), and its *receivers* are client watches. Each
+client watch starts on its own feed, so the member itself confirms it with its start revision. Once
+the main feed of the same topic is not ahead of it, the receivers move there and their feed is
+cancelled. A watch that starts in the past moves when it has caught up.
 
-    the main feed has given everything below `next`; a receiver wants everything from `next` on
-    feed.next <= receiver.next: the feed will give all that the receiver needs, and perhaps more,
-    which the receiver leaves out
+    a feed has delivered all events before `next`; a receiver needs all from `next` on
+    feed.next <= receiver.next: the feed covers the receiver, which skips what it already has
 
-A response is encoded once, and the field with the client's id is put behind the others.
+A response is encoded once, and each receiver's watch ID field is appended to it.
 
-A client that does not read leaves its feed, and begins again where it stopped when it reads again.
-So nothing is kept for it here.
+A slow client leaves its feed and later resumes from the same revision, so nothing is buffered for
+it here.
 
-Source: what is answered is etcd's; the idea of one watch for many is its grpc-proxy's.
+Source: the responses are etcd's; the idea of coalescing is its grpc-proxy's.
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ from kvorum.proxy.connections import Caller
 from kvorum.proxy.namespace import Namespace
 
 LIMITS: Final = WatchLimits(responses_max=100, events_size_bytes_max=16 * 1024 * 1024)
-"""What waits in a feed for its turn on the event loop."""
+"""The buffer limits of one feed."""
 
 FRAGMENT_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Of a part of a long response. Source: as a member with the default `--max-request-bytes`."""
+"""The maximum fragment size. Source: a member with the default `--max-request-bytes`."""
 
 
 class Topic(NamedTuple):
-    """What watches have in common that can share a feed: the member gives them the same events."""
+    """The parameters that watches must share to use one feed."""
 
     key: bytes
     range_end: bytes
@@ -48,25 +47,25 @@ class Topic(NamedTuple):
 
 
 class Figures:
-    """Of all watches of a proxy."""
+    """The watch metrics of a proxy."""
 
     def __init__(self) -> None:
         self.receivers = 0
         self.feeds = 0
         self.coalesced_events = 0
-        """Events that clients got, and that the member did not have to send for them."""
+        """Events delivered to clients without being sent upstream for each of them."""
 
 
 class Receiver:
-    """One watch of a client.
+    """A client's watch.
 
     Args:
-        client: takes the messages.
-        watch_id: the client's name for it.
-        topic: what it watches.
-        next_revision: the first that it wants; 0: from now on.
-        wants_progress: be told how far the member is when nothing happens.
-        takes_fragments: may be given a long response in parts.
+        client: The stream that receives the responses.
+        watch_id: The client's ID for the watch.
+        topic: The watched keys and filters.
+        next_revision: The first revision to deliver, or 0 for the current one.
+        wants_progress: Whether it requested progress notifications.
+        takes_fragments: Whether large responses may be fragmented.
     """
 
     __slots__ = (
@@ -97,34 +96,34 @@ class Receiver:
         self.wants_progress = wants_progress
         self.takes_fragments = takes_fragments
         self.is_begun = False
-        """The client has been told that it watches."""
+        """Whether the "created" response has been sent."""
         self.feed: Feed | None = None
 
 
 class WatchClient(Protocol):
-    """A client's stream of watches, as the feeds see it."""
+    """The interface of a client's Watch stream that the feeds use."""
 
     def send(self, receiver: Receiver, *messages: bytes) -> None:
-        """Take encoded responses. May take the receiver off its feed."""
+        """Send encoded responses. May detach the receiver from its feed."""
         ...
 
     def progressed(self, receiver: Receiver, response: WatchResponse) -> None:
-        """The member says for all watches how far it is."""
+        """Handle a progress notification that the member sent for all watches."""
         ...
 
     def ended(self, receiver: Receiver, response: WatchResponse) -> None:
-        """The member has cancelled the watch, or refused it."""
+        """Handle the member's cancellation or rejection of the watch."""
         ...
 
     def failed(self, error: WireError) -> None:
-        """There is no watching any more: the stream ends with `error`."""
+        """End the whole stream with `error`."""
         ...
 
 
 class Feed:
-    """One watch at the member.
+    """An upstream watch.
 
-    Invariant: all events below `next_revision` have been given to the receivers.
+    Invariant: all events before `next_revision` have been delivered to the receivers.
     """
 
     __slots__ = ("_feeds", "next_revision", "receivers", "task", "topic", "watcher")
@@ -175,7 +174,7 @@ class Feed:
             if self.watcher.last_response is None:
                 receiver.client.failed(error)
             elif receiver.next_revision > self.next_revision:
-                self._feeds.begin(receiver)  # a compaction may have taken nothing that it needs
+                self._feeds.begin(receiver)  # the compaction may not affect this receiver
             else:
                 receiver.client.ended(receiver, self.watcher.last_response)
 
@@ -197,7 +196,7 @@ class Feed:
                 receiver.client.send(receiver, message + id_field(receiver.watch_id))
 
     def _give_events(self, response: WatchResponse) -> None:
-        """Encode them once, whoever gets them."""
+        """Deliver events, encoding them once for all receivers."""
         if self._feeds.namespace is not None:
             for event in response.events:
                 self._feeds.namespace.strip_event(event)
@@ -225,7 +224,7 @@ def _since(revision: int, response: WatchResponse) -> WatchResponse:
 
 
 def _fragments(response: WatchResponse) -> list[bytes]:
-    """The response in parts; all but the last are marked. One event is never cut."""
+    """Split a response into fragments, at event boundaries."""
     parts = [WatchResponse(header=response.header)]
     size_bytes = 0
     for event in response.events:
@@ -239,12 +238,12 @@ def _fragments(response: WatchResponse) -> list[bytes]:
 
 
 class Feeds:
-    """What one caller watches: his clients may be many.
+    """The upstream watches of one caller, shared by all its clients.
 
     Args:
-        caller: with his connections.
-        namespace: of the proxy.
-        figures: counts for all callers.
+        caller: Supplies the transport.
+        namespace: The proxy's key prefix, if any.
+        figures: The metrics, shared by all callers.
     """
 
     def __init__(self, caller: Caller, namespace: Namespace | None, figures: Figures) -> None:
@@ -252,11 +251,11 @@ class Feeds:
         self.namespace = namespace
         self.figures = figures
         self.header = ResponseHeader()
-        """The newest from a member."""
+        """The latest upstream response header."""
         self._main: dict[Topic, Feed] = {}
 
     def begin(self, receiver: Receiver) -> None:
-        """Watch, from the receiver's `next_revision` on."""
+        """Start a feed for `receiver` at its `next_revision`."""
         topic = receiver.topic
         request = WatchCreateRequest(
             key=topic.key,
@@ -274,7 +273,7 @@ class Feeds:
         receiver.feed = Feed(self, receiver, self._stream.watch(request))
 
     def leave(self, receiver: Receiver) -> None:
-        """Give the receiver nothing more. It may begin again."""
+        """Detach `receiver` from its feed. It can be resumed with `begin`."""
         feed, receiver.feed = receiver.feed, None
         if feed is not None:
             feed.receivers.discard(receiver)
@@ -283,7 +282,7 @@ class Feeds:
                 self._stop(feed)
 
     def join(self, feed: Feed) -> None:
-        """Let the receivers of `feed` go over to the main one of the topic, if that may be."""
+        """Merge the receivers of `feed` into the topic's main feed, unless that is ahead."""
         main = self._main.setdefault(feed.topic, feed)
         if main is feed or main.next_revision > feed.next_revision:
             return
@@ -294,7 +293,7 @@ class Feeds:
         self._stop(feed)
 
     def ended(self, feed: Feed) -> None:
-        """There is nothing more to come from it."""
+        """Unregister a feed that has ended."""
         self.figures.feeds -= 1
         if self._main.get(feed.topic) is feed:
             del self._main[feed.topic]
@@ -304,5 +303,5 @@ class Feeds:
         self.ended(feed)
 
     def request_progress(self) -> None:
-        """Have `progressed` called for each receiver whose watch is not behind."""
+        """Request a `progressed` call for each receiver whose watch is synced."""
         self._stream.request_progress()

@@ -1,4 +1,4 @@
-"""The Watch service of the proxy: one client's stream. What it watches comes from the feeds."""
+"""The proxy's Watch service: one client stream, served from the coalesced feeds."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from kvorum.rpc.grpc.calls import Call
 from kvorum.rpc.grpc.frames import frame
 
 WATCHES_MAX: Final = 100_000
-"""Of one stream."""
+"""The maximum number of watches per stream."""
 FOR_ALL: Final = -1
 
 
 class Watches:
-    """One Watch call: the handler of its messages, and the client of the feeds."""
+    """The handler of one Watch stream, and a `WatchClient` of the feeds."""
 
     __slots__ = ("_call", "_feeds", "_next_id", "_paused", "_progress", "_receivers")
 
@@ -27,14 +27,14 @@ class Watches:
         self._call = call
         self._receivers: dict[int, Receiver] = {}
         self._paused: list[Receiver] = []
-        """The client does not read: they begin again when it does."""
+        """Receivers that resume when the client's connection is writable again."""
         self._progress: dict[int, int] | None = None
-        """Revisions by watch, of those that have told how far they are; None: nobody asked."""
+        """The revisions reported for a pending progress request, by watch ID; otherwise None."""
         self._next_id = 0
         call.on_writable(self._writable)
         call.start()
 
-    # What the client asks.
+    # Client requests
 
     def message(self, request: WatchRequest) -> None:
         kind = request.WhichOneof("request_union")
@@ -50,7 +50,7 @@ class Watches:
             self._feeds.request_progress()
 
     def half_closed(self) -> None:
-        """The client has no more to ask, but goes on listening."""
+        """Keep the stream open: the client still receives events."""
 
     def closed(self) -> None:
         for receiver in self._receivers.values():
@@ -91,7 +91,7 @@ class Watches:
         if receiver in self._paused:
             self._paused.remove(receiver)
 
-    # What the feeds have.
+    # Called by the feeds
 
     def send(self, receiver: Receiver, *messages: bytes) -> None:
         if not self._call.send(b"".join(map(frame, messages))):
@@ -104,7 +104,7 @@ class Watches:
             self._feeds.begin(receiver)
 
     def progressed(self, receiver: Receiver, response: WatchResponse) -> None:
-        """Tell the client when all its watches have said how far they are."""
+        """Send a progress response once all of the stream's watches have reported."""
         if self._progress is None:
             return
         self._progress[receiver.watch_id] = response.header.revision
@@ -119,9 +119,9 @@ class Watches:
         answer = WatchResponse()
         answer.CopyFrom(response)
         if receiver.is_begun:
-            answer.created = False  # it may have been refused when it was to go on
+            answer.created = False  # the rejected request was a resumption
         if receiver.is_begun or answer.watch_id >= 0:
-            # Stock 3.5 names the refused watch as we do: the client may have another of that name.
+            # Stock 3.5 returns the upstream ID, which may collide with another of the client's.
             answer.watch_id = receiver.watch_id
         self._call.send(frame(answer.SerializeToString()))
 

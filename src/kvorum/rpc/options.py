@@ -1,4 +1,4 @@
-"""The options that `kvorum.rpc` obeys.
+"""The options of `kvorum.rpc`.
 
 Source: docs/facts/flags.md, "Flags".
 """
@@ -12,7 +12,7 @@ from kvorum.server.options import ServerOptions
 
 @part
 class CallOptions(Options):
-    """What is told of calls and of the process."""
+    """Options for profiling, request metrics and slow-request logging."""
 
     enable_pprof: bool = option(
         False,
@@ -37,7 +37,7 @@ class CallOptions(Options):
 
 @part
 class ConnectionOptions(Options):
-    """How connections of clients behave, and what may be asked on them."""
+    """Options for client connections and HTTP access."""
 
     frontend_workers: int = option(
         0,
@@ -94,4 +94,4 @@ class ConnectionOptions(Options):
 
 
 class RpcConfig(ServerOptions, CallOptions, ConnectionOptions):
-    """The configuration as `rpc` sees it; every `Listener` and `CallServer` has it as `config`."""
+    """The part of `Config` that `kvorum.rpc` uses."""

@@ -1,7 +1,7 @@
-"""The options that a member's server obeys, and what follows from them.
+"""The server's options, and the values derived from them.
 
-`kvorum.config.config.Config` inherits these classes; the server is given a whole `Config` and sees
-this part of it. What a start finds out (bound ports, founders) is no option and is passed beside.
+`kvorum.config.config.Config` inherits these classes, and the server uses a `Config` through them.
+Values determined at startup (bound ports, initial members) are passed separately.
 
 Source: docs/facts/flags.md, "Flags"; etcd server/embed/config.go.
 """
@@ -37,13 +37,15 @@ CLUSTER_STATES: Final = ("new", "existing")
 V2_REFUSE: Final = "write-only"
 V2_KEEP_ASIDE: Final = "write-only-skip-check"
 V2_PHASES: Final = ("not-yet", V2_REFUSE, "write-only-drop-data", "gone", V2_KEEP_ASIDE)
-"""Phases of the retirement of version 2: those of 3.5 and of 3.6. All but the last mean the second,
-as in 3.6, which says so at the start."""
+"""The `--v2-deprecation` values of 3.5 and 3.6.
+
+As in 3.6, which logs this at startup, all but the last behave like `write-only`.
+"""
 
 
 @part
 class ClusterOptions(Options):
-    """How members are changed, compared with each other, and taken to another version."""
+    """Options for reconfiguration, corruption checks and downgrades."""
 
     strict_reconfig_check: bool = option(
         True,
@@ -92,7 +94,7 @@ class ClusterOptions(Options):
 
 @part
 class MemberOptions(Options):
-    """Which member this is, which cluster it founds or joins, and its part in the consensus."""
+    """Options for the member's identity, bootstrap, directories and Raft."""
 
     initial_advertise_peer_urls: tuple[str, ...] = option(
         (),
@@ -101,14 +103,14 @@ class MemberOptions(Options):
         kind=Kind.URLS,
         without_flag="http://localhost:2380",
     )
-    """Empty: `listen_peer_urls`. The ids of a new cluster are made from these."""
+    """Defaults to `listen_peer_urls`. A new cluster's IDs are derived from these URLs."""
     initial_cluster: str = option(
         "",
         "Initial members for bootstrapping, as 'name=url,name=url'.",
         Section.CLUSTERING,
         without_flag="default=http://localhost:2380",
     )
-    """Empty: this member alone."""
+    """Defaults to a cluster of only this member."""
     initial_cluster_state: str = option(
         "new",
         "'new' to bootstrap a cluster, 'existing' to join one.",
@@ -128,7 +130,7 @@ class MemberOptions(Options):
         kind=Kind.URLS,
         without_flag="http://localhost:2379",
     )
-    """Empty: `listen_client_urls`, with the ports that were bound."""
+    """Defaults to `listen_client_urls`, with the ports that were bound."""
     force_new_cluster: bool = option(
         False,
         "Restart from existing data as a single-member cluster. For disaster recovery after "
@@ -143,7 +145,7 @@ class MemberOptions(Options):
     wal_dir: str | Path = option(
         "", "Path to a dedicated WAL directory, for example on a faster disk.", Section.MEMBER
     )
-    """Empty: `member/wal` in the data directory."""
+    """Defaults to `member/wal` in the data directory."""
     snapshot_count: int = option(
         10_000,
         "Number of applied entries that triggers a Raft snapshot and log truncation.",
@@ -185,7 +187,7 @@ class MemberOptions(Options):
 
     @property
     def joins(self) -> bool:
-        """The cluster exists already: its log comes from its leader."""
+        """Whether the member joins an existing cluster, and gets its Raft log from the leader."""
         return self.initial_cluster_state == "existing"
 
     @property
@@ -210,28 +212,28 @@ class MemberOptions(Options):
 
     @property
     def election_ticks(self) -> int:
-        """Heartbeat intervals in an election timeout."""
+        """The election timeout in heartbeat intervals."""
         return self.election_timeout_ms // self.heartbeat_interval_ms
 
     @property
     def election_timeout_s(self) -> float:
-        """As the server counts it: in whole heartbeat intervals."""
+        """The election timeout, rounded down to whole heartbeat intervals."""
         return self.election_ticks * self.heartbeat_interval_s
 
     @property
     def request_timeout_s(self) -> float:
-        """How long a request may wait for the log: 5 s for the disk, two elections."""
+        """The timeout of a proposal: 5 s for the disk, plus two election timeouts."""
         return 5.0 + 2 * self.election_timeout_s
 
     @property
     def lease_ttl_s_min(self) -> int:
-        """A lease must outlive an election: 1.5 election timeouts, rounded up."""
+        """The minimum lease TTL, which must outlast an election: 1.5 timeouts, rounded up."""
         return -(-3 * round(self.election_timeout_s * 1000) // 2000)
 
 
 @part
 class StorageOptions(Options):
-    """The files, the keys in them, and what a request may ask of both."""
+    """Options for the backend, compaction, defragmentation and request limits."""
 
     max_snapshots: int = option(
         5,
@@ -271,7 +273,7 @@ class StorageOptions(Options):
         "Only 'map' is accepted: the backend is LMDB, which has a single freelist type.",
         inert=("",),
         refusal="--backend-bbolt-freelist-type={} has no effect here: the database is LMDB, not "
-        "bbolt; leave the flag out",
+        "bbolt; remove the flag",
     )
     max_txn_ops: int = option(
         128, "Maximum number of operations in a transaction.", Section.MEMBER, least=0
@@ -388,7 +390,7 @@ class StorageOptions(Options):
 
     @cached_property
     def defrag_schedule(self) -> Schedule | None:
-        """When members defragment themselves; None: never."""
+        """The schedule of automatic defragmentation, or None if it is disabled."""
         text = self.kvorum_defrag_schedule or ("@hourly" if self.kvorum_defrag_rule else "")
         return Schedule(text) if text else None
 
@@ -398,29 +400,29 @@ class StorageOptions(Options):
 
     @property
     def quota_bytes(self) -> int:
-        """The storage quota; 0: none."""
+        """The effective backend quota, or 0 if it is disabled."""
         return max(0, self.quota_backend_bytes or QUOTA_BYTES_DEFAULT)
 
     @cached_property
     def retention(self) -> Retention | None:
-        """How much history compaction keeps; None: it does not happen by itself."""
+        """The auto-compaction retention, or None if auto-compaction is disabled."""
         return parse_retention(self.auto_compaction_mode, self.auto_compaction_retention)
 
     @property
     def lease_checkpoint_interval_s(self) -> float | None:
-        """How often the rest of a long lease is written to the log; None: never."""
+        """The interval between lease checkpoints, or None if they are disabled."""
         return LEASE_CHECKPOINT_INTERVAL_S if self.lease_checkpoint else None
 
     @property
     def message_bytes_max(self) -> int:
-        """The longest message to or from a client: a request, and room for keys and framing."""
+        """The maximum gRPC message size: the request limit plus framing overhead."""
         return self.max_request_bytes + GRPC_OVERHEAD_BYTES
 
     @cached_property
     def version(self) -> Version:
-        """What this member presents itself as."""
+        """The emulated etcd version."""
         return server_version(self.emulated_version)
 
 
 class ServerOptions(ClusterOptions, MemberOptions, StorageOptions, AuthOptions):
-    """Everything that decides how a member's server runs; each server is given a `Config`."""
+    """The part of `Config` that the server uses."""

@@ -100,7 +100,10 @@ SPECIAL: dict[str, Case] = {
     "tls-min-version": _whole("TLS1.3", "TLS1.3", "x", _TLS_VERSION),
     "tls-max-version": _whole("TLS1.2", "TLS1.2", "x", _TLS_VERSION),
     "discovery": _whole(
-        "http://h:1/t", "http://h:1/t", "x", "--discovery must be a URL of http or https (x)"
+        "http://h:1/t",
+        "http://h:1/t",
+        "x",
+        "--discovery must be a URL with the scheme http or https (x)",
     ),
     "log-rotation-config-json": Case(_ROTATION, _ROTATION, f"'{_ROTATION}'", "", ""),
     "initial-cluster": Case(

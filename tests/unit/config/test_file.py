@@ -218,7 +218,7 @@ peer-transport-security:
 def test_config_file_above_the_size_limit_is_refused(tmp_path: Path) -> None:
     largest = "name: a\n#".ljust(1 << 20, "x")
     assert load(tmp_path, largest).name == "a"
-    with pytest.raises(ConfigError, match="larger than 1 MiB"):
+    with pytest.raises(ConfigError, match="the limit is 1 MiB"):
         load(tmp_path, largest + "x")
 
 

@@ -66,7 +66,7 @@ def test_what_a_section_of_the_file_cannot_hold_is_refused(tmp_path: Path) -> No
     with pytest.raises(ConfigError, match="cannot unmarshal array into Go struct field"):
         read_config_file(str(path))
     path.write_text("discovery-config: {client: {secure: {insecure-skip-verify: true}}}")
-    with pytest.raises(ConfigError, match="always checks certificates"):
+    with pytest.raises(ConfigError, match="always verifies certificates"):
         read_config_file(str(path))
 
 
@@ -99,5 +99,5 @@ def test_a_proxy_is_for_the_version_2_protocol_alone() -> None:
 
 
 def test_unchecked_certificates_are_refused_with_the_reason() -> None:
-    with pytest.raises(ConfigError, match="always checks certificates"):
+    with pytest.raises(ConfigError, match="always verifies certificates"):
         load(discovery_insecure_skip_tls_verify="true")

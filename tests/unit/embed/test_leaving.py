@@ -95,7 +95,10 @@ async def test_without_room_the_directory_stays_ours_and_the_log_says_why(
     async with Member(config_of(tmp_path, leave_format="etcd"), log) as member:
         await put_and_get(member)
     (event,) = (one for one in events if one.level is Level.WARN)
-    assert event.message == "the data directory stays Kvorum's: stock etcd cannot start on it"
+    assert event.message == (
+        "failed to export the data directory; "
+        "it stays in Kvorum's format, and stock etcd cannot start on it"
+    )
     assert "no space left on device" in str(event.fields["error"])
     async with Member(config_of(tmp_path)) as member:
         assert member.server.state.store.revision == 2

@@ -17,7 +17,7 @@ from tests.runbook.commands import wait_until
 from tests.servers import start_server
 from tests.unit.peer.sides import SilentLog
 
-WARNING = "a certificate ends soon"
+WARNING = "a certificate expires soon"
 URLS = ("https://127.0.0.1:2379",)
 
 

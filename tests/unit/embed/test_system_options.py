@@ -58,7 +58,7 @@ def test_memory_is_locked_or_the_start_refused_with_what_to_allow() -> None:
             assert int(locked.split()[1]) > 10_000
         else:
             assert server.wait_exit() == 1
-            assert "--memory-mlock: the memory cannot be locked: " in server.log_text()
+            assert "--memory-mlock: cannot lock memory: " in server.log_text()
 
 
 def test_timeouts_between_members_are_five_seconds_at_least_and_that_is_told() -> None:

@@ -1,4 +1,4 @@
-"""The `etcd` command: one server process; with a word first, one that stands before servers."""
+"""The `etcd` command: the server, and its `gateway` and `grpc-proxy` subcommands."""
 
 import gc
 import sys
@@ -8,9 +8,9 @@ BETWEENS = ("gateway", "grpc-proxy")
 
 
 def main() -> None:
-    """The console script `etcd`."""
-    gc.disable()  # nothing of what is imported is garbage: looking for it takes a tenth of a start
-    warnings.showwarning = lambda *_, **__: None  # until there is a log for them
+    """Run the `etcd` console script."""
+    gc.disable()  # GC during imports finds nothing and costs a tenth of startup
+    warnings.showwarning = lambda *_, **__: None  # until the log is open
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above
 
     set_title("etcd", sys.argv[1:])

@@ -1,12 +1,12 @@
-"""The server's command line and environment, read as Go's package flag and etcd read them.
+"""Parses the server's command line and environment as Go's `flag` package and etcd do.
 
     config = load(argv, os.environ, log)
 
-A configuration file, when one is named, stands alone: other flags and variables are then ignored,
-but for `_BESIDE_FILE`. Otherwise a flag comes before its variable, and it is an error to give both.
+With a configuration file, all flags and variables except `_BESIDE_FILE` are ignored. Otherwise it
+is an error to set both a flag and its variable.
 
 Source: Go package flag; etcd server/etcdmain/config.go, pkg/flags. Order of checks, texts, exit
-codes and what goes to stdout or stderr were checked against 3.5.1 by running it.
+codes and output streams were checked by running 3.5.1.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ _HELP = ("h", "help")
 _VERSION = "version"
 _EMULATED = "emulated-version"
 _BESIDE_FILE = (_EMULATED, "format-on-stop")
-"""These apply beside a configuration file too, so that stock etcd and Kvorum can share a file."""
+"""Flags that apply even with a configuration file, so stock etcd and Kvorum can share it."""
 _SECRET_WORDS = ("password", "token", "secret", "discovery-user")  # the last: `name:password`
 _NO_SECRET = "initial-cluster-token"
 _BLANK = "<redacted>"
 
 
 class Exit(KvorumError):
-    """The program is to print something and end: help, version, or a wrong flag."""
+    """A request to print text and exit: for help, the version or a flag syntax error."""
 
     def __init__(self, code: int, *, stdout: str = "", stderr: str = "") -> None:
         super().__init__(stderr or stdout)
@@ -55,7 +55,7 @@ class Exit(KvorumError):
 
 
 class ShadowedVariableError(ConfigError):
-    """A variable and its flag are both set; logged as a fatal line of its own."""
+    """A flag and its environment variable are both set. Logged as a fatal error."""
 
     def __init__(self, variable: str) -> None:
         super().__init__(
@@ -67,27 +67,27 @@ class ShadowedVariableError(ConfigError):
 
 @dataclass(slots=True)
 class CommandLine:
-    """What the arguments say."""
+    """The parsed command line."""
 
     given: dict[str, Given] = field(default_factory=dict)
     rest: list[str] = field(default_factory=list)
     show_version: bool = False
     config_file: str = ""
     ignored: list[str] = field(default_factory=list)
-    """Flags of long ago, which have no effect."""
+    """The legacy flags that were given."""
 
 
 def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) -> Config:
-    """The configuration that arguments (without the program's name) and environment ask for.
+    """Build the configuration from the command line and the environment.
 
     Args:
-        argv: the arguments.
-        environ: `ETCD_VERSION` is taken out of it, as etcd does.
-        log: gets what etcd says while it reads.
+        argv: The arguments, without the program name.
+        environ: The environment. `ETCD_VERSION` is removed from it, as etcd does.
+        log: Receives the messages that etcd logs while parsing.
 
     Raises:
-        Exit: help, version, or an error in the syntax of a flag.
-        ConfigError: everything else that is wrong; `failed to verify flags`.
+        Exit: For help, the version or a flag syntax error.
+        ConfigError: Any other error, logged as `failed to verify flags`.
     """
     line = parse_command_line(argv, environ)
     if line.rest:
@@ -116,7 +116,7 @@ def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) ->
 
 
 def _version(line: CommandLine, environ: Mapping[str, str]) -> Version:
-    """The version that flags and variables ask to emulate."""
+    """Return the emulated version from the flag or its variable."""
     flag = FLAGS[_EMULATED]
     given = line.given.get(flag.name)
     return server_version(given.text if given else _variable(flag, environ).text or flag.default)
@@ -161,20 +161,20 @@ def _from_file(path: str, line: CommandLine, environ: Mapping[str, str], log: Lo
 def _tell_unused(
     given: Iterable[str], environ: Mapping[str, str], used: Container[str], log: Logger
 ) -> None:
-    """Warn of what was set beside a configuration file."""
+    """Warn about flags and variables that the configuration file overrides."""
     unused = [f"--{name}" for name in given if name not in used]
     flags = (flag for flag in (*FLAGS.values(), *RETIRED.values()) if flag.name not in used)
     unused += [flag.variable for flag in flags if environ.get(flag.variable)]
     if unused:
         log.warn(
-            "these flags and variables have no effect beside a configuration file; "
-            "set them in the file",
+            "these flags and variables are ignored because a configuration file is used; set "
+            "them in the file",
             ignored=unused,
         )
 
 
 def _tell_deprecated(given: Mapping[str, Given], config: Config, log: Logger) -> None:
-    """Warn of old flags that have no effect, and of those that the emulated version deprecates."""
+    """Warn about ignored old flags, and about those that the emulated version deprecates."""
     for warning in retired_warnings(given):
         log.warn(warning)
     for name in given:
@@ -185,11 +185,11 @@ def _tell_deprecated(given: Mapping[str, Given], config: Config, log: Logger) ->
 def parse_command_line(
     argv: Sequence[str], environ: Mapping[str, str] | None = None
 ) -> CommandLine:
-    """Read the arguments up to the first that is no flag; the last of a repeated flag counts.
+    """Parse the arguments up to the first non-flag. For a repeated flag, the last one wins.
 
     Raises:
-        Exit: `--help`, or the first error in the syntax of a flag.
-        ConfigError: `ETCD_EMULATED_VERSION` is no version.
+        Exit: For `--help` or the first flag syntax error.
+        ConfigError: `ETCD_EMULATED_VERSION` is invalid.
     """
     # The flags depend on the version, which is a flag itself. The oldest version has them all.
     line = _parse(argv, flags_of(server_version(EMULATED_MINORS[0])))
@@ -220,7 +220,7 @@ def _parse(argv: Sequence[str], flags: Mapping[str, Flag]) -> CommandLine:
 def _set(
     line: CommandLine, name: str, flag: Flag | None, text: str | None, rest: list[str]
 ) -> None:
-    """Take one flag; `text` is None where no `=` stood, and the value may be the next argument."""
+    """Parse one flag. `text` is None without `=`; the value may then be the next argument."""
     if flag is None and name in _HELP:
         raise Exit(EXIT_OK, stdout=help_text(), stderr=USAGE)
     if name in IGNORED:
@@ -244,7 +244,7 @@ def _set(
         line.config_file = text
         return
     if flag.kind is Kind.URLS and not text:
-        return  # changes nothing, as in etcd
+        return  # ignored, as in etcd
     try:
         line.given[name] = Given(flag.parse(text), text)
     except ConfigError as error:
@@ -265,11 +265,11 @@ def _usage_error(text: str) -> Exit:
 def read_environment(
     environ: Mapping[str, str], given: Mapping[str, Given], log: Logger, version: Version
 ) -> dict[str, Given]:
-    """The flags that variables set. Empty variables count as not set.
+    """Return the flags set by environment variables. Empty variables count as unset.
 
     Raises:
-        ShadowedVariableError: the flag of a variable was given too.
-        ConfigError: a value cannot be read.
+        ShadowedVariableError: A variable's flag was also given.
+        ConfigError: A value is invalid.
     """
     found: dict[str, Given] = {}
     failure: ConfigError | None = None
@@ -307,7 +307,7 @@ def _check_variables(
         if flag is not None and flag.name in found:
             continue
         if flag is not None and flag.name in given:
-            if flag.name == _EMULATED:  # an image sets the variable, as its default
+            if flag.name == _EMULATED:  # container images set the variable as a default
                 continue
             raise ShadowedVariableError(variable)
         if variable.startswith(_VARIABLE_PREFIX) and (flag is None or text):
@@ -318,7 +318,7 @@ def _check_variables(
 
 
 def safe_args(argv: Sequence[str]) -> list[str]:
-    """The arguments as they may be logged: values of secrets are blanked."""
+    """Return the arguments with secrets redacted, for logging."""
     shown, blank_next = [], False
     for argument in argv:
         name, equals, _ = argument.partition("=")

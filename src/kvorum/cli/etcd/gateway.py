@@ -29,29 +29,29 @@ DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]
 DEFAULT_LISTEN: Final = "127.0.0.1:23790"
 NS_PER_S: Final = 1_000_000_000
 FILES_OF_A_CLIENT: Final = 2
-"""Its own connection, and that to the member."""
+"""One file descriptor for the client, and one for the member."""
 
 
 @command("start", "", "Start the gateway")
-@flag("listen-addr", STRING, DEFAULT_LISTEN, f"where clients connect  [default: {DEFAULT_LISTEN}]")
+@flag("listen-addr", STRING, DEFAULT_LISTEN, f"address to listen on  [default: {DEFAULT_LISTEN}]")
 @flag(
     "endpoints",
     STRINGS,
     DEFAULT_ENDPOINTS,
-    "comma-separated addresses of members  [default: 127.0.0.1:2379]",
+    "comma-separated member endpoints  [default: 127.0.0.1:2379]",
 )
-@flag("discovery-srv", STRING, "", "domain whose SRV records name the members")
-@flag("discovery-srv-name", STRING, "", "suffix of the service that is asked for there")
-@flag("insecure-discovery", BOOL, False, "take members found by DNS whoever they are")
-@flag("trusted-ca-file", PATH, "", "CAs of the members found by DNS; without it, the system's")
+@flag("discovery-srv", STRING, "", "domain whose DNS SRV records list the endpoints")
+@flag("discovery-srv-name", STRING, "", "suffix of the SRV service name")
+@flag("insecure-discovery", BOOL, False, "accept SRV endpoints without verifying them")
+@flag("trusted-ca-file", PATH, "", "CA bundle for verifying SRV endpoints (default: system CAs)")
 @flag(
     "retry-delay",
     DURATION,
     60 * NS_PER_S,
-    "leave a member that cannot be connected to out for so long  [default: 1m0s]",
+    "time before an unreachable endpoint is retried  [default: 1m0s]",
 )
 def start(call: Call) -> None:
-    """`gateway start`."""
+    """Run the gateway until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
     if call.number("retry-delay") <= 0:
@@ -69,10 +69,10 @@ def start(call: Call) -> None:
 
 
 def _remotes(call: Call, log: Logger) -> list[Remote]:
-    """The members.
+    """Return the members to forward to.
 
     Raises:
-        ConfigError: there are none, or an address cannot be one.
+        ConfigError: There are none, or an address is invalid.
     """
     endpoints = dict.fromkeys(call.strings("endpoints"), 0)
     domain = call.text("discovery-srv")
@@ -85,7 +85,7 @@ def _remotes(call: Call, log: Logger) -> list[Remote]:
             log=log,
         )
     elif call.text("trusted-ca-file"):
-        log.warn("the gateway does not check --endpoints: --trusted-ca-file is for --discovery-srv")
+        log.warn("--trusted-ca-file applies only to --discovery-srv; --endpoints are not verified")
     if not endpoints:
         raise ConfigError("no endpoints found")
     return [_remote(text, priority) for text, priority in endpoints.items()]
@@ -100,13 +100,13 @@ def _remote(text: str, priority: int) -> Remote:
 
 
 def _listen(address: str, remotes: list[Remote]) -> socket.socket:
-    """The socket for clients.
+    """Bind the listener.
 
     Source: etcd server/etcdmain (the text); checked against 3.5.1.
 
     Raises:
-        ConfigError: it cannot be bound, or a member has its address. Then one client would make
-            the gateway connect to itself until no connection is left.
+        ConfigError: Binding failed, or an endpoint resolves to the listener. One client would then
+            make the gateway connect to itself until it runs out of connections.
     """
     listener = bind_to(address)
     for remote in remotes:
@@ -120,7 +120,7 @@ def _listen(address: str, remotes: list[Remote]) -> socket.socket:
 
 
 def _own_address(remote: Remote, listener: socket.socket) -> str | None:
-    """The address of `remote` that leads to `listener`, if it has one."""
+    """Return the address of `remote` that reaches `listener`, if any."""
     own_host, own_port = listener.getsockname()[:2]
     if remote.port != own_port:
         return None
@@ -128,10 +128,10 @@ def _own_address(remote: Remote, listener: socket.socket) -> str | None:
     try:
         found = socket.getaddrinfo(remote.host, remote.port, families, socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
-        return None  # the name may come later
+        return None  # the name may resolve later
     for family, kind, _, _, place in found:
         with suppress(OSError), socket.socket(family, kind) as probe:
-            probe.connect(place)  # it sends nothing, and the kernel tells both ends of the route
+            probe.connect(place)  # UDP: sends nothing, but resolves both ends of the route
             host: str = probe.getpeername()[0]
             is_local = host == probe.getsockname()[0] or ip_address(host).is_loopback
             if host == own_host or (is_local and ip_address(own_host).is_unspecified):
@@ -140,7 +140,7 @@ def _own_address(remote: Remote, listener: socket.socket) -> str | None:
 
 
 async def _serve(gateway: Gateway, log: Logger) -> None:
-    """Until a signal ends the process: there is nothing that needs an end of its own."""
+    """Serve until a signal kills the process. Nothing needs a graceful shutdown."""
     notify_init_daemon(log)
     gateway.start()
     await asyncio.Event().wait()

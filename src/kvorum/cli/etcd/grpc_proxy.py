@@ -35,9 +35,9 @@ from kvorum.tls.pem import read_chain
 from kvorum.tls.self_signed import self_signed_pair
 
 
-@command("start", "", "Start the proxy")
+@command("start", "", "Start the gRPC proxy")
 def start(call: Call) -> None:
-    """`grpc-proxy start`."""
+    """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
     if call.on("debug"):
@@ -61,10 +61,10 @@ add_flags(start)
 
 
 def check_flags(call: Call) -> None:
-    """Refuse flags that do not go together.
+    """Reject invalid flag combinations.
 
     Raises:
-        ConfigError: with stock's text.
+        ConfigError: With stock's text.
     """
     prefix, ttl_s = call.text("resolver-prefix"), call.number("resolver-ttl")
     if prefix and ttl_s < 1:
@@ -84,13 +84,13 @@ def check_flags(call: Call) -> None:
 
 
 class Sockets:
-    """What the proxy listens on, and how TLS is spoken there."""
+    """The proxy's listening sockets and their TLS settings."""
 
     def __init__(self, call: Call, log: Logger) -> None:
-        """Open them.
+        """Bind the sockets.
 
         Raises:
-            ConfigError: an address cannot be had, or a file cannot be used.
+            ConfigError: An address is unavailable, or a TLS file is unusable.
         """
         address, metrics = call.text("listen-addr"), call.text("metrics-addr")
         self.secured: dict[socket.socket, Secured] = {}
@@ -109,7 +109,9 @@ class Sockets:
             log.info("gRPC proxy listening for metrics", address=metrics)
             if url.secure:
                 if tls is None:
-                    raise ConfigError(f"{metrics}: there is no certificate; see --cert-file")
+                    raise ConfigError(
+                        f"{metrics}: an https address requires --cert-file or --auto-tls"
+                    )
                 self.secured[self.metrics] = Secured(tls)
 
     def close(self) -> None:
@@ -119,7 +121,7 @@ class Sockets:
 
 
 def _tls_info(call: Call, host: str, log: Logger) -> TlsInfo | None:
-    """How TLS is spoken with clients; None: it is not."""
+    """Return the TLS settings for clients, or None for plaintext."""
     info = TlsInfo(
         cert_file=call.text("cert-file"),
         key_file=call.text("key-file"),
@@ -145,10 +147,10 @@ def _tls_info(call: Call, host: str, log: Logger) -> TlsInfo | None:
 
 
 def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
-    """The client of the cluster, and its TLS.
+    """Create the upstream client, and return it with its TLS options.
 
     Raises:
-        ConfigError: no members are named, or a file cannot be used.
+        ConfigError: There are no endpoints, or a TLS file is unusable.
     """
     endpoints = call.strings("endpoints")
     ca_file, domain = call.text("cacert"), call.text("discovery-srv")
@@ -164,7 +166,10 @@ def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
     if tls is not None and tls.cert_file:
         _check_nameless(Path(tls.cert_file))
     if not verify:
-        log.warn("--insecure-skip-tls-verify was given: anybody can pretend to be a member")
+        log.warn(
+            "--insecure-skip-tls-verify is set: member certificates are not verified, so members "
+            "can be impersonated"
+        )
     ping_s, sync_s = (
         call.number(name) / NS_PER_S
         for name in ("dial-keepalive-time", "endpoints-auto-sync-interval")
@@ -182,13 +187,13 @@ def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
 
 
 def _check_nameless(cert: Path) -> None:
-    """Refuse a certificate that would make every client the user of its common name.
+    """Reject a certificate with a CN, which would authenticate every client as that user.
 
     Raises:
-        ConfigError: with stock's text.
+        ConfigError: With stock's text.
     """
     if not cert.exists():
-        return  # who reads it next tells
+        return  # the client reports the missing file
     if name := read_chain(cert)[0].common_name:
         raise ConfigError(f"cert has non empty Common Name ({name}): {cert}")
 
@@ -218,7 +223,7 @@ def _options(call: Call) -> ProxyOptions:
 
 
 async def _serve(call: Call, sockets: Sockets, log: Logger) -> signal.Signals:
-    """Until a signal comes, which is returned."""
+    """Serve until a signal arrives, and return the signal."""
     loop = asyncio.get_running_loop()
     signalled: asyncio.Future[signal.Signals] = loop.create_future()
 

@@ -1,7 +1,6 @@
-"""What `etcd --help`, `etcd --version` and a wrong flag print.
+"""The usage, `--help` and `--version` texts of `etcd`.
 
-Form as in etcd; contents are true for this version of Kvorum: flags that it does not support yet
-are named at the end, and only there.
+The layout is etcd's. Flags that Kvorum does not support yet are listed only at the end.
 """
 
 from __future__ import annotations
@@ -44,7 +43,7 @@ _WIDTH = 100
 
 
 def help_text() -> str:
-    """The flags by section, with their defaults."""
+    """Return the flags by section, with their defaults."""
     shown = [*SUPPORTED, *(flag for flag in REFUSED if flag.help)]
     parts = [_section(section, shown) for section in Section]
     later = ", ".join(f"--{flag.name}" for flag in REFUSED if not flag.help)
@@ -75,9 +74,9 @@ def _indented(text: str) -> str:
 
 
 def version_text(version: Version = DEFAULT_SERVER_VERSION) -> str:
-    """Four lines with the labels that programs look for; the values say what really runs.
+    """Return etcd's four version lines, with the labels that tools parse.
 
-    `version` is what a member with the same flags presents itself as.
+    `version` is the emulated version. The other values describe the actual build.
     """
     system, machine = go_platform()
     return (

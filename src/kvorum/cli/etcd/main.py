@@ -1,4 +1,4 @@
-"""One server process: configuration, member, signals, exit code.
+"""The server process: loads the configuration, runs the member, and handles signals.
 
 Source: etcd server/etcdmain; docs/facts/flags.md, "Exit codes".
 """
@@ -29,11 +29,10 @@ INIT_PID = 1
 
 
 async def serve(member: Member, log: Logger) -> int:
-    """Run until a signal or a failure ends it.
+    """Run the member until a signal or a fatal error.
 
     Returns:
-        The exit code, or a signal's number negated: the process is then to die of that signal, as
-        etcd does.
+        The exit code, or a negated signal number. Like etcd, the process then dies of that signal.
     """
     loop = asyncio.get_running_loop()
     signalled: asyncio.Future[signal.Signals] = loop.create_future()
@@ -69,7 +68,7 @@ async def serve(member: Member, log: Logger) -> int:
             code = log_removed(log, reason)
         else:
             code = EXIT_ERROR
-            log.fatal("the member failed and stops", error=reason)
+            log.fatal("fatal error; stopping the member", error=reason)
     else:
         failed.cancel()
     await member.stop()
@@ -77,9 +76,9 @@ async def serve(member: Member, log: Logger) -> int:
 
 
 def log_removed(log: Logger, error: RemovedError) -> int:
-    """Log that the member is no part of its cluster any more; returns the exit code.
+    """Log that the member was removed from its cluster, and return the exit code.
 
-    It is no failure: whoever restarts processes that failed is not to restart this one.
+    The code is 0, so that a supervisor that restarts failed processes does not restart it.
     """
     log.warn("server error", error=error)
     log.warn("data-dir used by this member must be removed")
@@ -91,9 +90,9 @@ def _go_name(number: signal.Signals) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """The console script `etcd`."""
+    """Run the server."""
     if not __debug__:
-        raise SystemExit("etcd: refusing to run under python -O: the assertions guard your data")
+        raise SystemExit("etcd: refusing to run under python -O: assertions protect data integrity")
     die_of_interrupts()
     arguments = list(sys.argv[1:] if argv is None else argv)
     route_warnings(early_logger())
@@ -102,10 +101,10 @@ def main(argv: Sequence[str] | None = None) -> None:
     route_warnings(log.logger)
     raise_file_limit()
     code = uvloop.run(serve(Member(config, log.logger), log.logger))
-    die_of_interrupts()  # the loop has put Python's handler back
+    die_of_interrupts()  # the loop has restored Python's handler
     log.close()
     if code < 0 and os.getpid() == INIT_PID:
-        code = EXIT_OK  # no signal would end the first process of a container
+        code = EXIT_OK  # PID 1 of a container cannot be killed by its own signal
     if code < 0:
         signal.signal(-code, signal.SIG_DFL)
         os.kill(os.getpid(), -code)

@@ -1,4 +1,4 @@
-"""From the command line to a configuration and an open log; and what is said when a start fails.
+"""Loads the configuration, opens the log, and reports startup failures as etcd does.
 
 Source: etcd server/etcdmain/etcd.go; lines, order and exit codes checked against 3.5.1.
 """
@@ -27,16 +27,16 @@ _NO_ADVERTISE = "--advertise-client-urls is required"
 def prepare(
     program: str, argv: Sequence[str], environ: MutableMapping[str, str]
 ) -> tuple[Config, Log]:
-    """Read the configuration and open the log, or end the process as etcd would.
+    """Load the configuration and open the log, or exit as etcd would.
 
     Args:
-        program: the name we were called by, for the log.
-        argv: the arguments after it.
-        environ: the environment; see `flags.load`.
+        program: The program name, for the log.
+        argv: The arguments after it.
+        environ: The environment; see `flags.load`.
 
     Raises:
-        SystemExit: 0 after help or version, 2 for the syntax of a flag, 1 for anything else that
-            is wrong. What there is to say has been printed or logged.
+        SystemExit: 0 after help or version, 2 for a flag syntax error, 1 for any other error. The
+            message has already been printed or logged.
     """
     early = early_logger()
     running = [program, *safe_args(argv)]
@@ -63,10 +63,9 @@ def prepare(
 
 
 def log_start_failure(logger: Logger, error: BaseException) -> int:
-    """Log that the member could not be started, in etcd's two lines; returns the exit code.
+    """Log a startup failure in etcd's two lines, and return the exit code.
 
-    The second line speaks of discovery whether or not it was used, as etcd's does: programs look
-    for it.
+    Like etcd's, the second line mentions discovery even if none was used. Tools match on it.
     """
     reason = _reason(error)
     logger.warn("failed to start etcd", error=reason)
@@ -75,7 +74,7 @@ def log_start_failure(logger: Logger, error: BaseException) -> int:
 
 
 def _reason(error: BaseException) -> str:
-    """What the system refused, worded as Go words it and not as Python."""
+    """Format an OS error as Go does."""
     if isinstance(error, OSError) and error.strerror and error.filename:
         return f"{error.filename}: {error.strerror.lower()}"
     return str(error)

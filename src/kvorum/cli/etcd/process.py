@@ -1,4 +1,4 @@
-"""What the server, the gateway and the proxy have in common as processes."""
+"""Process helpers shared by the server, the gateway and the gRPC proxy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvorum.rpc.listener import bind
 
 
 def notify_init_daemon(log: Logger) -> None:
-    """Tell systemd that the process serves (sd_notify), where systemd asked for it."""
+    """Send READY=1 to systemd if it expects a notification."""
     if not sd_notify.is_listening():
         return
     log.info("notifying init daemon")
@@ -29,16 +29,16 @@ def notify_init_daemon(log: Logger) -> None:
 
 
 def cannot_start(reason: object) -> CommandError:
-    """What ends a gateway or a proxy that cannot start: a line of text, as stock's."""
+    """Print why a gateway or proxy cannot start, as stock does, and return the error to raise."""
     write_error(f"{reason}\n")
     return CommandError(Exit.ERROR, None)
 
 
 def bind_to(address: str) -> socket.socket:
-    """A listening socket at `host:port`; without a host, on all addresses.
+    """Return a socket listening on `host:port`, or on all addresses if the host is empty.
 
     Raises:
-        ConfigError: there is no such address here, or it is in use.
+        ConfigError: The address is invalid, not local or in use.
     """
     try:
         host, port = split_host_port(address)

@@ -1,4 +1,4 @@
-"""The flags of `etcd grpc-proxy start`: names and defaults of 3.6, which has all of 3.5's."""
+"""The flags of `etcd grpc-proxy start`, with the names and defaults of 3.6 (a superset of 3.5)."""
 
 from __future__ import annotations
 
@@ -23,55 +23,70 @@ INT32_MAX: Final = 2**31 - 1
 SEND_BYTES: Final = 1_572_864
 
 Declared = tuple[tuple[str, Kind, Any, str], ...]
-"""Name, kind, default, and what the help says."""
+"""Name, type, default and help text."""
 
 _LISTENING: Final[Declared] = (
-    ("listen-addr", STRING, DEFAULT_LISTEN, "where clients connect"),
-    ("metrics-addr", STRING, "", "URL of another port, for /metrics and /health alone"),
-    ("cert-file", PATH, "", "certificate that clients are shown"),
-    ("key-file", PATH, "", "key of that certificate"),
-    ("trusted-ca-file", PATH, "", "CAs of clients: nobody else gets in"),
-    ("client-crl-file", PATH, "", "list of revoked certificates that clients may not use"),
-    ("auto-tls", BOOL, False, "make a certificate for clients, if none is given"),
-    ("self-signed-cert-validity", UINT64, 1, "years that it is valid"),
-    ("data-dir", PATH, "default.proxy", "folder for it"),
+    ("listen-addr", STRING, DEFAULT_LISTEN, "address to listen on"),
+    ("metrics-addr", STRING, "", "additional URL that serves only /metrics and /health"),
+    ("cert-file", PATH, "", "TLS server certificate for client connections"),
+    ("key-file", PATH, "", "private key for that certificate"),
+    ("trusted-ca-file", PATH, "", "CA bundle for verifying clients; requires mTLS"),
+    ("client-crl-file", PATH, "", "certificate revocation list (CRL) for clients"),
+    ("auto-tls", BOOL, False, "generate a self-signed certificate if none is given"),
+    ("self-signed-cert-validity", UINT64, 1, "validity of that certificate, in years"),
+    ("data-dir", PATH, "default.proxy", "directory for that certificate"),
     ("listen-cipher-suites", STRINGS, [], "comma-separated cipher suites for clients"),
-    ("tls-min-version", STRING, "TLS1.2", "lowest version for clients: TLS1.2 or TLS1.3"),
-    ("tls-max-version", STRING, "", "highest version for clients"),
-    ("max-concurrent-streams", UINT64, UINT32_MAX, "calls of one client at the same time"),
-    ("grpc-keepalive-min-time", DURATION, 5 * NS_PER_S, "clients may ping so often"),
-    ("grpc-keepalive-interval", DURATION, 7200 * NS_PER_S, "ping silent clients; 0: never"),
-    ("grpc-keepalive-timeout", DURATION, 20 * NS_PER_S, "disconnect those that do not answer"),
+    ("tls-min-version", STRING, "TLS1.2", "minimum TLS version for clients: TLS1.2 or TLS1.3"),
+    ("tls-max-version", STRING, "", "maximum TLS version for clients"),
+    ("max-concurrent-streams", UINT64, UINT32_MAX, "maximum streams per client connection"),
+    ("grpc-keepalive-min-time", DURATION, 5 * NS_PER_S, "minimum interval between client pings"),
+    (
+        "grpc-keepalive-interval",
+        DURATION,
+        7200 * NS_PER_S,
+        "idle time before a client is pinged (0 disables pings)",
+    ),
+    ("grpc-keepalive-timeout", DURATION, 20 * NS_PER_S, "timeout for a client's ping response"),
 )
 _CLUSTER: Final[Declared] = (
-    ("endpoints", STRINGS, DEFAULT_ENDPOINTS, "comma-separated addresses of members"),
-    ("endpoints-auto-sync-interval", DURATION, 0, "ask for the members so often; 0: never"),
-    ("discovery-srv", STRING, "", "domain whose SRV records name the members"),
-    ("discovery-srv-name", STRING, "", "suffix of the service that is asked for there"),
-    ("insecure-discovery", BOOL, False, "take members found by DNS whoever they are"),
-    ("cacert", PATH, "", "CAs of the members; without it, the system's"),
-    ("cert", PATH, "", "certificate that members are shown"),
-    ("key", PATH, "", "key of that certificate"),
-    ("insecure-skip-tls-verify", BOOL, False, "take any certificate of a member; for tests only"),
-    ("max-send-bytes", INT64, SEND_BYTES, "longest request to a member"),
-    ("max-recv-bytes", INT64, INT32_MAX, "longest answer of a member"),
-    ("dial-keepalive-time", DURATION, 0, "ping silent members so often; 0: every 10s"),
-    ("dial-keepalive-timeout", DURATION, 20 * NS_PER_S, "leave those that do not answer"),
-    ("permit-without-stream", BOOL, False, "ping members also while nothing is asked"),
+    ("endpoints", STRINGS, DEFAULT_ENDPOINTS, "comma-separated member endpoints"),
+    (
+        "endpoints-auto-sync-interval",
+        DURATION,
+        0,
+        "interval for refreshing the endpoints from the member list (0 disables it)",
+    ),
+    ("discovery-srv", STRING, "", "domain whose DNS SRV records list the endpoints"),
+    ("discovery-srv-name", STRING, "", "suffix of the SRV service name"),
+    ("insecure-discovery", BOOL, False, "accept SRV endpoints without verifying them"),
+    ("cacert", PATH, "", "CA bundle for verifying members (default: system CAs)"),
+    ("cert", PATH, "", "TLS client certificate for connections to members"),
+    ("key", PATH, "", "private key for that certificate"),
+    (
+        "insecure-skip-tls-verify",
+        BOOL,
+        False,
+        "skip verification of members' certificates (insecure; for tests only)",
+    ),
+    ("max-send-bytes", INT64, SEND_BYTES, "maximum request size in bytes"),
+    ("max-recv-bytes", INT64, INT32_MAX, "maximum response size in bytes"),
+    ("dial-keepalive-time", DURATION, 0, "idle time before a member is pinged (0 means 10s)"),
+    ("dial-keepalive-timeout", DURATION, 20 * NS_PER_S, "timeout for a member's ping response"),
+    ("permit-without-stream", BOOL, False, "ping members even without active calls"),
 )
 _SERVICE: Final[Declared] = (
-    ("namespace", STRING, "", "prefix of the keys that clients see, without it"),
-    ("advertise-client-url", STRING, DEFAULT_LISTEN, "what clients hear that the members are"),
-    ("resolver-prefix", STRING, "", "where the proxies of a cluster register"),
-    ("resolver-ttl", INT64, 0, "seconds until a proxy that is gone is forgotten there"),
-    ("debug", BOOL, False, "log more"),
-    ("experimental-enable-grpc-logging", BOOL, False, "log every call"),
+    ("namespace", STRING, "", "prefix to add to all keys, hidden from clients"),
+    ("advertise-client-url", STRING, DEFAULT_LISTEN, "client URL to return in member lists"),
+    ("resolver-prefix", STRING, "", "key prefix under which the proxies register"),
+    ("resolver-ttl", INT64, 0, "TTL of the proxy's registration, in seconds"),
+    ("debug", BOOL, False, "enable debug logging"),
+    ("experimental-enable-grpc-logging", BOOL, False, "log every gRPC request"),
     ("enable-pprof", BOOL, False, "serve /debug/pprof/"),
     (
         "experimental-serializable-ordering",
         BOOL,
         False,
-        "never answer a client from a member that is behind an earlier answer",
+        "never return a revision older than an earlier response",
     ),
     ("experimental-leasing-prefix", STRING, "", "not supported"),
 )
@@ -79,7 +94,7 @@ FLAGS: Final[Declared] = (*_LISTENING, *_CLUSTER, *_SERVICE)
 
 
 def add_flags(command: Command) -> None:
-    """Give them to the command; its help tells the defaults too."""
+    """Add the flags to `command`, with their defaults in the help text."""
     for name, kind, default, text in FLAGS:
         shown = f"  [default: {kind.show(default).strip('[]')}]" if default else ""
         command.flags.append(Flag(name=name, kind=kind, default=default, text=text + shown))

@@ -18,7 +18,7 @@ from kvorum.ops.upgrade.process_lookup import ORIGINAL_COMMAND_LINE
 
 _SELF: Final = Path("/proc/self")
 _ARG_START: Final = 45
-"""Field 48 of `stat`, counted from 0 behind the name of the process."""
+"""The index of field 48 of `stat` among the fields after the process name."""
 
 
 def set_title(name: str, arguments: Sequence[str]) -> None:

@@ -144,7 +144,7 @@ def test_a_flag_of_wrong_syntax_is_told_with_the_usage_and_exit_code_2(
         ),
         (
             ["--peer-auto-tls", "--peer-client-cert-auth"],
-            "--peer-auto-tls makes certificates that no CA has signed: leave out ",
+            "--peer-auto-tls generates self-signed certificates: remove ",
         ),
     ],
 )
@@ -275,7 +275,7 @@ def test_what_is_set_beside_a_file_is_told(tmp_path: Path) -> None:
     assert len(logged(f"--config-file={path}", ETCD_MAX_WALS="")) == 1
     *_, last = logged(f"--config-file={path}", "--max-wals=1", ETCD_NAME="x", OTHER="y")
     assert last.fields["ignored"] == ["--max-wals", "ETCD_NAME"]
-    assert "have no effect beside a configuration file" in last.message
+    assert "are ignored because a configuration file is used" in last.message
 
 
 def test_the_file_of_the_flag_comes_before_that_of_the_variable(tmp_path: Path) -> None:
