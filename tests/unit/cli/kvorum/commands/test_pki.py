@@ -189,7 +189,7 @@ def test_what_is_wrong_with_a_certificate_is_told(pki: Commands, tmp_path: Path)
         (made.not_yet_valid, "it is not valid before "),
         (made.client, "is accessible to other users: chmod 600 "),
         (made.peer, "is the key of another certificate"),
-        (made.other.server, "signed by a different CA that is also named 'etcd-ca' too"),
+        (made.other.server, "signed by a different CA that is also named 'etcd-ca'"),
         (nameless, "it has no subjectAltName"),
     ):
         (cert,) = pki.certs("show", str(pair.cert), ca, code=1)
