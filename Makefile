@@ -46,7 +46,7 @@ help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 up: $(VENV)/.run  ## start three members, data in .kvorum/ (other ports: make up PORTS=12379,22379,32379)
-	@exec $(BIN)/kvorum local-cluster --folder=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))
+	@exec $(BIN)/kvorum local-cluster --dir=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))
 
 check: lint  ## for in between: lint, and the unit tests that start no program (under two minutes)
 	$(PYTEST) -q -m "not programs and not slow and not soak" tests/unit tests/test_tidy.py

@@ -23,7 +23,7 @@ GRANTS = {
     "other": {b"a": "READWRITE", b"s": "READWRITE"},
 }
 OLD_STOCK = "stock3.5"
-"""Beside it, the cases that docs/security.md lists under "Mixed clusters" are left out."""
+"""Beside it, the cases that docs/differences.md lists under "Mixed clusters" are left out."""
 
 
 class Client:

@@ -30,7 +30,7 @@ CHAINS_PER_SEED = 60
 WAIT_S = 60.0
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
 DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
-"""Of files with which stock works. See "When a member does not start" in docs/security.md."""
+"""Of files with which stock works. See "Certificate errors" in docs/troubleshooting.md."""
 
 
 class Batch:

@@ -98,13 +98,14 @@ def wait_until(condition: Callable[[], object], what: str, deadline_s: float = D
         time.sleep(POLL_S)
 
 
-def script_of(page: str, program: Path) -> Path:
-    """The one shell script on a page of docs/, as a program that can be run."""
+def shell_blocks(page: str, heading: str = "") -> list[str]:
+    """Return the `sh` blocks of a page in docs/, or of one section without its subsections."""
     text = (DOCS / page).read_text()
-    (script,) = re.findall(r"```sh\n(#!/bin/sh\n.*?)```", text, re.DOTALL)
-    program.write_text(script)
-    program.chmod(0o755)
-    return program
+    if heading:
+        text = re.split(r"\n#+ ", text.partition(f"# {heading}\n")[2])[0]
+    blocks = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
+    assert blocks, (page, heading)
+    return blocks
 
 
 def path_with_etcdctl(folder: Path) -> str:

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/backups.md, run from the first to the last as they stand there."""
+"""The backup and restore commands of docs/backups.md and docs/disaster-recovery.md, in order."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ STATUS_URL = "http://127.0.0.1:2390"
 @pytest.mark.slow
 @pytest.mark.skipif(not all(map(which, TOOLS)), reason=f"one of {', '.join(TOOLS)} is missing")
 def test_every_command_of_the_page_works(tmp_path: Path) -> None:
-    text = (DOCS / "operating" / "backups.md").read_text()
+    recovery = (DOCS / "disaster-recovery.md").read_text()
+    # test_member_pages.py runs the section on quorum loss, which comes before the restores.
+    text = (DOCS / "backups.md").read_text() + recovery[recovery.index("## Restore a cluster") :]
     status_url = f"http://127.0.0.1:{free_port()}"
     blocks = re.findall(r"```sh( service)?\n(.*?)```", text.replace(STATUS_URL, status_url), re.S)
     assert [bool(kind) for kind, _ in blocks].count(True) == 1

@@ -17,12 +17,12 @@ import pytest
 
 from tests.robustness.calls import Calls
 from tests.runbook.commands import (
+    DOCS,
     etcdctl,
     is_well,
     output_of,
     own_address,
     path_with_etcdctl,
-    script_of,
     wait_until,
 )
 from tests.runbook.test_restoring import etcdutl
@@ -110,8 +110,8 @@ def decrypt(encrypted: Path, key: Path, plain: Path) -> bool:
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
 def test_B4_backups_are_made_by_the_clock_and_encrypted(tmp_path: Path) -> None:
-    """The script of docs/backups.md, run as cron does: again and again, with no terminal."""
-    program, folder = script_of("backups.md", tmp_path / "etcd-backup"), tmp_path / "backups"
+    """examples/etcd-backup.sh, run as cron does: again and again, with no terminal."""
+    program, folder = DOCS.parent / "examples" / "etcd-backup.sh", tmp_path / "backups"
     folder.mkdir()
     for name in ("backup.key", "other.key"):
         make = ["openssl", "rand", "-hex", "-out", str(tmp_path / name), "32"]

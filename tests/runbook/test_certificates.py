@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.runbook.commands import DEADLINE_S, DOCS, own_address, wait_until
+from tests.runbook.commands import DEADLINE_S, own_address, shell_blocks, wait_until
 from tests.servers import server_command, server_environment
 from tests.stock import require_stock_35, require_stock_36
 
@@ -21,9 +21,7 @@ MEMBERS = ("m1", "m2", "m3")
 
 
 def commands_under(heading: str) -> list[str]:
-    """The shell commands in a section of the page."""
-    section = (DOCS / "security.md").read_text().partition(f"# {heading}\n")[2]
-    return re.findall(r"```sh\n(.*?)```", re.split(r"\n#+ ", section)[0], re.DOTALL)
+    return shell_blocks("security.md", heading)
 
 
 class Machines:
@@ -110,7 +108,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Machines:
 
 
 def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) -> None:
-    making, starting, asking = commands_under("A secured cluster in five commands")
+    making, starting, asking = commands_under("Secure a cluster with mTLS")
     commands = [*making.splitlines(), starting, asking]
     assert len(commands) == 5
     machines.run(making)
@@ -123,7 +121,7 @@ def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) ->
         machines.run("kvorum pki issue client laptop")
         laptop = asking.replace("root", "laptop").replace("endpoint health", "put k v")
         assert machines.run(laptop).endswith("OK\n")
-        showing, renewing, revoking = commands_under("Certificates")
+        showing, renewing, revoking = commands_under("Manage certificates")
         machines.run(asking + showing)
         machines.run(renewing)
         machines.run(revoking)
@@ -135,11 +133,11 @@ def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) ->
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path) -> None:
     machines = Machines(tmp_path, server_command())
-    making, starting, asking = commands_under("A secured cluster in five commands")
+    making, starting, asking = commands_under("Secure a cluster with mTLS")
     machines.run(making)
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc" / "etcd").symlink_to(tmp_path / "pki")
-    text = "".join(commands_under("Users and roles")[:3]).replace("…", "secret")
+    text = "".join(commands_under("RBAC: users and roles")).replace("…", "secret")
     without_prompts = re.sub(r"(user add |--user=)\w+", r"\g<0>:secret", text)
     with machines.cluster(starting):
         assert '"Ymx1ZQ=="' in machines.run(asking + without_prompts)  # blue
@@ -149,10 +147,10 @@ def test_T8_the_ca_is_replaced_and_kubeadms_files_are_made_as_the_page_says(
     tmp_path: Path,
 ) -> None:
     machines = Machines(tmp_path, ["false"])
-    machines.run(commands_under("A secured cluster in five commands")[0])
-    for text in commands_under("Replace the CA"):
+    machines.run(commands_under("Secure a cluster with mTLS")[0])
+    for text in commands_under("Rotate the CA"):
         machines.run(text)
     machines.run("kvorum pki show pki/*.crt")
-    for text in commands_under("Kubernetes"):
+    for text in shell_blocks("kubernetes.md"):
         machines.run(text)
     machines.run("kvorum pki show /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt")

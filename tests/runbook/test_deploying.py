@@ -1,4 +1,4 @@
-"""docs/operating/deploying.md on a machine with systemd, and the metrics that alerts name."""
+"""docs/deploying.md on a machine with systemd, and the metrics that alerts name."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
 from tests.cluster import start_cluster, start_member
-from tests.runbook.commands import DOCS, get, wait_until
+from tests.runbook.commands import get, shell_blocks, wait_until
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
 from tests.runbook.operating import kvorum
 from tests.servers import free_port, start_server
@@ -65,8 +65,7 @@ def test_members_of_kvorum_and_of_stock_have_every_metric_that_is_named() -> Non
 
 @pytest.mark.slow
 def test_every_command_of_the_page_works_on_a_machine_with_systemd(tmp_path: Path) -> None:
-    text = (DOCS / "operating" / "deploying.md").read_text()
-    commands = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
+    commands = [*shell_blocks("deploying.md"), *shell_blocks("monitoring.md")]
     with start_machine(tmp_path / "log") as machine:
         for block in commands:
             done = machine.run(f"cd /var\n{block}")

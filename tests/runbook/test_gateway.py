@@ -26,7 +26,7 @@ pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="no curl")
 
 CURL = ("curl", "--silent", "--show-error", "--http1.1", "-L")
 CURL_S = 20
-RUNNING_PAGE = Path(__file__).parents[2] / "docs" / "running.md"
+QUICKSTART_PAGE = Path(__file__).parents[2] / "docs" / "quickstart.md"
 
 
 @pytest.fixture(scope="module")
@@ -110,10 +110,10 @@ def test_T5_an_error_has_its_code_and_text(server: Server) -> None:
 
 
 def test_T5_the_commands_of_our_page_work(server: Server) -> None:
-    """Each `$ curl …/v3/…` of docs/running.md, with the port changed, prints what stands there."""
+    """Each `$ curl …/v3/…` of docs/quickstart.md prints the output shown there."""
     shown = re.findall(
         r"^\$ curl (http://127\.0\.0\.1:2379/v3/\S+) -d '(.*)'\n(\{.*\})$",
-        RUNNING_PAGE.read_text(),
+        QUICKSTART_PAGE.read_text(),
         re.MULTILINE,
     )
     assert len(shown) == 2

@@ -1,4 +1,4 @@
-"""The commands of docs/operating/ about members, a lost majority and upgrades, run as written."""
+"""The commands of docs/ about members, quorum loss and upgrades, run as written."""
 
 from __future__ import annotations
 
@@ -10,16 +10,15 @@ import pytest
 
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.changing import Run, runs_in, start_as_told
-from tests.runbook.commands import DOCS, own_address
+from tests.runbook.commands import own_address, shell_blocks
 from tests.runbook.test_upgrade_command import follow
 
 pytestmark = pytest.mark.slow
 
 
-def commands_of(page: str) -> list[list[str]]:
-    """The words of each command, without the program."""
-    text = (DOCS / "operating" / page).read_text()
-    blocks = "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
+def commands_of(page: str, heading: str = "") -> list[list[str]]:
+    """Return the arguments of each command."""
+    blocks = "".join(shell_blocks(page, heading))
     words = [shlex.split(line) for line in blocks.splitlines()]
     assert words
     assert all(line[0] == "kvorum" for line in words)
@@ -34,7 +33,7 @@ def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path)
     addresses = {f"10.0.0.{number}": own_address() for number in range(4, 8)}
     with start_cluster() as cluster, runs_in(tmp_path) as begin:
         first_endpoints = variables_of(cluster)
-        for words in commands_of("members.md"):
+        for words in commands_of("clusters.md"):
             here = [re.sub(r"10\.0\.0\.\d", lambda m: addresses[m[0]], word) for word in words]
             run: Run = begin(*here, env=first_endpoints)
             for name in re.findall(r"(m\d)(?: --peer-url)?=http", " ".join(words)):
@@ -48,7 +47,7 @@ def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path)
 
 def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
     with start_cluster() as cluster, runs_in(tmp_path) as begin:
-        ask, recover = commands_of("lost-majority.md")
+        ask, recover = commands_of("disaster-recovery.md", "Recover from quorum loss")
         cluster.kill(1)
         cluster.kill(2)
         run = begin(*ask, env=variables_of(cluster))

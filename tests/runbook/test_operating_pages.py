@@ -1,4 +1,4 @@
-"""The commands of some pages of docs/operating/, run as they stand there."""
+"""The commands of the README and of some pages of docs/, run as written."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import yaml
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, wait_until
+from tests.runbook.commands import DOCS, shell_blocks, wait_until
 from tests.runbook.operating import DEADLINE_S, answer_of
 from tests.servers import free_port, server_environment, start_server
 from tests.stock import require_stock_35
@@ -27,9 +27,7 @@ PROGRAMS = {
 
 
 def commands_of(page: str) -> str:
-    blocks = re.findall(r"```sh\n(.*?)```", (DOCS / "operating" / page).read_text(), re.DOTALL)
-    assert blocks
-    return "".join(blocks)
+    return "".join(shell_blocks(page))
 
 
 def run(commands: str, folder: Path, endpoints: list[str]) -> str:
@@ -56,7 +54,9 @@ def run(commands: str, folder: Path, endpoints: list[str]) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize("page", ["defragmenting.md", "doctor.md", "keys.md"])
+@pytest.mark.parametrize(
+    "page", ["../README.md", "maintenance.md", "troubleshooting.md", "keys.md"]
+)
 def test_every_command_of_the_page_works(page: str, tmp_path: Path) -> None:
     with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
