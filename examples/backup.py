@@ -1,8 +1,8 @@
-"""Save the whole database of a member into FOLDER, and keep the newest backups only.
+"""Save a snapshot of a member into DIR, and keep only the newest ones.
 
-    python examples/backup.py FOLDER [ENDPOINT]
+    python examples/backup.py DIR [ENDPOINT]
 
-`etcdutl snapshot restore` reads the file. `docs/backups.md` has a shell script that encrypts too.
+Restore it with `etcdutl snapshot restore`. `etcd-backup.sh` also encrypts.
 """
 
 from __future__ import annotations
@@ -22,35 +22,35 @@ SHA256_BYTES = 32
 
 
 async def save(client: Client, path: Path) -> None:
-    """Write the file under its name only when it is whole, right and on the disk."""
+    """Write the snapshot atomically: rename it once it is complete, verified and fsynced."""
     part = path.with_suffix(".part")
     digest, tail = hashlib.sha256(), b""
     try:
         with part.open("wb") as file:
-            async for piece in client.maintenance.snapshot():
-                file.write(piece.blob)
-                data = tail + piece.blob
+            async for chunk in client.maintenance.snapshot():
+                file.write(chunk.blob)
+                data = tail + chunk.blob
                 digest.update(data[:-SHA256_BYTES])
-                tail = data[-SHA256_BYTES:]  # the database's SHA-256 comes behind it
+                tail = data[-SHA256_BYTES:]  # the stream ends with the database's SHA-256
             os.fsync(file.fileno())
         if digest.digest() != tail:
-            raise SystemExit("the backup was damaged on its way; try again")
+            raise SystemExit("the snapshot failed its SHA-256 check; try again")
         part.rename(path)
     finally:
         part.unlink(missing_ok=True)
 
 
-def remove_old(folder: Path) -> None:
-    for old in sorted(folder.glob("etcd-*.db"))[:-KEEP]:
+def remove_old(directory: Path) -> None:
+    for old in sorted(directory.glob("etcd-*.db"))[:-KEEP]:
         old.unlink()
 
 
-async def main(folder: str, endpoints: str = ENDPOINTS) -> None:
-    path = Path(folder) / f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S-%f}.db"
+async def main(directory: str, endpoints: str = ENDPOINTS) -> None:
+    path = Path(directory) / f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S-%f}.db"
     async with Client(endpoints) as client:
         await save(client, path)
     print(path, flush=True)
-    remove_old(Path(folder))
+    remove_old(Path(directory))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""Several programs stand ready, and one of them works.
+"""Elect one leader among several processes.
 
     python examples/election.py NAME [ENDPOINT...]
 
-Start it several times with different names. End the one that leads, even with `kill -9`: another
-takes over when the lease has ended.
+Start it several times with different names. Kill the leader, even with `kill -9`: another process
+takes over when the lease expires.
 """
 
 from __future__ import annotations
@@ -16,32 +16,32 @@ from kvorum.client import Client, Session
 
 ENDPOINTS = os.environ.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379")
 TTL_S = 5
-"""How long the others wait when a leader dies without a word."""
+"""The longest failover after a leader dies without resigning."""
 
 
 async def work(name: str) -> None:
-    """What only the leader does."""
+    """Do the leader's work."""
     print(name, "leads", flush=True)
     await asyncio.Event().wait()
 
 
 async def lead(session: Session, name: str) -> None:
-    """Wait for the lead, and work until the session is over: then another program leads."""
+    """Campaign, then work until the session expires."""
     await session.election(b"elections/workers").campaign(name.encode())
     working = asyncio.create_task(work(name))
-    over = asyncio.create_task(session.wait_over())
+    expired = asyncio.create_task(session.wait_done())
     try:
-        await asyncio.wait({working, over}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({working, expired}, return_when=asyncio.FIRST_COMPLETED)
         if working.done():
-            await working  # raises what went wrong
+            await working  # re-raises its exception
     finally:
         working.cancel()
-        over.cancel()
+        expired.cancel()
 
 
 async def main(name: str, *endpoints: str) -> None:
     async with Client(endpoints or ENDPOINTS) as client:
-        await client.cluster.member_list()  # fails within seconds if no member answers
+        await client.cluster.member_list()  # fails within seconds if no member responds
         while True:
             async with client.session(ttl_s=TTL_S) as session:
                 await lead(session, name)

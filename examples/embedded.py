@@ -1,8 +1,6 @@
-"""A member inside a program: it counts its starts, and serves every etcd client until Ctrl-C.
+"""Run an embedded member that counts its starts and serves etcd clients until Ctrl-C.
 
-    python examples/embedded.py FOLDER
-
-The data stays in FOLDER.
+python examples/embedded.py DATA_DIR
 """
 
 from __future__ import annotations
@@ -18,15 +16,15 @@ KEY = b"starts"
 
 
 async def count_starts(client: Client) -> int:
-    found = (await client.kv.get(KEY)).kvs
-    count = int(found[0].value) + 1 if found else 1
+    kvs = (await client.kv.get(KEY)).kvs
+    count = int(kvs[0].value) + 1 if kvs else 1
     await client.kv.put(KEY, b"%d" % count)
     return count
 
 
-async def main(folder: str) -> None:
+async def main(data_dir: str) -> None:
     config = Config(
-        data_dir=folder,
+        data_dir=data_dir,
         listen_client_urls=("http://127.0.0.1:0",),  # any free port
         listen_peer_urls=("http://127.0.0.1:0",),
     )
@@ -40,7 +38,7 @@ async def main(folder: str) -> None:
         stopped = asyncio.create_task(stop.wait())
         await asyncio.wait({failed, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if failed.done():
-            await failed  # raises what went wrong: a disk that fails, for example
+            await failed  # re-raises the failure, such as a disk error
         failed.cancel()
 
 

@@ -1,9 +1,9 @@
-"""Keep a copy of all keys that begin with PREFIX, as the clients of Kubernetes do.
+"""Cache all keys under PREFIX, like a Kubernetes informer.
 
     python examples/list_and_watch.py PREFIX [ENDPOINT...]
 
-List the keys at one revision, then watch from the revision after it: nothing is missed in between.
-When the next change has been compacted (the program was away for long), list again.
+List the keys at one revision, then watch from the next, so that no event is missed. If that
+revision has been compacted, as after a long disconnect, list again.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ ENDPOINTS = os.environ.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379,127.0.0.1:22379,
 
 
 async def keep(client: Client, prefix: bytes, copy: dict[bytes, bytes]) -> None:
-    """Fill `copy`, and keep it up to date until the changes that come next are compacted."""
+    """Fill `copy`, and keep it current until the watch fails with `CompactedError`."""
     mirror = Mirror(client, prefix)
     copy.clear()
     async for page in mirror.pages():
@@ -39,7 +39,7 @@ async def keep(client: Client, prefix: bytes, copy: dict[bytes, bytes]) -> None:
 async def main(prefix: str, *endpoints: str) -> None:
     copy: dict[bytes, bytes] = {}
     async with Client(endpoints or ENDPOINTS) as client:
-        await client.cluster.member_list()  # fails within seconds if no member answers
+        await client.cluster.member_list()  # fails within seconds if no member responds
         while True:
             try:
                 await keep(client, prefix.encode(), copy)

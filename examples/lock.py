@@ -1,11 +1,11 @@
-"""Work that one program at a time may do: raise the number in the key `counter`, ROUNDS times.
+"""Increment the key `counter` ROUNDS times under a distributed lock.
 
     python examples/lock.py ROUNDS [ENDPOINT...]
 
-Start it several times at once: no round is lost.
+Run several at once: no increment is lost.
 
-A lock can be lost while its holder sleeps (a suspended machine): its lease ends, and the next
-program gets the lock. So each write is a transaction that also asks whether the lock is held still.
+A paused holder can lose the lock when its lease expires. So each write is fenced by a transaction
+that checks that the lock is still held.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ KEY = b"counter"
 
 
 async def count_one(client: Client, lock: Mutex) -> None:
-    found = (await client.kv.get(KEY)).kvs
-    number = int(found[0].value) if found else 0
+    kvs = (await client.kv.get(KEY)).kvs
+    number = int(kvs[0].value) if kvs else 0
     held = compare_create(lock.key, "=", lock.created)
     response = await client.kv.txn().when(held).then(op_put(KEY, b"%d" % (number + 1))).commit()
     if not response.succeeded:
@@ -31,7 +31,7 @@ async def count_one(client: Client, lock: Mutex) -> None:
 
 async def main(rounds: str, *endpoints: str) -> None:
     async with Client(endpoints or ENDPOINTS) as client:
-        await client.cluster.member_list()  # fails within seconds if no member answers
+        await client.cluster.member_list()  # fails within seconds if no member responds
         async with client.session(ttl_s=10) as session:
             for _ in range(int(rounds)):
                 async with session.lock(b"locks/counter") as lock:

@@ -1,10 +1,9 @@
-"""Print every change to the keys that begin with PREFIX, also when members fail.
+"""Print every change under PREFIX, across member failures.
 
     python examples/watch.py PREFIX [ENDPOINT...]
 
-When a member fails, the client asks the next one, from the revision where it was: each change comes
-once, and in order. The program ends with an error when it was away for so long that changes have
-been compacted; `list_and_watch.py` shows how to go on then.
+The client resumes the watch on another member, and delivers each event once and in order. The
+program fails if events were compacted during a disconnect; `list_and_watch.py` handles that.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ def show(event: Event) -> None:
 async def follow(client: Client, prefix: bytes) -> None:
     next_revision = 0  # from now on
     while True:
-        # A member that is cut off from the others sees no changes; `require_leader` has it say so.
+        # A partitioned member sees no changes. With `require_leader` it reports an error instead.
         watch = client.watch(
             *prefix_range(prefix), start_revision=next_revision, require_leader=True
         )
@@ -50,7 +49,7 @@ async def follow(client: Client, prefix: bytes) -> None:
 
 async def main(prefix: str, *endpoints: str) -> None:
     async with Client(endpoints or ENDPOINTS) as client:
-        await client.cluster.member_list()  # fails within seconds if no member answers
+        await client.cluster.member_list()  # fails within seconds if no member responds
         await follow(client, prefix.encode())
 
 

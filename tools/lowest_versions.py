@@ -8,7 +8,7 @@ import tomllib
 from pathlib import Path
 
 PYPROJECT = Path(__file__).resolve().parents[1] / "pyproject.toml"
-DEVELOPMENT_EXTRAS = {"dev", "interop"}
+DEVELOPMENT_EXTRAS = {"dev", "docs", "interop"}
 
 
 def lowest_versions() -> dict[str, str]:

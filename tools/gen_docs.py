@@ -1,0 +1,164 @@
+"""MkDocs hooks: generate the references, and add the linked files from outside docs/.
+
+A page's `<!-- generated: NAME -->` marker is replaced by `GENERATORS[NAME]()`. Links are written
+relative to the repository, so they also work in a checkout. A link that leaves docs/ pulls its
+target into the site, under repository/.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.exceptions import PluginError
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path[:0] = [str(ROOT / "src"), str(ROOT)]
+
+from kvorum.cli.kvorum.root import ROOT as KVORUM  # noqa: E402
+from kvorum.cli.shared.cobra import Command, Group  # noqa: E402
+from kvorum.client import Client  # noqa: E402
+from kvorum.rpc.metrics.families import FAMILIES  # noqa: E402
+from tools import public_api  # noqa: E402
+
+DOCS = ROOT / "docs"
+LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
+MARKER = re.compile(r"<!-- generated: (\w+) -->")
+LOW_SEARCH_BOOST = 0.2
+
+
+def generate_commands() -> str:
+    """Return the help text of every `kvorum` command."""
+    paths = list(_command_paths((), KVORUM))
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        texts = pool.map(_run_help, paths)
+    return "\n".join(
+        f"{'#' * max(2, len(path) + 1)} {' '.join(('kvorum', *path))}\n\n```text\n{text}```\n"
+        for path, text in zip(paths, texts, strict=True)
+    )
+
+
+def _command_paths(path: tuple[str, ...], command: Command | Group) -> Iterator[tuple[str, ...]]:
+    yield path
+    if isinstance(command, Group):
+        for name in command.names:
+            yield from _command_paths((*path, name), command.child(name))
+
+
+def _run_help(path: tuple[str, ...]) -> str:
+    command = [sys.executable, "-m", "kvorum.cli.kvorum", *path, "--help"]
+    env = os.environ | {"COLUMNS": "90", "PYTHONPATH": str(ROOT / "src")}
+    return subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout
+
+
+def generate_metrics() -> str:
+    """Return tables of the metrics of a member and of the backup service."""
+    lines = ["## Member", "", "| metric | type | labels | description |", "| - | - | - | - |"]
+    for family in sorted(FAMILIES, key=lambda family: family.name):
+        labels = ", ".join(f"`{label}`" for label in family.labels)
+        text = f"Alias of `{family.alias_of}`." if family.alias_of else family.help
+        lines.append(f"| `{family.name}` | {family.kind.value} | {labels} | {text} |")
+    lines += ["", "## Backup service", "", "| metric | type | description |", "| - | - | - |"]
+    exposition = import_module("kvorum.ops.backup.metrics").Figures(0).metrics()
+    for name, text, kind in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)", exposition):
+        lines.append(f"| `{name}` | {kind} | {text} |")
+    return "\n".join(lines)
+
+
+def generate_api() -> str:
+    """Return mkdocstrings directives for the public Python interface."""
+    client, embed = import_module("kvorum.client"), import_module("kvorum.embed")
+    exported = sorted(client.__all__, key=lambda name: name != "Client")
+    services = Client(["127.0.0.1:1"])  # it connects on first use
+    parts = ["## kvorum.client\n", *(_directive(f"kvorum.client.{name}") for name in exported)]
+    parts.append("## Services of a client\n")
+    for name in public_api.CLIENT_SERVICES:
+        service = type(getattr(services, name))
+        parts.append(_directive(f"{service.__module__}.{service.__name__}", f"client.{name}"))
+    parts += ["## kvorum.embed\n", *(_directive(f"kvorum.embed.{name}") for name in embed.__all__)]
+    parts.append("## kvorum.errors\n\n::: kvorum.errors\n    options: {show_root_heading: false}\n")
+    return "\n".join(parts)
+
+
+def _directive(path: str, heading: str = "") -> str:
+    """Return the directive for one object, without the members that only the client calls."""
+    is_internal = public_api.INTERNAL.fullmatch
+    module, _, name = path.rpartition(".")
+    members = dir(getattr(import_module(module), name))
+    hidden = [member for member in members if is_internal(f"python {path}.{member}")]
+    filters = ["!^_", *(f"!^{member}$" for member in hidden)]
+    options = {"filters": filters, "heading": heading, "toc_label": heading}
+    if name in public_api.RETURNED_ONLY or heading:
+        options["merge_init_into_class"] = False
+    return f"::: {path}\n    options: {options}\n"
+
+
+GENERATORS: dict[str, Callable[[], str]] = {
+    "api": generate_api,
+    "commands": generate_commands,
+    "metrics": generate_metrics,
+}
+
+
+def site_path(source: Path) -> str:
+    """Return the place of a repository file in the site. Source files become pages."""
+    if source.is_relative_to(DOCS):
+        return source.relative_to(DOCS).as_posix()
+    path = f"repository/{source.relative_to(ROOT).as_posix()}"
+    return path if source.suffix in {".md", ".svg"} else f"{path}.md"
+
+
+def source_path(file: File) -> Path:
+    """Return the repository file behind a Markdown page."""
+    if file.src_uri.startswith("repository/"):
+        return ROOT / file.src_uri.removeprefix("repository/")
+    return DOCS / file.src_uri
+
+
+def on_files(files: Files, config: MkDocsConfig) -> Files:
+    pending = sorted(DOCS.rglob("*.md"))
+    seen = set(pending)
+    while pending:
+        page = pending.pop()
+        for link, _ in LINK.findall(page.read_text(encoding="utf-8")):
+            target = (page.parent / link).resolve()
+            if not target.is_file():
+                raise PluginError(f"{page.relative_to(ROOT)} links to {link}, which is not a file")
+            if target in seen or target.is_relative_to(DOCS):
+                continue
+            seen.add(target)
+            content = target.read_text(encoding="utf-8")
+            if target.suffix == ".md":
+                pending.append(target)
+            elif target.suffix != ".svg":
+                language = target.suffix.removeprefix(".") or "text"
+                content = f"# {target.relative_to(ROOT)}\n\n````{language}\n{content}````\n"
+            files.append(File.generated(config, site_path(target), content=content))
+    return files
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    source = source_path(page.file)
+    if not source.exists():  # a source file, shown as a page
+        page.meta["search"] = {"exclude": True}
+        return markdown
+    if source.parent != DOCS or MARKER.search(markdown):
+        # The manual ranks above internals and generated references.
+        page.meta["search"] = {"boost": LOW_SEARCH_BOOST}
+
+    def relink(match: re.Match[str]) -> str:
+        target = site_path((source.parent / match[1]).resolve())
+        here = posixpath.dirname(page.file.src_uri) or "."
+        return f"]({posixpath.relpath(target, here)}{match[2] or ''})"
+
+    return MARKER.sub(lambda match: GENERATORS[match[1]](), LINK.sub(relink, markdown))
