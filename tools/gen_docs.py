@@ -25,11 +25,12 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(ROOT / "src"), str(ROOT)]
 
+from tools import public_api  # noqa: E402
+
 from kvorum.cli.kvorum.root import ROOT as KVORUM  # noqa: E402
 from kvorum.cli.shared.cobra import Command, Group  # noqa: E402
 from kvorum.client import Client  # noqa: E402
 from kvorum.rpc.metrics.families import FAMILIES  # noqa: E402
-from tools import public_api  # noqa: E402
 
 DOCS = ROOT / "docs"
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
