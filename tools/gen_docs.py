@@ -30,6 +30,7 @@ from tools import public_api  # noqa: E402
 from kvorum.cli.kvorum.root import ROOT as KVORUM  # noqa: E402
 from kvorum.cli.shared.cobra import Command, Group  # noqa: E402
 from kvorum.client import Client  # noqa: E402
+from kvorum.ops.backup.metrics import ServiceMetrics  # noqa: E402
 from kvorum.rpc.metrics.families import FAMILIES  # noqa: E402
 
 DOCS = ROOT / "docs"
@@ -70,7 +71,7 @@ def generate_metrics() -> str:
         text = f"Alias of `{family.alias_of}`." if family.alias_of else family.help
         lines.append(f"| `{family.name}` | {family.kind.value} | {labels} | {text} |")
     lines += ["", "## Backup service", "", "| metric | type | description |", "| - | - | - |"]
-    exposition = import_module("kvorum.ops.backup.metrics").Figures(0).metrics()
+    exposition = ServiceMetrics(0).to_prometheus()
     for name, text, kind in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)", exposition):
         lines.append(f"| `{name}` | {kind} | {text} |")
     return "\n".join(lines)
