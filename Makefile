@@ -75,7 +75,7 @@ format: $(VENV)/.dev  ## apply ruff's fixes and formatting
 	$(BIN)/ruff format .
 
 docs: $(VENV)/.docs  ## build the documentation site into build/site, checking links and anchors
-	$(BIN)/mkdocs build --strict
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 bench: $(VENV)/.interop $(STOCK)/.done $(BUILD)  ## benchmark against stock etcd 3.5.1 (half an hour; needs Go)
 	$(BIN)/python -m bench.run $(BENCH)

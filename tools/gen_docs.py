@@ -65,12 +65,12 @@ def _run_help(path: tuple[str, ...]) -> str:
 
 def generate_metrics() -> str:
     """Return tables of the metrics of a member and of the backup service."""
-    lines = ["## Member", "", "| metric | type | labels | description |", "| - | - | - | - |"]
+    lines = ["## Member", "", "| Metric | Type | Labels | Description |", "| - | - | - | - |"]
     for family in sorted(FAMILIES, key=lambda family: family.name):
         labels = ", ".join(f"`{label}`" for label in family.labels)
         text = f"Alias of `{family.alias_of}`." if family.alias_of else family.help
         lines.append(f"| `{family.name}` | {family.kind.value} | {labels} | {text} |")
-    lines += ["", "## Backup service", "", "| metric | type | description |", "| - | - | - |"]
+    lines += ["", "## Backup service", "", "| Metric | Type | Description |", "| - | - | - |"]
     exposition = ServiceMetrics(0).to_prometheus()
     for name, text, kind in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)", exposition):
         lines.append(f"| `{name}` | {kind} | {text} |")
@@ -100,7 +100,9 @@ def _directive(path: str, heading: str = "") -> str:
     hidden = [member for member in members if is_internal(f"python {path}.{member}")]
     filters = ["!^_", *(f"!^{member}$" for member in hidden)]
     options = {"filters": filters, "heading": heading, "toc_label": heading}
-    if name in public_api.RETURNED_ONLY or heading:
+    if name == "Config":
+        options["inherited_members"] = True  # every option is declared in a base class
+    if name in public_api.RETURNED_ONLY or name == "Config" or heading:
         options["merge_init_into_class"] = False
     return f"::: {path}\n    options: {options}\n"
 
