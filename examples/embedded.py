@@ -1,6 +1,8 @@
 """Run an embedded member that counts its starts and serves etcd clients until Ctrl-C.
 
-python examples/embedded.py DATA_DIR
+    python examples/embedded.py DATA_DIR
+
+The data stays in DATA_DIR.
 """
 
 from __future__ import annotations
