@@ -114,13 +114,13 @@ def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens
     kind = METHODS.get(method)
     if kind is None:
         raise ConfigError(
-            f"--auth-token: sign-method={method} is none of {', '.join(METHODS)}; write {_FORM}"
+            f"--auth-token: sign-method={method} is not one of {', '.join(METHODS)}; use {_FORM}"
         )
     ttl_ns = _ttl_ns(given.get("ttl"))
     public, private = _file(given, "pub-key"), _file(given, "priv-key")
     if kind == "secret":
         if not private:
-            raise ConfigError(f"--auth-token: {method} wants its secret in the file priv-key")
+            raise ConfigError(f"--auth-token: {method} requires its secret in the file priv-key")
         return SignedTokens(method, private, private, ttl_ns, unix_ms)
     sign_key = _private_key(private, given["priv-key"], kind) if private is not None else None
     if public is not None:
@@ -128,7 +128,7 @@ def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens
     elif sign_key is not None:
         verify_key = sign_key.public_key()
     else:
-        raise ConfigError(f"--auth-token: {method} wants a pub-key, a priv-key or both")
+        raise ConfigError(f"--auth-token: {method} requires a pub-key, a priv-key or both")
     if sign_key is not None and sign_key.public_key() != verify_key:
         raise ConfigError(
             f"--auth-token: {given['pub-key']} is not the public key of {given['priv-key']}"
@@ -141,7 +141,7 @@ def _split(options: str) -> Mapping[str, str]:
     for part in options.split(","):
         name, equals, value = part.partition("=")
         if not equals or name not in {"sign-method", "pub-key", "priv-key", "ttl"}:
-            raise ConfigError(f"--auth-token: {part!r} is no option of jwt; write {_FORM}")
+            raise ConfigError(f"--auth-token: {part!r} is not a jwt option; use {_FORM}")
         if name in given:
             raise ConfigError(f"--auth-token: {name} is given twice")
         given[name] = value
@@ -177,7 +177,7 @@ def _private_key(pem: bytes, path: str, kind: str) -> Any:
     try:
         key = load_pem_private_key(pem, None)
     except (ValueError, TypeError) as error:  # TypeError: it is encrypted
-        raise ConfigError(f"--auth-token: {path} is no private key in PEM form") from error
+        raise ConfigError(f"--auth-token: {path} is not a PEM private key") from error
     return _checked(key, path, kind)
 
 
@@ -192,7 +192,7 @@ def _public_key(pem: bytes, path: str, kind: str) -> Any:
         key = load_pem_x509_certificate(pem).public_key() if is_certificate else None
         return _checked(key or load_pem_public_key(pem), path, kind)
     except ValueError as error:
-        raise ConfigError(f"--auth-token: {path} is no public key in PEM form") from error
+        raise ConfigError(f"--auth-token: {path} is not a PEM public key") from error
 
 
 def _checked(key: PrivateKeyTypes | PublicKeyTypes, path: str, kind: str) -> Any:
@@ -200,5 +200,5 @@ def _checked(key: PrivateKeyTypes | PublicKeyTypes, path: str, kind: str) -> Any
     curve = getattr(key, "curve", None)
     name = type(key).__name__ if curve is None else curve.name
     if not name.startswith(kind):
-        raise ConfigError(f"--auth-token: {path} is no {kind} key, which the sign-method wants")
+        raise ConfigError(f"--auth-token: {path} is not a key of type {kind}, as sign-method requires")
     return key

@@ -374,6 +374,6 @@ def _parsed(kind: type[_Row], row: bytes) -> _Row:
         raise CorruptionError(
             "users and roles",
             None,
-            f"{row[:40].hex()} is no {kind.__name__}",
+            f"{row[:40].hex()} is not a valid {kind.__name__}",
             "restore this member from a snapshot or from its peers",
         ) from None

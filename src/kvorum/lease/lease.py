@@ -103,7 +103,7 @@ def decode(key: bytes, value: bytes, *, min_ttl_s: int) -> Lease:
     try:
         stored = StoredLease.FromString(value)
     except ProtobufDecodeError:
-        raise _bad_row(key, f"value {value[:40].hex()} is no lease") from None
+        raise _bad_row(key, f"value {value[:40].hex()} is not a lease") from None
     if stored.ID == 0 or lease_key(stored.ID) != key:
         raise _bad_row(key, f"holds lease {stored.ID}")
     return Lease(stored.ID, max(stored.TTL, min_ttl_s), max(stored.RemainingTTL, 0))

@@ -81,7 +81,7 @@ def parse(stored: bytes) -> KeyValue:
         raise CorruptionError(
             "bucket key",
             None,
-            f"a row is no KeyValue, it begins with {stored[:40].hex()}",
+            f"a row is not a KeyValue; it starts with {stored[:40].hex()}",
             "restore this member from a snapshot or from its peers",
         ) from None
 

@@ -84,7 +84,7 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
         path.unlink(missing_ok=True)
         rows = backend.count(KEY)
         if rows:
-            log.info("building the index of keys from all revisions", reason=str(error), rows=rows)
+            log.info("building the key index from all revisions", reason=str(error), rows=rows)
     return build_index(backend, log)
 
 
@@ -97,7 +97,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     compacted = max(finished, scheduled)
     if compacted > head.revision:
         # A key deleted after the save may have left no trace.
-        raise UnfitIndexError("the saved one is older than the last compaction")
+        raise UnfitIndexError("the saved index is older than the last compaction")
     rows, revision = saved.rows, head.revision
     for later in backend.scan(KEY, first_row(revision + 1)):
         _repeat(index, saved.leases, later)
@@ -112,7 +112,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
     rows -= len(removed)
     pending = removed if scheduled > finished else []
     if not rows <= backend.count(KEY) <= rows + len(pending):
-        raise UnfitIndexError(f"the saved one leads to {rows} rows, and that is not so")
+        raise UnfitIndexError(f"the saved index implies {rows} rows, unlike the database")
     return StoredIndex(
         index,
         saved.leases,
@@ -137,7 +137,7 @@ def _repeat(index: KeyIndex, leases: dict[bytes, int], rows: Sequence[Row]) -> N
         elif index.count(key, None):
             index.delete([key], (row,), main_of(row))
         else:
-            raise UnfitIndexError("a key that the saved one does not have was deleted later")
+            raise UnfitIndexError("a later delete names a key that the saved index lacks")
         if lease:
             leases[key] = lease
         elif leases:
@@ -165,7 +165,7 @@ def _told(pieces: Iterable[Sequence[Row]], total: int, log: Logger) -> Iterator[
         done += len(rows)
         if monotonic_s() - told_s >= PROGRESS_S:
             told_s = monotonic_s()
-            log.info("building the index of keys", rows_done=done, rows=total)
+            log.info("building the key index", rows_done=done, rows=total)
 
 
 def read_index(database: DatabaseFile) -> Generator[None, None, StoredIndex]:

@@ -77,6 +77,6 @@ def check_row(row: bytes) -> None:
         raise CorruptionError(
             "bucket key",
             None,
-            f"{row.hex()} is no revision",
+            f"{row.hex()} is not a revision",
             "restore this member from a snapshot or from its peers",
         )

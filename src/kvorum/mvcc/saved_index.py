@@ -229,18 +229,18 @@ def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -
         with path.open("rb") as file:
             return _read(file, marks, keeps_tombstone)
     except FileNotFoundError:
-        raise UnfitIndexError("there is no saved one") from None
+        raise UnfitIndexError("there is no saved index") from None
     except (OSError, ProtobufDecodeError) as error:
-        raise UnfitIndexError(f"the saved one cannot be read: {error}") from None
+        raise UnfitIndexError(f"the saved index cannot be read: {error}") from None
 
 
 def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> SavedIndex:
     pieces = _pieces(file)
     head = next(pieces).head
     if head.format != FORMAT or head.keeps_tombstone != keeps_tombstone:
-        raise UnfitIndexError("the saved one was written by another version")
+        raise UnfitIndexError("the saved index was written by another version")
     if head.mark not in marks:
-        raise UnfitIndexError("the saved one belongs to another database, or to a newer copy")
+        raise UnfitIndexError("the saved index belongs to another database or a newer copy")
     saved = SavedIndex(head, KeyIndex(), {})
     index, leases = saved.index, saved.leases
     live: list[bytes] = []
@@ -267,7 +267,7 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
             saved.rows = piece.end.rows
             index.live, index.dead = SortedList(live), SortedList(dead)
             return saved
-    raise UnfitIndexError("the saved one has no end")
+    raise UnfitIndexError("the saved index is truncated")
 
 
 def _pieces(file: BinaryIO) -> Iterator[IndexPiece]:
@@ -279,5 +279,5 @@ def _pieces(file: BinaryIO) -> Iterator[IndexPiece]:
         content = file.read(size) if 0 < size <= PIECE_BYTES_MAX else b""
         crc = int(google_crc32c.extend(crc, content))
         if not content or len(content) != size or crc != wanted:
-            raise UnfitIndexError("the saved one is damaged")
+            raise UnfitIndexError("the saved index is corrupt")
         yield IndexPiece.FromString(content)

@@ -328,6 +328,6 @@ def _lost_row(row: bytes) -> CorruptionError:
     return CorruptionError(
         "bucket key",
         None,
-        f"the row {row.hex()} is gone",
+        f"the row {row.hex()} is missing",
         "restore this member from a snapshot or from its peers",
     )

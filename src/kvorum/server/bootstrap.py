@@ -135,7 +135,7 @@ def _open(
     try:
         if lock is None and exists(wal_dir):
             raise ConfigError(
-                f"{wal_dir} was made by another process just now; start this one again"
+                f"{wal_dir} was just created by another process; restart this member"
             )
         remove_work_files(snap_dir)
         _use_received(backend, snap_dir, snapshot, log)
@@ -214,8 +214,8 @@ def _create(
 ) -> OpenedMember:
     if options.force_new_cluster:
         log.warn(
-            "--force-new-cluster found no data, so the member begins with none; "
-            "if there should be some, stop it and look at --data-dir",
+            "--force-new-cluster found no data, so the member starts empty; "
+            "if it should have data, stop it and check --data-dir",
             data_dir=str(options.data_path),
         )
     plan, member = founding()

@@ -301,7 +301,7 @@ class EtcdServer:
             self.state.backend.close()
         except CommitFailedError as error:
             # Nothing is lost: the next start replays the WAL.
-            self.log.error("failed to commit at the end", error=error)
+            self.log.error("failed to commit the backend at shutdown", error=error)
 
     def _every(self, interval_s: float, work: Callable[[], object]) -> None:
         """Run `work` every `interval_s` until the member stops. An error is fatal."""

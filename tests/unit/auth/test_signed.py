@@ -97,19 +97,19 @@ def test_a_member_with_the_public_key_alone_checks_and_does_not_sign(folder: Pat
 
 REFUSED: dict[str, Callable[[Path], str]] = {
     "sign-method=": lambda _: "ttl=1m",
-    "is none of HS256": lambda d: f"sign-method=none,pub-key={d}/RSA.pub",
-    "'foo' is no option": lambda _: "foo",
-    "'foo=1' is no option": lambda _: "foo=1",
+    "is not one of HS256": lambda d: f"sign-method=none,pub-key={d}/RSA.pub",
+    "'foo' is not a jwt option": lambda _: "foo",
+    "'foo=1' is not a jwt option": lambda _: "foo=1",
     "ttl is given twice": lambda _: "ttl=1m,ttl=1m",
     'time: unknown unit "x"': lambda d: f"{options_of('RS256', d)},ttl=1x",
     "less than a second": lambda d: f"{options_of('RS256', d)},ttl=0s",
     "cannot read pub-key=": lambda d: f"sign-method=RS256,pub-key={d}/missing",
-    "wants a pub-key, a priv-key or both": lambda _: "sign-method=RS256",
-    "HS256 wants its secret": lambda d: f"sign-method=HS256,priv-key={d}/empty",
-    "is no private key": lambda d: f"sign-method=RS256,priv-key={d}/RSA.pub",
-    "is no public key": lambda d: f"sign-method=RS256,pub-key={d}/empty",
-    "is no RSA key": lambda d: f"sign-method=PS256,pub-key={d}/Ed25519.pub",
-    "is no secp256r1 key": lambda d: f"sign-method=ES256,priv-key={d}/secp384r1.key",
+    "requires a pub-key, a priv-key or both": lambda _: "sign-method=RS256",
+    "HS256 requires its secret": lambda d: f"sign-method=HS256,priv-key={d}/empty",
+    "is not a PEM private key": lambda d: f"sign-method=RS256,priv-key={d}/RSA.pub",
+    "is not a PEM public key": lambda d: f"sign-method=RS256,pub-key={d}/empty",
+    "is not a key of type RSA": lambda d: f"sign-method=PS256,pub-key={d}/Ed25519.pub",
+    "is not a key of type secp256r1": lambda d: f"sign-method=ES256,priv-key={d}/secp384r1.key",
     "is not the public key of": lambda d: (
         f"sign-method=RS256,pub-key={d}/other.pub,priv-key={d}/RSA.key"
     ),

@@ -229,5 +229,5 @@ def enable(store: AuthStore) -> None:
 
 def test_a_damaged_row_is_told(store: AuthStore, backend: Backend) -> None:
     backend.put(AUTH_USERS, b"ann", User(name=b"ann").SerializeToString()[:-1])
-    with pytest.raises(CorruptionError, match="is no User"):
+    with pytest.raises(CorruptionError, match="is not a valid User"):
         store.user(b"ann")

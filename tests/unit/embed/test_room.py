@@ -20,8 +20,8 @@ DEADLINE_S = 60.0
 OPTIONS = ClientOptions(timeout_s=DEADLINE_S)
 QUOTA = 2 << 20
 VALUE = b"v" * 20_000
-ROOM = "there is room again: the alarm NOSPACE is taken back"
-FULL = "the database is full, and writes are refused"
+ROOM = "disarmed the NOSPACE alarm: enough space was freed"
+FULL = "cannot recover from NOSPACE; writes are rejected"
 
 
 def log_of(member: Member) -> Events:
@@ -90,7 +90,7 @@ async def test_a_cluster_full_of_data_stays_as_it_is_and_says_what_helps(tmp_pat
         await until(lambda: FULL in events.messages)
         told = events.fields_of(FULL)
         assert "takes" in told["reason"]
-        assert "kvorum keys top" in told["cure"]
+        assert "kvorum keys top" in told["remediation"]
         with pytest.raises(NoSpaceError):
             await client.kv.put(b"k", b"")
         assert not any(member.server.counters.defrag_s.counts)

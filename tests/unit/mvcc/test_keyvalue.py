@@ -78,7 +78,7 @@ def test_fields_in_another_order_are_read_too(key: bytes, value: bytes) -> None:
 
 @pytest.mark.parametrize("stored", [b"\x0a", b"\x0a\x05abc", b"\xff\xff", b"\x0a\xff"])
 def test_a_row_that_is_no_key_value_is_damage(stored: bytes) -> None:
-    with pytest.raises(CorruptionError, match="is no KeyValue"):
+    with pytest.raises(CorruptionError, match="is not a KeyValue"):
         key_of(stored)
-    with pytest.raises(CorruptionError, match="is no KeyValue"):
+    with pytest.raises(CorruptionError, match="is not a KeyValue"):
         value_of(stored)

@@ -112,11 +112,11 @@ def test_a_tombstone_after_a_tombstone_is_lived_with(client: Client) -> None:
 
 def test_rows_that_no_store_writes_are_damage(client: Client) -> None:
     client.backend.put(KEY, b"junk", b"")
-    with pytest.raises(CorruptionError, match="is no revision"):
+    with pytest.raises(CorruptionError, match="is not a revision"):
         client.restart()
     client.backend.delete(KEY, b"junk")
     client.backend.put(KEY, revision_key(2, 0), b"\xff\xff")
-    with pytest.raises(CorruptionError, match="is no KeyValue"):
+    with pytest.raises(CorruptionError, match="is not a KeyValue"):
         client.restart()
 
 

@@ -56,7 +56,7 @@ def test_a_bound_parts_the_rows_of_a_revision_from_those_before(main: int, sub: 
     ],
 )
 def test_what_is_no_row_key_is_refused_as_damage(row: bytes) -> None:
-    with pytest.raises(CorruptionError, match="is no revision"):
+    with pytest.raises(CorruptionError, match="is not a revision"):
         check_row(row)
 
 

@@ -146,9 +146,9 @@ def test_a_row_that_has_gone_is_damage_and_no_empty_answer(client: Client) -> No
     client.put(b"a")
     client.put(b"b")
     client.backend.delete(KEY, revision_key(2, 0))
-    with pytest.raises(CorruptionError, match="is gone"):
+    with pytest.raises(CorruptionError, match="is missing"):
         client.range(b"a")
-    with pytest.raises(CorruptionError, match="is gone"):
+    with pytest.raises(CorruptionError, match="is missing"):
         client.range(b"a", b"z")
 
 

@@ -67,5 +67,5 @@ def _check(request: Any) -> None:
     if isinstance(request, AuthUserAddRequest | AuthRoleAddRequest):
         size = len(request.name)
         if size > KEY_BYTES_MAX:
-            text = f"etcdserver: a name of {size} bytes; it may have {KEY_BYTES_MAX}"
+            text = f"etcdserver: name is too long: {size} bytes, the limit is {KEY_BYTES_MAX}"
             raise StatusError(Code.INVALID_ARGUMENT, text)

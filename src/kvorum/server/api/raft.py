@@ -82,7 +82,7 @@ class RaftApi:
     def process(self, message: Message) -> None:
         self._check(message)
         if message.type == MessageType.SNAP:
-            raise MalformedMessageError("a snapshot has come without its database")
+            raise MalformedMessageError("received a snapshot message without its database")
         self._node.step(message)
 
     def _check(self, message: Message) -> None:
@@ -93,11 +93,11 @@ class RaftApi:
             )
             raise RemovedSenderError
         if message.from_ in self._own_ids:
-            raise MalformedMessageError("somebody else has sent what only this member says")
+            raise MalformedMessageError("received a message with this member's own sender ID")
         if message.to != self._member_id:
             raise WrongTargetError
         if message.term > self._node.raw.term + TERM_STEP_MAX:
-            raise MalformedMessageError(f"elections do not get to term {message.term}")
+            raise MalformedMessageError(f"received a message with the implausible term {message.term}")
 
     def is_removed(self, member_id: int) -> bool:
         return self._cluster.is_removed(member_id)

@@ -154,7 +154,7 @@ class Applier:
                     return Judged(self._state.guard, who, found), value
                 return found, value
         names = [field.name for field, _ in request.ListFields()]
-        raise DecodeError(f"an entry of the log asks for {names}, which is not known here")
+        raise DecodeError(f"a Raft entry has the unsupported request {names}")
 
     def own_method(self, tag: bytes) -> ApplyMethod:
         """Return the apply method for a request that the member itself proposes."""
@@ -345,7 +345,7 @@ class Applier:
             target = parse_version(request.ver) if request.enabled else None
         except ConfigError as error:
             # No member proposes this; stock would crash on it.
-            self._log.error("no downgrade: its target cannot be read", error=error)
+            self._log.error("ignored a downgrade with an invalid target version", error=error)
         self._cluster.set_downgrade_target(target)
         version = self._cluster.version
         if target is not None and version is not None and version < LOWERED_FIRST_SINCE:

@@ -184,7 +184,7 @@ class ApplyLoop:
         if self._in_batch:
             # Apply failed and the member is stopping. A partial batch without its consistent index
             # would be applied twice after a restart.
-            raise CommitFailedError("the newest changes are left to the log: apply broke off")
+            raise CommitFailedError("apply failed mid-batch; the WAL has the uncommitted changes")
         index = self._proposals.applied_index
         if index:
             backend.put(META, CONSISTENT_INDEX, index.to_bytes(8, "big"))

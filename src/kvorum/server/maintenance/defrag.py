@@ -131,7 +131,7 @@ class Defragmenter:
             current_db_size_in_use_bytes=in_use,
             current_db_size_in_use=format_size(in_use),
             took=f"{took_s:.6g}s",
-            commits_held=f"{self._held_s * 1000:.6g}ms",
+            commits_paused=f"{self._held_s * 1000:.6g}ms",
         )
 
     def _note_running(self, more: int) -> None:
@@ -189,7 +189,7 @@ class Defragmenter:
             if backend.is_held:
                 break
         else:
-            raise OSError("writes come faster than they can be copied")
+            raise OSError("writes arrive faster than they can be copied")
         rewrite.is_final = True
         try:
             await _in_thread(partial(rewrite.install, path))

@@ -147,7 +147,7 @@ class IndexSaver:
                 return
             await asyncio.to_thread(self._install, work)
         except (OSError, CommitFailedError) as error:
-            self._log.warn("failed to save the index of keys", path=str(self._path), error=error)
+            self._log.warn("failed to save the key index", path=str(self._path), error=error)
             return
         finally:
             saving.close()
@@ -160,7 +160,7 @@ class IndexSaver:
             if other != mark:
                 store.backend.delete(MARKS, other)
         self._log.info(
-            "saved the index of keys",
+            "saved the key index",
             revision=saving.revision,
             keys=len(store.index.live) + len(store.index.dead),
             took=duration_text(monotonic_s() - begun_s),

@@ -37,9 +37,9 @@ DATA_MAX: Final = 0.85
 """With more of the quota in use, defragmentation would not get well below 90 %."""
 
 _FILLED: Final = (
-    "delete keys that are not needed (`kvorum keys top` shows what takes the room), or start the "
-    "members with a larger --quota-backend-bytes; old revisions go by --auto-compaction-retention, "
-    "or at once by `kvorum defrag --cluster --auto-disalarm`"
+    "delete unneeded keys (`kvorum keys top` shows what uses the space), or start the "
+    "members with a larger --quota-backend-bytes; compact history with --auto-compaction-retention, "
+    "or at once with `kvorum defrag --cluster --auto-disalarm`"
 )
 _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"
 
@@ -95,9 +95,9 @@ class NospaceCure:
                     await self._compact(revision)
             await self._go_on(await self._databases.look())
         except PeerError as error:
-            self._tell(f"a member cannot be asked: {error}", "bring it back, or remove it")
+            self._tell(f"a member is unreachable: {error}", "restart it, or remove it")
         except WireError as error:
-            self._tell(f"the cluster does not take changes: {error}", _BY_HAND)
+            self._tell(f"the cluster rejects proposals: {error}", _BY_HAND)
 
     async def _go_on(self, found: Mapping[Member, DatabaseState | None]) -> None:
         """Take the next step that the sizes call for."""
@@ -116,10 +116,10 @@ class NospaceCure:
         for member, state in full.items():
             part = state.in_use / state.quota
             if part >= DATA_MAX:
-                self._tell(f"the data of {member.name} takes {part:.0%} of its quota", _FILLED)
+                self._tell(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
                 return
         if monotonic_s() < self._tried_s + RETRY_S:
-            self._tell("a defragmentation made no room; the members' logs tell why", _BY_HAND)
+            self._tell("defragmentation freed no space; see the members' logs", _BY_HAND)
             return
         for member in full:
             if not self._leads():
@@ -132,11 +132,11 @@ class NospaceCure:
         for member_id, _ in self._alarms.active(NOSPACE):
             await self._disarm(member_id)
         self._tried_s = -math.inf
-        self._log.info("there is room again: the alarm NOSPACE is taken back")
+        self._log.info("disarmed the NOSPACE alarm: enough space was freed")
 
     def _tell(self, reason: str, cure: str) -> None:
         """Log why the alarm stays active, at most hourly for the same reason."""
         if reason == self._told and monotonic_s() < self._told_s + TOLD_AGAIN_S:
             return
         self._told, self._told_s = reason, monotonic_s()
-        self._log.warn("the database is full, and writes are refused", reason=reason, cure=cure)
+        self._log.warn("cannot recover from NOSPACE; writes are rejected", reason=reason, remediation=cure)

@@ -49,13 +49,13 @@ class SpaceWatch:
         elif monotonic_s() >= self._told_s + TOLD_AGAIN_S:
             self._told_s = monotonic_s()
             self._log.warn(
-                "the database will be full soon, and the cluster refuses writes then",
+                "the database is nearing its quota, at which writes are rejected (NOSPACE)",
                 current_db_size=format_size(sizes.size),
                 current_db_size_in_use=format_size(sizes.in_use),
                 quota_size=format_size(int(sizes.quota)),
-                hours_until_full="not known" if hours is None else f"{hours:.1f}",
-                cure="`kvorum keys top` shows what takes the room, `kvorum defrag --cluster` frees "
-                "what is compacted; see also --auto-compaction-retention and --quota-backend-bytes",
+                hours_until_full="unknown" if hours is None else f"{hours:.1f}",
+                remediation="`kvorum keys top` shows what uses the space, `kvorum defrag --cluster` "
+                "frees it; see also --auto-compaction-retention and --quota-backend-bytes",
             )
 
     def hours_until_full(self) -> float | None:

@@ -137,7 +137,7 @@ class Databases:
         if member.id == self._member_id:
             return self._own.state() if reason is None else self._own.begin(reason)
         if self._queries is None:
-            raise PeerError("there is no way to other members")
+            raise PeerError("this member has no peer network")
         try:
             return await self._queries.database(member.peer_urls, reason)
         except PeerRefusedError as error:

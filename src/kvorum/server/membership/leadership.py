@@ -183,7 +183,7 @@ class Leadership:
         # A member whose disk is stalled too has a lower match index.
         heir = max(heirs, key=lambda member_id: matched.get(member_id, 0))
         self._log.warn(
-            "the disk of the log takes no writes: another member is asked to lead",
+            "WAL writes are stalled; transferring leadership",
             waited=duration_text(waited_s),
             local_member_id=hex_id(self._own_id),
             transferee_member_id=hex_id(heir),

@@ -71,7 +71,7 @@ class SlowRequests:
     def held(self, took_s: float, by: str) -> None:
         """Record and log an event loop stall."""
         self._counters.loop_held_s[by].observe(took_s)
-        self._log.warn("the event loop was held", took=duration_text(took_s), by=by)
+        self._log.warn("the event loop was blocked", took=duration_text(took_s), by=by)
 
     def no_read_index(self, waited_s: float, *, has_leader: bool) -> None:
         """Record and log a ReadIndex timeout."""

@@ -158,7 +158,7 @@ class SnapshotSource:
         if self._too_slow:
             return StatusError(
                 Code.DEADLINE_EXCEEDED,
-                "etcdserver: the snapshot was given up: its reader took less than"
+                "etcdserver: snapshot aborted: the client read less than"
                 f" {format_size(PACE_BYTES)} in {PACE_S:g} s",
             )
         if self._closing is not None:

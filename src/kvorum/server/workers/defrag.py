@@ -48,7 +48,7 @@ def _check_room(source: LmdbFile) -> None:
     free = found.f_bavail * found.f_frsize
     if free < source.size_bytes:
         raise OSError(
-            f"not enough room beside {source.path}: defragmenting needs up to"
+            f"not enough disk space for {source.path}: defragmentation needs up to"
             f" {source.size_bytes // _MIB} MiB and {free // _MIB} MiB are free"
         )
 

@@ -92,7 +92,7 @@ def failure_reason(process: subprocess.Popen[bytes]) -> str:
     """Return the error message of a worker that has exited."""
     assert process.stderr is not None
     text = process.stderr.read(ERROR_BYTES_MAX).decode("utf-8", "replace").strip()
-    return text.rsplit("\n", 1)[-1] or f"its process ended with {process.returncode}"
+    return text.rsplit("\n", 1)[-1] or f"its process exited with code {process.returncode}"
 
 
 class OpeningGate:

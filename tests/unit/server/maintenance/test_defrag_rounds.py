@@ -82,7 +82,7 @@ async def test_nobody_is_defragmented_while_a_member_is_away() -> None:
         await rounds.round()
         assert not own.begun
         assert others.reasons == []
-        assert events.messages == ["stopped defragmenting by schedule: a member is away"]
+        assert events.messages == ["stopped scheduled defragmentation: a member is unreachable"]
         others.databases[url_of(3)] = None  # a stock member
         await rounds.round()
         assert own.begun == [DefragReason.SCHEDULE]

@@ -9,7 +9,7 @@ from kvorum.server.maintenance.quota_forecast import LOOKS_MIN, SpaceWatch
 from tests.unit.server.others import recording_log
 
 GIB = 1 << 30
-WARNING = "the database will be full soon, and the cluster refuses writes then"
+WARNING = "the database is nearing its quota, at which writes are rejected (NOSPACE)"
 
 
 class Database:

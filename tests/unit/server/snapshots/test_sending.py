@@ -171,7 +171,7 @@ async def test_a_worker_that_dies_is_an_error_and_not_the_end(
     source = await sources.open()
     await source.read()
     os.kill(children()[0], 9)
-    with pytest.raises(StatusError, match=r"could not be built: its process ended with -9") as one:
+    with pytest.raises(StatusError, match=r"could not be built: its process exited with code -9") as one:
         await read_all(source)
     assert one.value.status is Code.INTERNAL
     await source.close()
@@ -245,13 +245,13 @@ async def test_a_client_that_hangs_or_trickles_loses_its_place(
     hanging = await sources.open_for_client()
     trickling = await sources.open_for_client()
     assert trickling.size_bytes > 2 * PACE_BYTES
-    with pytest.raises(StatusError, match="took less than") as caught:
+    with pytest.raises(StatusError, match="read less than") as caught:
         await read_at_pace(trickling, 0.1)
     assert caught.value.status is Code.DEADLINE_EXCEEDED
     await wait_until(lambda: children() == [])
     for _ in range(CLIENTS_MAX):
         await sources.open_for_client()
-    with pytest.raises(StatusError, match="took less than"):
+    with pytest.raises(StatusError, match="read less than"):
         await read_all(hanging)
 
 
