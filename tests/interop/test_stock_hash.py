@@ -19,7 +19,6 @@ import pytest
 
 from kvorum.errors import WireError, status_of
 from kvorum.mvcc import checks, requests
-from kvorum.mvcc.hashing import hash_all
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6, Rules
@@ -42,6 +41,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.wire import read_varint
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
+from tests.rows import hash_all
 from tests.stock import require_stock_34, require_stock_35, require_stock_36, start_stock_etcd
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.stores import put_op, range_op, txn_op

@@ -155,7 +155,9 @@ class Guard:
         if request.prev_kv:
             self.check_read(who, request.key, request.range_end)
 
-    def check_txn(self, who: AuthInfo, request: TxnRequest, *, strict: bool = True) -> None:
+    def check_txn(
+        self, who: AuthInfo, request: TxnRequest | PlainTxn, *, strict: bool = True
+    ) -> None:
         """Check both branches: otherwise the outcome would reveal the result of the compares."""
         if isinstance(request, PlainTxn):
             self.check_read(who, request.key)

@@ -200,5 +200,7 @@ def _checked(key: PrivateKeyTypes | PublicKeyTypes, path: str, kind: str) -> Any
     curve = getattr(key, "curve", None)
     name = type(key).__name__ if curve is None else curve.name
     if not name.startswith(kind):
-        raise ConfigError(f"--auth-token: {path} is not a key of type {kind}, as sign-method requires")
+        raise ConfigError(
+            f"--auth-token: {path} is not a key of type {kind}, as sign-method requires"
+        )
     return key

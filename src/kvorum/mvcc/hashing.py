@@ -17,8 +17,7 @@ import google_crc32c
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.revision import NEVER_COMPACTED, first_row, is_tombstone, main_of
-from kvorum.storage import Backend
-from kvorum.storage.buckets import BUCKETS, KEY, META, Bucket
+from kvorum.storage.buckets import KEY, Bucket
 
 if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
@@ -144,24 +143,6 @@ def counted(
             yield rows
     if compacted < after:
         yield from backend.scan(KEY, compacted, after, chunk_rows=HASH_CHUNK_ROWS)
-
-
-def hash_all(backend: Backend, ignored_meta: frozenset[bytes]) -> int:
-    """The hash of every row of every bucket (Maintenance.Hash).
-
-    Args:
-        backend: whose rows, those not yet committed included.
-        ignored_meta: keys of the bucket `meta` to leave out; see `Rules`.
-
-    Cost: it reads the whole database in one go, 0.5 s a gigabyte.
-    """
-    return hash_buckets((bucket, _without(backend, bucket, ignored_meta)) for bucket in BUCKETS)
-
-
-def _without(backend: Backend, bucket: Bucket, ignored_meta: frozenset[bytes]) -> Iterator[Rows]:
-    if bucket is not META:
-        return backend.scan(bucket)
-    return ([item for item in rows if item[0] not in ignored_meta] for rows in backend.scan(bucket))
 
 
 def hash_buckets(buckets: Iterable[tuple[Bucket, Iterable[Rows]]]) -> int:

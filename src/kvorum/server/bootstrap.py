@@ -134,9 +134,7 @@ def _open(
     )
     try:
         if lock is None and exists(wal_dir):
-            raise ConfigError(
-                f"{wal_dir} was just created by another process; restart this member"
-            )
+            raise ConfigError(f"{wal_dir} was just created by another process; restart this member")
         remove_work_files(snap_dir)
         _use_received(backend, snap_dir, snapshot, log)
         remove_unused(snap_dir)

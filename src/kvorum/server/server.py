@@ -104,7 +104,7 @@ class EtcdServer:
             options, opened, holds_log=self.snapshot_sources.holds_log, log=log
         )
         ids = RequestIds(opened.member_id, secrets.randbits(COUNTER_BITS))
-        self.proposals = Proposals(options, ids, opened.applied_index)
+        self.proposals = Proposals(options, ids)
         self.state = State(
             options,
             opened,
@@ -117,7 +117,7 @@ class EtcdServer:
         self.node = self.proposals.node = self._make_node(opened)
         long_reads = LongReads(self.state.store, self.slow.long_read)
         self.reads = Reads(
-            self.node, self.proposals, options.request_timeout_s, self.slow, long_reads
+            self.node, self.state.applied, options.request_timeout_s, self.slow, long_reads
         )
         self._connect(opened, network)
         self._make_api(opened)
@@ -148,7 +148,8 @@ class EtcdServer:
             raw,
             opened.storage,
             self._disk,
-            self.proposals,
+            self.proposals.pending,
+            next_id=self.proposals.next_id,
             apply=self._apply_loop.apply,
             save_snapshot=self.installer.save,
             restore=self.installer.restore,
@@ -389,7 +390,7 @@ class EtcdServer:
         keys = self.state.replace(database, snapshot, stored)
         self._apply_loop.restored(snapshot.metadata.term)
         self._snapshotter.restored(snapshot)
-        self.proposals.note_applied(index)
+        self.state.applied.advance(index)
         self.membership.restored()
         self.log.info("applied snapshot", incoming_leader_snapshot_index=index)
         return keys

@@ -90,11 +90,6 @@ def revision_key(main: int, sub: int) -> bytes:
     return _REVISION.pack(main, b"_", sub)
 
 
-def tombstone_key(main: int, sub: int) -> bytes:
-    """As `revision_key`, for a change that deletes."""
-    return _REVISION.pack(main, b"_", sub) + b"t"
-
-
 def parse_revision_key(key: bytes) -> tuple[int, int, bool]:
     """`(main, sub, is a tombstone)` of a key of the bucket `key`.
 

@@ -12,9 +12,9 @@ import pytest
 
 from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.mvcc.hashing import hash_all
 from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_USERS
+from tests.rows import hash_all
 from tests.servers import server_environment
 from tests.unit.datadir.files import LONG_NAME, make_snapshot
 

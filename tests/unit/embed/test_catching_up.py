@@ -23,7 +23,7 @@ async def test_a_member_that_comes_back_to_a_snapshot_is_published_by_it(
     caplog.set_level(logging.INFO, "kvorum")
     async with cluster_of_three(tmp_path, **SHORT_LOG) as members:
         leader, away = members[0].server, members[2]
-        last = away.server.proposals.applied_index
+        last = away.server.state.applied.index
         await away.stop()
         await put_many(leader, MANY)
         await eventually(lambda: leader.node._storage.first_index() > last + 1)

@@ -10,8 +10,8 @@ from kvorum.storage.buckets import (
     META,
     SCHEDULED_COMPACT_REV,
     revision_key,
-    tombstone_key,
 )
+from tests.rows import tombstone_key
 from tests.unit.mvcc.stores import Client, open_client
 
 

@@ -6,7 +6,7 @@ import google_crc32c
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV, hash_all, hash_buckets
+from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV, hash_buckets
 from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6
 from kvorum.storage.buckets import (
     BUCKETS,
@@ -17,6 +17,7 @@ from kvorum.storage.buckets import (
     STORAGE_VERSION,
     TERM,
 )
+from tests.rows import hash_all
 from tests.unit.mvcc.stores import Client, open_client
 
 EMPTY = 1084519789  # of an empty stock store: CRC-32C of "key"

@@ -14,9 +14,9 @@ from kvorum.storage.buckets import (
     META,
     SCHEDULED_COMPACT_REV,
     revision_key,
-    tombstone_key,
 )
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.rows import tombstone_key
 from tests.unit.mvcc.stores import Client
 
 ALL = (b"\0", b"\0")

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import DecodeError
 from kvorum.storage import buckets
+from tests.rows import tombstone_key
 
 i64 = st.integers(-(2**63), 2**63 - 1)
 revisions = st.integers(0, 2**63 - 1)
@@ -28,15 +29,13 @@ def test_the_buckets_are_etcds() -> None:
 
 def test_revision_keys_are_written_as_etcd_writes_them() -> None:
     assert buckets.revision_key(2, 0).hex() == "0000000000000002" + "5f" + "0000000000000000"
-    assert (
-        buckets.tombstone_key(258, 1).hex() == "0000000000000102" + "5f" + "0000000000000001" + "74"
-    )
+    assert tombstone_key(258, 1).hex() == "0000000000000102" + "5f" + "0000000000000001" + "74"
 
 
 @given(revisions, revisions)
 def test_a_revision_key_is_read_as_it_was_written(main: int, sub: int) -> None:
     assert buckets.parse_revision_key(buckets.revision_key(main, sub)) == (main, sub, False)
-    assert buckets.parse_revision_key(buckets.tombstone_key(main, sub)) == (main, sub, True)
+    assert buckets.parse_revision_key(tombstone_key(main, sub)) == (main, sub, True)
 
 
 @given(st.tuples(revisions, revisions), st.tuples(revisions, revisions))

@@ -38,7 +38,7 @@ class Callers:
     def is_to_come(self, token: bytes | None) -> bool:
         index = None if token is None or self._signed is not None else index_of(token)
         # Since 3.6 a token carries the index before that of its login.
-        return index is not None and index >= self._state.proposals.applied_index
+        return index is not None and index >= self._state.applied.index
 
     def api(self, caller: Callable[[], Caller]) -> MemberApi:
         return MemberApi(self._parts, CallerAccess(self._parts, caller))

@@ -71,7 +71,7 @@ class KeysApi:
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
         return self._reading.get_all(raws) if self._is_batching() else []
 
-    def range(self, request: RangeRequest, raw: bytes = b"") -> ReadResponse:
+    def range(self, request: RangeRequest | PlainGet, raw: bytes = b"") -> ReadResponse:
         if isinstance(request, PlainGet):
             return self._read(request.serializable, self._get_now, request)
         checks.check_range(request, self._rules)
@@ -91,7 +91,7 @@ class KeysApi:
             else:
                 await asyncio.sleep(0)
 
-    def put(self, request: PutRequest, raw: bytes) -> Response:
+    def put(self, request: PutRequest | PlainPut, raw: bytes) -> Response:
         if isinstance(request, PlainPut) and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
             return self._ask_canonical(entries.PUT, raw, self._put_alone, request)
         checks.check_put(request)
@@ -110,7 +110,7 @@ class KeysApi:
         checks.check_delete_range(request)
         return self._propose(entries.DELETE_RANGE, raw, self._applier.delete_range, request)
 
-    def txn(self, request: TxnRequest, raw: bytes) -> Response | ReadResponse:
+    def txn(self, request: TxnRequest | PlainTxn, raw: bytes) -> Response | ReadResponse:
         if isinstance(request, PlainTxn):
             if self._options.max_txn_ops and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
                 return self._ask_canonical(entries.TXN, raw, self._applier.compare_and_put, request)

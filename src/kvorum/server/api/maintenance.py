@@ -32,7 +32,6 @@ class MaintenanceApi:
         self._options = parts.options
         self._state = parts.state
         self._node = parts.node
-        self._proposals = parts.proposals
         self._propose = access.propose
         self._reads = parts.reads
         self._upkeep = parts.upkeep
@@ -118,7 +117,7 @@ class MaintenanceApi:
         return self._node.raw.raft.is_learner
 
     def raft_status(self) -> dict[str, Any]:
-        return describe_raft(self._node.raw, self._proposals.applied_index)
+        return describe_raft(self._node.raw, self._state.applied.index)
 
     def status(self) -> dict[str, Any]:
         state, raft = self._state, self._node.raw.raft
@@ -129,7 +128,7 @@ class MaintenanceApi:
             "leader": raft.lead,
             "raftIndex": raft.log.committed,
             "raftTerm": raft.term,
-            "raftAppliedIndex": self._proposals.applied_index,
+            "raftAppliedIndex": self._state.applied.index,
             "isLearner": raft.is_learner,
             "errors": [
                 *([] if raft.lead else [NoLeaderError.text]),

@@ -41,33 +41,35 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         ClusterApi.__init__(self, parts)
         AuthApi.__init__(self, parts, access)
         MaintenanceApi.__init__(self, parts, access)
-        self._figures = parts.figures
+        self._parts = parts
 
     @property
     def cluster_id(self) -> int:
-        return self._state.cluster.id
+        return self._parts.state.cluster.id
 
     def header(self) -> bytes:
-        return self._header_at(self._store.revision)
+        state = self._parts.state
+        return state.headers.at(state.store.revision)
 
     def header_without_revision(self) -> bytes:
-        return self._state.headers.without_revision()
+        return self._parts.state.headers.without_revision()
 
     def metrics(self) -> Values:
-        return self._figures.collect()
+        return self._parts.figures.collect()
 
     def local_client(self) -> ConcurrencyPort:
         return LocalClient(self)
 
     async def member_promote(self, member_id: int, token: str = "") -> None:
-        if not self.access.is_open and not self._node.leads():
+        if not self.access.is_open and not self._parts.node.leads():
             token = await self._root_token()
         await super().member_promote(member_id, token)
 
     async def _root_token(self) -> str:
         """Return a root token for the leader, which cannot see the caller's certificate."""
-        response = await self._credentials.log_in(ROOT, self._state.auth.revision)
+        parts = self._parts
+        response = await parts.credentials.log_in(ROOT, parts.state.auth.revision)
         with suppress(LeaseNotFoundError):
             # The leader responds only after it has applied everything, the login included.
-            await self._leader_calls.lease_time_to_live(NO_LEASE, with_keys=False)
+            await parts.membership.leader_calls.lease_time_to_live(NO_LEASE, with_keys=False)
         return AuthenticateResponse.FromString(response).token

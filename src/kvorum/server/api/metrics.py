@@ -95,7 +95,7 @@ class Figures:
                 (reason,): count for reason, count in counters.promote_failures.items()
             },
             "etcd_server_proposals_committed_total": raft.log.committed,
-            "etcd_server_proposals_applied_total": proposals.applied_index,
+            "etcd_server_proposals_applied_total": self._state.applied.index,
             "etcd_server_proposals_pending": len(proposals.pending),
             "etcd_server_proposals_failed_total": proposals.pending.failed,
             "etcd_server_snapshot_apply_in_progress_total": counters.snapshots_being_applied,

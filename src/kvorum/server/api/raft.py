@@ -97,7 +97,9 @@ class RaftApi:
         if message.to != self._member_id:
             raise WrongTargetError
         if message.term > self._node.raw.term + TERM_STEP_MAX:
-            raise MalformedMessageError(f"received a message with the implausible term {message.term}")
+            raise MalformedMessageError(
+                f"received a message with the implausible term {message.term}"
+            )
 
     def is_removed(self, member_id: int) -> bool:
         return self._cluster.is_removed(member_id)

@@ -38,7 +38,7 @@ from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
-from kvorum.proto.fast_requests import PlainTxn
+from kvorum.proto.fast_requests import PlainPut, PlainTxn
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
     ClusterVersionSetRequest,
@@ -168,7 +168,7 @@ class Applier:
         self._note_growth()
         return self._headers.at(self._store.revision) + body if awaited else b""
 
-    def put_alone(self, request: PutRequest) -> bytes:
+    def put_alone(self, request: PlainPut) -> bytes:
         """Apply a put with only a key and a value (fast path)."""
         alarms = self._alarms
         if alarms.corrupt or alarms.no_space:

@@ -56,6 +56,7 @@ class ApplyLoop:
         self._applier = state.applier
         self._cluster = state.cluster
         self._backend = state.backend
+        self._applied = state.applied
         self._proposals = proposals
         self._snapshotter = snapshotter
         self._conf_changed = conf_changed
@@ -71,12 +72,11 @@ class ApplyLoop:
 
     def apply(self, batch: list[Entry]) -> None:
         """Apply a batch. This is the write hot path: invariants are checked once per batch."""
-        proposals = self._proposals
-        pop = proposals.pending.pop
+        progress, pop = self._applied, self._proposals.pending.pop
         applied, limit_s = self._counters.applied, self._slow.limit_s
         first, last = batch[0], batch[-1]
         # Every entry once, in order, without gaps. Otherwise this member would diverge.
-        assert first.index == proposals.applied_index + 1, (first, proposals.applied_index)
+        assert first.index == progress.index + 1, (first, progress.index)
         assert last.index - first.index == len(batch) - 1, (first, last, len(batch))
         assert last.term >= self._term, (last, self._term)
         self._in_batch = True
@@ -86,7 +86,7 @@ class ApplyLoop:
             # even if a later entry raises.
             self._loop.call_soon(end_all, answered)
         now_s = monotonic_s()  # one clock read per entry
-        for entry in proposals.applying(batch):
+        for entry in progress.iterate(batch):
             data = entry.data
             if entry.type != _NORMAL:
                 self._apply_conf_change(entry)
@@ -112,7 +112,7 @@ class ApplyLoop:
                 answered.append(pending)
         if self._term != last.term:
             self._begin_term(last.term)
-        proposals.note_applied(last.index)
+        progress.advance(last.index)
         self._in_batch = False
         if first is last:
             end_all(answered)
@@ -185,7 +185,7 @@ class ApplyLoop:
             # Apply failed and the member is stopping. A partial batch without its consistent index
             # would be applied twice after a restart.
             raise CommitFailedError("apply failed mid-batch; the WAL has the uncommitted changes")
-        index = self._proposals.applied_index
+        index = self._applied.index
         if index:
             backend.put(META, CONSISTENT_INDEX, index.to_bytes(8, "big"))
         if self._term:

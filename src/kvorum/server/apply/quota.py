@@ -24,6 +24,7 @@ from kvorum.errors import NoSpaceError, WireError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
+from kvorum.proto.fast_requests import PlainPut
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, PutRequest, RequestOp, TxnRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.server.apply.alarms import Alarms
@@ -116,7 +117,7 @@ class Quota:
             future.exception()
 
 
-def put_cost(request: PutRequest) -> int:
+def put_cost(request: PutRequest | PlainPut) -> int:
     """Return etcd's estimate of the bytes that a put adds to the database."""
     return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
 

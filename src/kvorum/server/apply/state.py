@@ -42,6 +42,7 @@ from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
+from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import Snapshotter
 from kvorum.server.snapshots.receiver import use_database
@@ -88,6 +89,7 @@ class State:
         self._is_caught_up = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
+        self.applied = AppliedIndex(opened.applied_index)
         self.backend = opened.backend
         self.cluster = opened.cluster
         proposals.limit_to(self.usable_version)
@@ -187,7 +189,7 @@ class State:
         """Register a replicated simple token and return its full form."""
         self.tokens.add(letters, user)
         # The index suffix must match stock's, whose members check it.
-        index = self.proposals.applying_index - (self._options.version >= STORAGE_VERSION_SINCE)
+        index = self.applied.in_progress - (self._options.version >= STORAGE_VERSION_SINCE)
         return b"%b.%d" % (letters, index)
 
     def replace(self, database: Path, snapshot: Snapshot, stored: StoredIndex | None) -> KeyIndex:

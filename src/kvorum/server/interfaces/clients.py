@@ -15,6 +15,7 @@ from kvorum.server.interfaces.read_scheduler import LongRead
 
 if TYPE_CHECKING:
     from kvorum.auth import AuthStore
+    from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
     from kvorum.proto.raft_auth_pb2 import (
         AuthUserAddRequest,
         AuthUserChangePasswordRequest,
@@ -43,7 +44,7 @@ ReadResponse = bytes | LongRead | asyncio.Future[bytes | LongRead]
 class KeyValuePort(Protocol):
     """The KV service. `raw` is the encoded form of `request`."""
 
-    def range(self, request: RangeRequest, raw: bytes = b"") -> ReadResponse: ...
+    def range(self, request: RangeRequest | PlainGet, raw: bytes = b"") -> ReadResponse: ...
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
         """Serve a batch of fast-path gets.
 
@@ -60,7 +61,7 @@ class KeyValuePort(Protocol):
         """
         ...
 
-    def put(self, request: PutRequest, raw: bytes) -> Response: ...
+    def put(self, request: PutRequest | PlainPut, raw: bytes) -> Response: ...
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
         """Propose a batch of fast-path puts.
 
@@ -70,7 +71,7 @@ class KeyValuePort(Protocol):
         ...
 
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response: ...
-    def txn(self, request: TxnRequest, raw: bytes) -> Response | ReadResponse: ...
+    def txn(self, request: TxnRequest | PlainTxn, raw: bytes) -> Response | ReadResponse: ...
     def compact(self, request: CompactionRequest, raw: bytes) -> Response: ...
 
 

@@ -75,6 +75,8 @@ class DefragRounds:
                 (done if did else left).append(label)
                 await self._databases.look()  # raises if a member is unreachable
         except PeerError as error:
-            self._log.warn("stopped scheduled defragmentation: a member is unreachable", error=error)
+            self._log.warn(
+                "stopped scheduled defragmentation: a member is unreachable", error=error
+            )
         if done or left:
             self._log.info("finished scheduled defragmentation", members=done, skipped=left)

@@ -139,4 +139,6 @@ class NospaceCure:
         if reason == self._told and monotonic_s() < self._told_s + TOLD_AGAIN_S:
             return
         self._told, self._told_s = reason, monotonic_s()
-        self._log.warn("cannot recover from NOSPACE; writes are rejected", reason=reason, remediation=cure)
+        self._log.warn(
+            "cannot recover from NOSPACE; writes are rejected", reason=reason, remediation=cure
+        )

@@ -46,7 +46,7 @@ from kvorum.raft import (
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.proposals import Proposals
+from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.wal_thread import AppendJob, DiskJob, DiskWriter, nothing
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
@@ -102,7 +102,8 @@ class Node:
         raw: the Raft core, with asynchronous storage writes.
         storage: the in-memory Raft log, which the core reads.
         disk: the WAL writer.
-        proposals: tracks the waiters of entries; notified when the core drops one.
+        pending: the waiters of entries, failed here when the core drops one.
+        next_id: returns a request ID that is unique in the cluster.
         apply: called with the committed entries, in order, exactly once.
         save_snapshot: makes a leader's snapshot durable; called on the WAL thread.
         restore: called afterwards, to replace the applied state with that snapshot.
@@ -116,8 +117,9 @@ class Node:
         raw: RawNode,
         storage: MemoryStorage,
         disk: DiskWriter,
-        proposals: Proposals,
+        pending: PendingTable,
         *,
+        next_id: Callable[[], int],
         apply: Callable[[list[Entry]], None],
         save_snapshot: Callable[[Snapshot], None],
         restore: Callable[[Snapshot], None],
@@ -138,10 +140,9 @@ class Node:
         self._apply = apply
         self._save_snapshot = save_snapshot
         self._restore = restore
-        self.next_id = proposals.next_id
+        self.next_id = next_id
         self._role_changed = role_changed
-        self._dropped = proposals.dropped
-        self._is_awaited = proposals.pending.is_awaited
+        self._pending = pending
         self._leaderless = False
         """Proposals have waited for a leader, so some may have timed out."""
         self._failed = failed
@@ -187,7 +188,7 @@ class Node:
     # Requests.
 
     def propose(self, data: bytes) -> None:
-        """Queue a proposal. It comes back through `apply` or `dropped`.
+        """Queue a proposal. It comes back through `apply`, or its waiter is failed.
 
         Raises:
             TooManyRequestsError: the queue is full; nothing was queued.
@@ -379,7 +380,7 @@ class Node:
         if self._leaderless:
             # Do not write proposals whose clients already got a timeout.
             self._leaderless = False
-            batch = [data for data in batch if self._is_awaited(data)]
+            batch = [data for data in batch if self._pending.is_awaited(data)]
             if not batch:
                 return
         raft = self.raw.raft
@@ -387,8 +388,8 @@ class Node:
             self.led_term, self.led_last = raft.term, batch[-1]
         try:
             self.raw.propose_batch(batch)
-        except ProposalDroppedError as error:
-            self._dropped(batch, error)
+        except ProposalDroppedError:
+            self._pending.drop(batch)
 
     def _ask_reads(self) -> None:
         reads, self._reads = self._reads, []

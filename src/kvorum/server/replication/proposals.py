@@ -1,38 +1,26 @@
-"""A member's pending proposals: each waits until its entry is applied.
-
-They are keyed by the entry's bytes. These contain a unique request ID, and the core returns the
-same object, so a lookup costs one hash.
-"""
+"""Encodes requests as Raft entries and proposes them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from operator import length_hint
-from typing import TYPE_CHECKING, Any
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import RequestIds
 from kvorum.errors import (
     DecodeError,
-    NoLeaderError,
-    RequestTimeoutError,
     RequestTooLargeError,
     TimeoutLeaderFailError,
-    WireError,
     malformed,
 )
 from kvorum.proto import capabilities, entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
-from kvorum.proto.raftpb import Entry
 from kvorum.proto.versions import Version
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.options import ServerOptions
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from kvorum.server.replication.node import Node
-
+from kvorum.server.replication.node import Node
+from kvorum.server.replication.pending import PendingTable
 
 Propose = Callable[[bytes, bytes, ApplyMethod, Any], "asyncio.Future[bytes]"]
 """See `Proposals.propose`."""
@@ -46,98 +34,22 @@ def canonical(request: Any, raw: bytes) -> bytes:
         raise malformed(str(error)) from error
 
 
-def _plain_timeout(_: float) -> WireError:
-    return RequestTimeoutError()
-
-
-class PendingTable:
-    """Pending proposals, keyed by their entry's bytes, oldest first."""
-
-    __slots__ = ("_by_data", "failed", "pop")
-
-    def __init__(self) -> None:
-        self._by_data: dict[bytes, Proposal] = {}
-        self.failed = 0
-        """Proposals that were dropped or timed out, except at shutdown."""
-        self.pop = self._by_data.pop
-
-    def __len__(self) -> int:
-        return len(self._by_data)
-
-    def add(self, data: bytes, proposal: Proposal) -> None:
-        self._by_data[data] = proposal
-
-    def is_awaited(self, data: bytes) -> bool:
-        """Return whether `data` still has a waiter."""
-        pending = self._by_data.get(data)
-        return pending is not None and not pending.is_over
-
-    def fail(self, data: bytes, error: WireError) -> None:
-        """Fail the proposal of `data`."""
-        pending = self._by_data.pop(data, None)
-        if pending is not None:
-            pending.fail(error)
-
-    def expire(self, now_s: float, error_of: Callable[[float], WireError] = _plain_timeout) -> None:
-        """Time out proposals past their deadline. Their entries may still be applied.
-
-        Args:
-            now_s: the monotonic time.
-            error_of: returns the error for a deadline.
-        """
-        expired = []
-        for data, pending in self._by_data.items():
-            if pending.deadline_s > now_s:
-                break
-            expired.append((data, pending.deadline_s))
-        self.failed += len(expired)
-        for data, deadline_s in expired:
-            self.fail(data, error_of(deadline_s))
-
-    def fail_through(self, last: bytes, error: WireError) -> None:
-        """Fail the oldest proposals up to `last`, or none if `last` is not pending."""
-        if last not in self._by_data:
-            return
-        lost = []
-        for data in self._by_data:
-            lost.append(data)
-            if data == last:
-                break
-        self.failed += len(lost)
-        for data in lost:
-            self.fail(data, error)
-
-    def fail_all(self, error: WireError) -> None:
-        for data in list(self._by_data):
-            self.fail(data, error)
-
-    def change_methods(self, change: Callable[[ApplyMethod], ApplyMethod]) -> None:
-        """Replace the apply method of every pending proposal."""
-        for pending in self._by_data.values():
-            pending.method = change(pending.method)
-
-
 class Proposals:
-    """Proposes requests and completes them when they are applied.
+    """Proposes requests, and registers their waiters in `pending`.
 
     Attributes:
-        node: the Raft node. Set once before the first proposal: the two reference each other.
-        applied_index: this member's applied index. It never decreases.
+        node: the Raft node. Set before the first proposal: it is built last, because it applies
+            entries to the state, which proposes too.
     """
 
-    def __init__(self, options: ServerOptions, ids: RequestIds, applied_index: int) -> None:
+    def __init__(self, options: ServerOptions, ids: RequestIds) -> None:
         self.node: Node
-        self.applied_index = applied_index
         self.pending = PendingTable()
         self._size_max = options.max_request_bytes
         self._timeout_s = options.request_timeout_s
         self._ids = ids
-        self._left: Iterator[Entry] = iter(())
-        self._last_index = applied_index
         self.judged: Callable[[ApplyMethod], ApplyMethod] | None = None
         """Wraps the method of an anonymous proposal in the RBAC check, once auth is enabled."""
-        self.on_applied: Callable[[int], None] = _nothing
-        """Called with the applied index after each batch."""
         self.limit_to(options.version)
 
     def limit_to(self, version: Version) -> None:
@@ -232,12 +144,6 @@ class Proposals:
         self.pending.add(data, proposal)
         return proposal.future()
 
-    def dropped(self, batch: list[bytes], error: Exception) -> None:
-        """Fail the proposals that the core dropped."""
-        self.pending.failed += len(batch)
-        for data in batch:
-            self.pending.fail(data, NoLeaderError())
-
     def note_term(self, term: int) -> None:
         """Handle the first applied entry of `term`.
 
@@ -246,23 +152,3 @@ class Proposals:
         """
         if self.node.led_term < term:
             self.pending.fail_through(self.node.led_last, TimeoutLeaderFailError())
-
-    def applying(self, batch: list[Entry]) -> Iterator[Entry]:
-        """Return an iterator over the batch, from which `applying_index` is derived."""
-        self._left, self._last_index = iter(batch), batch[-1].index
-        return self._left
-
-    @property
-    def applying_index(self) -> int:
-        """The index of the entry being applied. Derived on demand, so puts pay nothing."""
-        return self._last_index - length_hint(self._left)
-
-    def note_applied(self, index: int) -> None:
-        """Advance the applied index. Called once per batch."""
-        assert index > self.applied_index, f"{index} is applied after {self.applied_index}"
-        self.applied_index = index
-        self.on_applied(index)
-
-
-def _nothing(_: int) -> None:
-    return

@@ -17,8 +17,8 @@ from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.interfaces.clients import ReadResponse
 from kvorum.server.interfaces.read_scheduler import LongRead, LongReads
 from kvorum.server.metrics.slow import SlowRequests
+from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.node import Node
-from kvorum.server.replication.proposals import Proposals
 
 
 class _Read:
@@ -52,7 +52,7 @@ class Reads:
 
     Args:
         node: provides the read index.
-        proposals: provides the applied index.
+        applied: the applied index.
         timeout_s: how long a read may wait.
         slow: logs slow and timed-out reads.
         long: the scheduler of large reads.
@@ -61,13 +61,13 @@ class Reads:
     def __init__(
         self,
         node: Node,
-        proposals: Proposals,
+        applied: AppliedIndex,
         timeout_s: float,
         slow: SlowRequests,
         long: LongReads,
     ) -> None:
         self._node = node
-        self._proposals = proposals
+        self._applied = applied
         self._timeout_s = timeout_s
         self._slow = slow
         self.long = long
@@ -76,7 +76,7 @@ class Reads:
         """Oldest first. Some have completed already."""
         self._behind: list[tuple[int, _Read]] = []
         """Reads that have their read index and wait for apply."""
-        proposals.on_applied = self._applied
+        applied.on_advance = self._on_applied
 
     def read(
         self, serializable: bool, answer: Callable[[Any], bytes | LongRead], request: Any
@@ -90,7 +90,7 @@ class Reads:
         if serializable:
             return answer(request)
         index = self._node.read_index_nowait()
-        if index is not None and index <= self._proposals.applied_index:
+        if index is not None and index <= self._applied.index:
             return answer(request)
         read = _Read(self, answer, request, self._loop.create_future(), monotonic_s())
         if index is None:
@@ -103,7 +103,7 @@ class Reads:
     def is_new_enough(self) -> bool:
         """Return whether a linearizable read can be served without waiting."""
         index = self._node.read_index_nowait()
-        return index is not None and index <= self._proposals.applied_index
+        return index is not None and index <= self._applied.index
 
     async def wait_linearizable(self) -> None:
         """Wait until everything committed before the call is applied here.
@@ -117,7 +117,7 @@ class Reads:
 
     def answer_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""
-        if self._proposals.applied_index < index:
+        if self._applied.index < index:
             self._behind.append((index, read))
         else:
             self._answer(read)
@@ -152,7 +152,7 @@ class Reads:
                 future.set_exception(error)
         self.long.stop(error)
 
-    def _applied(self, index: int) -> None:
+    def _on_applied(self, index: int) -> None:
         if self._behind:
             ready = [read for wanted, read in self._behind if wanted <= index]
             self._behind = [one for one in self._behind if one[0] > index]

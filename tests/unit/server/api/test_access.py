@@ -80,7 +80,7 @@ async def test_rpc_missing_from_the_policy_is_denied_even_to_root(tmp_path, monk
 async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(tmp_path):
     async with running(tmp_path) as server:
         await enable_auth(server)
-        app, last = services(server), server.proposals.applied_index
+        app, last = services(server), server.state.applied.index
         for path, (kind, _, figures) in app.unary_methods.items():
             if path.decode().rpartition("/")[2] not in OPEN_TO_ALL:
                 has_key = "key" in kind.DESCRIPTOR.fields_by_name
@@ -89,7 +89,7 @@ async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(tmp_path):
                     request.success.add(request_put={"key": b"a"})
                 with pytest.raises(WireError):
                     await ask(app.method_of(figures.path, (), b""), request)
-        assert (server.proposals.applied_index, len(server.proposals.pending)) == (last, 0)
+        assert (server.state.applied.index, len(server.proposals.pending)) == (last, 0)
 
 
 @pytest.mark.parametrize("version", ["3.5", "3.6"])
@@ -108,12 +108,12 @@ async def test_denied_request_reads_nothing_and_never_enters_the_log(tmp_path, v
                     continue
                 path = f"/{described.containing_service.full_name}/{method}"
                 request = app.unary_methods[path.encode()][0](**fields)
-                before = server.proposals.applied_index, server.state.store.counters.ranges
+                before = server.state.applied.index, server.state.store.counters.ranges
                 with pytest.raises(WireError) as raised:
                     await ask(app.method_of(path, (), b""), request)
                 denied += raised.value.message == UserEmptyError.text
                 assert (
-                    server.proposals.applied_index,
+                    server.state.applied.index,
                     server.state.store.counters.ranges,
                 ) == before
         assert denied > 300
@@ -131,7 +131,7 @@ async def test_batches_of_plain_requests_are_declined_under_authentication(tmp_p
 
 def lag(server, monkeypatch):
     """Make reads wait for the next entry, as on a follower that is one entry behind."""
-    index = server.proposals.applied_index + 1
+    index = server.state.applied.index + 1
     monkeypatch.setattr(server.node, "read_index_nowait", lambda: index)
 
 
@@ -225,10 +225,10 @@ BAD_SORT = {"request_range": {"key": b"k", "sort_target": 9, "sort_order": 1}}
 async def test_txn_that_panics_stock_never_enters_the_log(tmp_path, operations, error):
     async with running(tmp_path, emulated_version="3.5") as server:
         await put(server, b"k")
-        last = server.proposals.applied_index
+        last = server.state.applied.index
         with pytest.raises(error):
             await ask(server.api.txn, rpc.TxnRequest(success=operations))
-        assert server.proposals.applied_index == last
+        assert server.state.applied.index == last
         await ask(server.api.txn, rpc.TxnRequest(success=[KEEP_VALUE, DELETE_ONWARDS]))
 
 

@@ -80,8 +80,8 @@ async def test_what_would_end_a_stock_member_does_not_get_into_the_log(tmp_path:
         with pytest.raises(StatusError, match="a name of 32769 bytes"):
             await api.user_add(AuthUserAddRequest(name=longer, password=b"x"))
         grant = AuthRoleGrantPermissionRequest(name=longest)
-        applied = server.proposals.applied_index
+        applied = server.state.applied.index
         with pytest.raises(PermissionNotGivenError):
             await api.change_auth("auth_role_grant_permission", grant)
-        assert server.proposals.applied_index == applied
+        assert server.state.applied.index == applied
         assert server.state.auth.role_names() == [longest]

@@ -46,7 +46,7 @@ async def test_txn_of_huge_compares_is_refused_in_bounded_steps(tmp_path: Path) 
     request = TxnRequest(success=[txn_op(compare=[compare] * 64)] * 64)
     async with running(tmp_path) as server:
         await put(server, b"k", MEGABYTE)
-        store, index = server.state.store, server.proposals.applied_index
+        store, index = server.state.store, server.state.applied.index
         work = store.work
         response = asyncio.ensure_future(server.api.txn(request, request.SerializeToString()))
         while not response.done():
@@ -54,7 +54,7 @@ async def test_txn_of_huge_compares_is_refused_in_bounded_steps(tmp_path: Path) 
             work = store.work
             await asyncio.sleep(0)
         assert isinstance(response.exception(), TooManyKeysError)
-        assert server.proposals.applied_index == index
+        assert server.state.applied.index == index
         assert not store.revisions_read
 
 

@@ -66,10 +66,10 @@ async def raise_alarm(server: EtcdServer) -> None:
 async def test_a_refusal_is_an_answer_and_takes_a_place_in_the_log(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")  # behind what the member says of itself at its start
-        index, revision = server.proposals.applied_index, server.state.store.revision
+        index, revision = server.state.applied.index, server.state.store.revision
         with pytest.raises(LeaseNotFoundError):
             await put(server, b"a", lease=77)
-        assert (server.proposals.applied_index, server.state.store.revision) == (
+        assert (server.state.applied.index, server.state.store.revision) == (
             index + 1,
             revision,
         )
@@ -179,12 +179,12 @@ async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_th
     raw = request.SerializeToString()
     async with running(tmp_path) as server:
         await put_many(server, 20)
-        index = server.proposals.applied_index
+        index = server.state.applied.index
         with pytest.raises(TooManyKeysError):
             server.api.txn(request, raw)
         server.node.propose(entries.encode(entries.TXN, raw, 1))
         await put(server, b"after")
-        assert server.proposals.applied_index == index + 2
+        assert server.state.applied.index == index + 2
         assert b"a" in rows(server)
 
 
@@ -278,7 +278,7 @@ async def test_part_of_a_batch_that_broke_off_is_not_in_the_database(tmp_path: P
     async with running(tmp_path, backend_batch_interval_s=NEVER_S) as server:
         await put(server, b"before")
         server.state.backend.commit()
-        index, before = server.proposals.applied_index, rows(server)
+        index, before = server.state.applied.index, rows(server)
         lost = [put_nowait(server, b"lost%d" % number) for number in range(3)]
         server.node.propose(UNKNOWN)
         with pytest.raises(DecodeError):

@@ -93,12 +93,12 @@ async def test_a_put_that_does_not_fit_is_refused_when_the_alarm_is_known(tmp_pa
 
 async def test_many_refused_writes_raise_one_alarm(tmp_path: Path) -> None:
     async with running(tmp_path, quota_backend_bytes=1) as server:
-        before = server.proposals.applied_index
+        before = server.state.applied.index
         refused = await asyncio.gather(
             *(put_nowait(server, b"%d" % n) for n in range(100)), return_exceptions=True
         )
         assert [type(error) for error in refused] == [NoSpaceError] * 100
-        assert server.proposals.applied_index == before + 1
+        assert server.state.applied.index == before + 1
 
 
 async def test_what_adds_nothing_has_room_in_a_full_database(tmp_path: Path) -> None:

@@ -12,12 +12,12 @@ import pytest
 from kvorum.datadir.defrag import defragment_at_start
 from kvorum.errors import StatusError, StoppedError
 from kvorum.logs.outputs import stdlib_logger
-from kvorum.mvcc.hashing import hash_all
 from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key
+from tests.rows import hash_all
 from tests.unit.server.members import eventually
 
 HASH_WORKER = "kvorum.server.workers.hash"

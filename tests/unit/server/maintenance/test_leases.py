@@ -41,10 +41,10 @@ async def grant(server: EtcdServer, lease_id: int, ttl_s: int = TTL_S) -> None:
 
 async def round_of(server: EtcdServer) -> int:
     """A round of the leader's; returns how many entries it made, once they are applied."""
-    before = server.proposals.applied_index
+    before = server.state.applied.index
     server.upkeep.leases.round()
     await eventually(lambda: server.upkeep.leases._under_way == 0)
-    return server.proposals.applied_index - before
+    return server.state.applied.index - before
 
 
 def remaining_s(server: EtcdServer, lease_id: int = 1) -> int:
@@ -129,11 +129,11 @@ async def test_a_renewal_takes_the_checkpoint_back(tmp_path: Path, clock: Clock)
         await grant(server, 1)
         clock.now_s += 400
         assert await round_of(server) == 1
-        index = server.proposals.applied_index
+        index = server.state.applied.index
         renewal = server.api.lease_renew(1)
         assert not isinstance(renewal, int)
         assert await renewal == TTL_S
-        assert server.proposals.applied_index == index + 1  # without a round
+        assert server.state.applied.index == index + 1  # without a round
         assert await round_of(server) == 0
     async with running(tmp_path, **settings) as server:
         assert remaining_s(server) >= TTL_S

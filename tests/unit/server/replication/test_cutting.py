@@ -78,12 +78,12 @@ async def test_a_snapshot_needs_no_further_write(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await put_many(server, 60)
         await eventually(lambda: files_of(tmp_path))
-        assert server._snapshotter._index == server.proposals.applied_index
+        assert server._snapshotter._index == server.state.applied.index
 
 
 async def test_what_is_applied_until_a_snapshot_is_down_asks_for_no_second(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
-        snapshotter, index = server._snapshotter, server.proposals.applied_index + 51
+        snapshotter, index = server._snapshotter, server.state.applied.index + 51
         snapshotter.applied(index)
         assert snapshotter._wanted
         snapshotter.sealing(index, 1, server.state.cluster)
@@ -97,7 +97,7 @@ async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not
 ) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 20)
-        index, storage = server.proposals.applied_index, server.node._storage
+        index, storage = server.state.applied.index, server.node._storage
         assert storage.first_index() == 1
         server._snapshotter.want(leave_log=True)
         await put(server, b"nudge")

@@ -118,7 +118,7 @@ async def test_a_proposal_that_the_core_refuses_is_told_so(tmp_path: Path) -> No
     async with running(tmp_path) as server:
         future = put_nowait(server, b"a")
         (data,) = server.node._proposals
-        server.proposals.dropped([data], NoLeaderError())
+        server.proposals.pending.drop([data])
         with pytest.raises(NoLeaderError):
             await future
 
@@ -140,7 +140,7 @@ async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
         for waiter in waiters:
             server.node.read_index(waiter)
         await asyncio.wait_for(waiters[-1].told, 10)
-        assert {waiter.told.result() for waiter in waiters} == {server.proposals.applied_index}
+        assert {waiter.told.result() for waiter in waiters} == {server.state.applied.index}
         assert server.node.read_rounds == before + 1
 
 
@@ -148,7 +148,7 @@ async def test_the_commit_index_is_in_the_log_after_a_stop(tmp_path: Path) -> No
     """It is not worth a write of its own for each batch; see `take_late_state`."""
     async with running(tmp_path, **STILL) as server:
         await put(server, b"a")
-        last = server.proposals.applied_index
+        last = server.state.applied.index
     wal, contents = Wal.open(tmp_path / "member" / "wal", WalSnapshot(0, 0), fsync=False)
     wal.close()
     assert contents.hard_state.commit == last == contents.entries[-1].index
@@ -160,7 +160,7 @@ async def test_a_commit_index_that_never_reached_the_log_is_not_missed(tmp_path:
     async with running(tmp_path / "d", **quiet) as server:
         for number in range(10):
             await put(server, b"%d" % number)
-        before, last = rows(server), server.proposals.applied_index
+        before, last = rows(server), server.state.applied.index
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
     opened = open_member(options_of(copy), founding, NO_LOG)
     commit = opened.storage.initial_state()[0].commit
@@ -174,10 +174,10 @@ async def test_a_change_of_members_that_cannot_be_is_a_no_op(tmp_path: Path) -> 
     """The member exists already. The log goes on behind it."""
     async with running(tmp_path) as server:
         await put(server, b"a")
-        index = server.proposals.applied_index
+        index = server.state.applied.index
         server.node.propose_conf_change(add_change(1, PLAN.members[0]))
         await put(server, b"b")
-        assert server.proposals.applied_index == index + 2
+        assert server.state.applied.index == index + 2
         assert len(server.state.cluster.members()) == 1
         assert not server.failed.done()
 

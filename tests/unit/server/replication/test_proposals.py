@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.errors import NoLeaderError, RequestTimeoutError, StoppedError
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.replication.proposals import PendingTable
+from kvorum.server.replication.pending import PendingTable
 
 
 def waiting(table: PendingTable, data: bytes, deadline_s: float) -> asyncio.Future[bytes]:

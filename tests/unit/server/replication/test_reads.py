@@ -40,9 +40,9 @@ async def test_a_read_is_answered_after_its_round(tmp_path: Path) -> None:
 async def test_a_read_waits_for_what_was_committed_before_it(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"first")
-        target = server.proposals.applied_index + 2
+        target = server.state.applied.index + 2
         server.node.read_index_nowait = lambda: target
-        seen = server.reads.read(False, lambda _: b"%d" % server.proposals.applied_index, None)
+        seen = server.reads.read(False, lambda _: b"%d" % server.state.applied.index, None)
         assert isinstance(seen, asyncio.Future)
         await put(server, b"a")
         assert not seen.done()

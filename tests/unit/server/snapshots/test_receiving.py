@@ -54,7 +54,7 @@ def snapshot_of(server: EtcdServer) -> Snapshot:
         v2store.encode([own, LEADER], [], Version(3, 5, 0)),
         SnapshotMetadata(
             ConfState(voters=sorted([own.id, LEADER.id])),
-            server.proposals.applied_index + AHEAD,
+            server.state.applied.index + AHEAD,
             server.node.raw.term + 1,
         ),
     )
@@ -80,7 +80,7 @@ async def receive(
         snapshot=snapshot,
     )
     await server.raft_api.receive_snapshot(message, str(path))
-    await eventually(lambda: server.proposals.applied_index == snapshot.metadata.index)
+    await eventually(lambda: server.state.applied.index == snapshot.metadata.index)
 
 
 def reopened(folder: Path) -> OpenedMember:
@@ -186,18 +186,18 @@ async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path
         await put_many(server, 20)
         snapshot = snapshot_of(server)
         metadata = snapshot.metadata
-        metadata.index = server.proposals.applied_index + 10
+        metadata.index = server.state.applied.index + 10
         server.installer.save(snapshot)
         assert server._disk._wal.figures.bytes_written
     async with running(tmp_path / "data", **OLD) as server:
-        assert server.proposals.applied_index < metadata.index
+        assert server.state.applied.index < metadata.index
         await put_many(server, 20)
         server.node.flush_state()
         before = rows(server)
         await eventually(lambda: not server._disk._handed_over)
         crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
     async with running(crashed, **OLD) as server:
-        assert server.proposals.applied_index > metadata.index
+        assert server.state.applied.index > metadata.index
         assert rows(server) == before
 
 

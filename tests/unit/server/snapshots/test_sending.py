@@ -171,7 +171,9 @@ async def test_a_worker_that_dies_is_an_error_and_not_the_end(
     source = await sources.open()
     await source.read()
     os.kill(children()[0], 9)
-    with pytest.raises(StatusError, match=r"could not be built: its process exited with code -9") as one:
+    with pytest.raises(
+        StatusError, match=r"could not be built: its process exited with code -9"
+    ) as one:
         await read_all(source)
     assert one.value.status is Code.INTERNAL
     await source.close()

@@ -1,0 +1,91 @@
+"""A member's pending proposals: each waits until its entry is applied.
+
+They are keyed by the entry's bytes. These contain a unique request ID, and the core returns the
+same object, so a lookup costs one hash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvorum.errors import NoLeaderError, RequestTimeoutError, WireError
+from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
+
+
+def _default_timeout(_: float) -> WireError:
+    return RequestTimeoutError()
+
+
+class PendingTable:
+    """Pending proposals, keyed by their entry's bytes, oldest first."""
+
+    __slots__ = ("_by_data", "failed", "pop")
+
+    def __init__(self) -> None:
+        self._by_data: dict[bytes, Proposal] = {}
+        self.failed = 0
+        """Proposals that were dropped or timed out, except at shutdown."""
+        self.pop = self._by_data.pop
+
+    def __len__(self) -> int:
+        return len(self._by_data)
+
+    def add(self, data: bytes, proposal: Proposal) -> None:
+        self._by_data[data] = proposal
+
+    def is_awaited(self, data: bytes) -> bool:
+        """Return whether `data` still has a waiter."""
+        pending = self._by_data.get(data)
+        return pending is not None and not pending.is_over
+
+    def fail(self, data: bytes, error: WireError) -> None:
+        """Fail the proposal of `data`."""
+        pending = self._by_data.pop(data, None)
+        if pending is not None:
+            pending.fail(error)
+
+    def expire(
+        self, now_s: float, error_of: Callable[[float], WireError] = _default_timeout
+    ) -> None:
+        """Time out proposals past their deadline. Their entries may still be applied.
+
+        Args:
+            now_s: the monotonic time.
+            error_of: returns the error for a deadline.
+        """
+        expired = []
+        for data, pending in self._by_data.items():
+            if pending.deadline_s > now_s:
+                break
+            expired.append((data, pending.deadline_s))
+        self.failed += len(expired)
+        for data, deadline_s in expired:
+            self.fail(data, error_of(deadline_s))
+
+    def drop(self, batch: list[bytes]) -> None:
+        """Fail the proposals that the Raft core dropped."""
+        self.failed += len(batch)
+        for data in batch:
+            self.fail(data, NoLeaderError())
+
+    def fail_through(self, last: bytes, error: WireError) -> None:
+        """Fail the oldest proposals up to `last`, or none if `last` is not pending."""
+        if last not in self._by_data:
+            return
+        lost = []
+        for data in self._by_data:
+            lost.append(data)
+            if data == last:
+                break
+        self.failed += len(lost)
+        for data in lost:
+            self.fail(data, error)
+
+    def fail_all(self, error: WireError) -> None:
+        for data in list(self._by_data):
+            self.fail(data, error)
+
+    def change_methods(self, change: Callable[[ApplyMethod], ApplyMethod]) -> None:
+        """Replace the apply method of every pending proposal."""
+        for pending in self._by_data.values():
+            pending.method = change(pending.method)
