@@ -3,4 +3,4 @@
 __version__ = "0.2.0"
 
 ETCD_VERSION = "3.6.16"
-"""Which etcd it presents itself as, when `--emulated-version` is not given."""
+"""The etcd version that Kvorum emulates by default."""

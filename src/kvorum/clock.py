@@ -1,4 +1,4 @@
-"""The clocks of a member. Durations are monotonic; wall time is only for ids and the log."""
+"""A member's clocks. Durations are monotonic; wall time is only for IDs and timestamps."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ monotonic_ns = time.monotonic_ns
 
 
 def since_boot_s() -> float:
-    """Monotonic like `monotonic_s`, and goes on while the machine is asleep."""
+    """Return a monotonic time that keeps counting during suspend."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def unix_ms() -> int:
-    """Milliseconds since 1970, UTC."""
+    """Return Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 def let_threads_run() -> None:
-    """For long loops of compiled modules: threads take turns only where Python code is run."""
+    """Allow a GIL switch in a long loop of a compiled module, by running Python code."""

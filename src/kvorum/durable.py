@@ -1,4 +1,4 @@
-"""What makes a change of files last beyond a power cut."""
+"""Crash-safe file operations: directory fsync and atomic replace."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def fsync_directory(path: Path) -> None:
-    """Make the names in the directory `path` durable: files made, renamed or removed there.
+    """Fsync a directory, which makes creations, renames and deletions in it durable.
 
     Raises:
         OSError
@@ -21,12 +21,12 @@ def fsync_directory(path: Path) -> None:
 
 
 def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:
-    """Write `path` as a whole: a reader and a power cut find the old content or the new.
+    """Replace a file atomically and durably.
 
     Raises:
         OSError
     """
-    # The file is its owner's alone until it is complete: it may be a private key.
+    # Mode 0600 until it is complete: it may be a private key.
     fd, beside = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with open(fd, "wb") as file:

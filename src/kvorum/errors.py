@@ -1,16 +1,14 @@
-"""The error families, and etcd's own codes and texts as data.
-
-The tree is small on purpose:
+"""Kvorum's exceptions, with etcd's gRPC codes and error texts.
 
     KvorumError
-    ├── RequestError       the caller's act is refused; the member is well
-    ├── UnavailableError   no leader, stopping, timed out; says whether a write may have happened
-    ├── ConfigError        a flag, variable or key has a value that cannot be
-    ├── DecodeError        bytes that are not the message they should be
-    └── CorruptionError    a file is damaged; the member stops
+    ├── RequestError       the request is rejected; the member is healthy
+    ├── UnavailableError   no leader, stopping, timed out; a write may have been applied
+    ├── ConfigError        a flag, variable or key has an invalid value
+    ├── DecodeError        a message is malformed
+    └── CorruptionError    a file is corrupt; the member stops
 
-`RequestError` and `UnavailableError` have one leaf for each text a client of etcd can see. The
-server writes `code` and `text`; the client reads them back into the same class (`from_wire`).
+`RequestError` and `UnavailableError` have one subclass for each of etcd's errors. The server sends
+`code` and `text`, and the client raises the same class (`from_wire`).
 
 Source: etcd api/v3rpc/rpctypes/error.go; docs/facts/client.md, "Errors".
 """
@@ -53,7 +51,7 @@ class Code(IntEnum):
 
 
 class KvorumError(Exception):
-    """Base of every error that Kvorum raises on purpose."""
+    """The base class of Kvorum's exceptions."""
 
 
 class WireError(KvorumError):
@@ -68,26 +66,26 @@ class WireError(KvorumError):
 
 
 class RequestError(WireError):
-    """The request is refused; the member is well, and nothing was changed."""
+    """The request was rejected and changed nothing. The member is healthy."""
 
 
 class UnavailableError(WireError):
-    """The member could not answer. `maybe_done` tells whether a write may have happened."""
+    """The member could not serve the request. `maybe_done`: a write may have been applied."""
 
     code = Code.UNAVAILABLE
     maybe_done: ClassVar[bool] = False
 
 
 class ConfigError(KvorumError):
-    """A flag, variable or configuration key has a value that cannot be used."""
+    """A flag, environment variable or configuration key has an invalid value."""
 
 
 class DecodeError(KvorumError):
-    """Bytes that are not the message they should be."""
+    """A message is malformed."""
 
 
 class CorruptionError(KvorumError):
-    """A file is damaged. The text says where, what was found, and what to do."""
+    """A file is corrupt. The message has the location, the cause and the remediation."""
 
     def __init__(self, path: object, offset: int | None, reason: str, advice: str = "") -> None:
         where = f"{path}" if offset is None else f"{path} at offset {offset}"
@@ -96,7 +94,7 @@ class CorruptionError(KvorumError):
 
 
 class StatusError(RequestError):
-    """A status that has no class of its own: transport limits, or a text we do not know."""
+    """A gRPC status without its own class: a transport limit, or an unknown text."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -104,7 +102,7 @@ class StatusError(RequestError):
 
 
 def malformed(reason: str) -> StatusError:
-    """The refusal of bytes that are not the message of the method."""
+    """Return the error for a request that cannot be unmarshalled."""
     return StatusError(Code.INTERNAL, f"grpc: error unmarshalling request: {reason}")
 
 
@@ -130,12 +128,12 @@ def _unavailable(
 
 
 def status_of(error: WireError) -> Code:
-    """The gRPC code to send for `error`."""
+    """Return the gRPC code to send for `error`."""
     return error.status if isinstance(error, StatusError) else error.code
 
 
 def from_wire(code: int, text: str) -> WireError:
-    """The error that a server's status stands for."""
+    """Return the exception for a server's gRPC status."""
     cls = _BY_STATUS.get((Code(code), text))
     return StatusError(code, text) if cls is None else cls()
 
@@ -175,7 +173,7 @@ TooManyKeysError = _request(
     Code.INVALID_ARGUMENT,
     "etcdserver: txn request that writes looks at too many keys; "
     "name fewer in its compares and ranges, or read them by themselves",
-    "No etcd says this: stock members look at them all, however long nothing else is served.",
+    "Kvorum only: the txn would block apply. Stock reads all keys, however long that takes.",
 )
 DuplicateKeyError = _request(
     "DuplicateKeyError",
@@ -199,31 +197,31 @@ CompactedError = _request(
     "CompactedError",
     Code.OUT_OF_RANGE,
     "etcdserver: mvcc: required revision has been compacted",
-    "The revision asked for is below the compaction revision.",
+    "The requested revision has been compacted.",
 )
 FutureRevisionError = _request(
     "FutureRevisionError",
     Code.OUT_OF_RANGE,
     "etcdserver: mvcc: required revision is a future revision",
-    "The revision asked for is above the newest.",
+    "The requested revision is above the current one.",
 )
 NoSpaceError = _request(
     "NoSpaceError",
     Code.RESOURCE_EXHAUSTED,
     "etcdserver: mvcc: database space exceeded",
-    "The storage quota is used up.",
+    "The space quota is exceeded (NOSPACE).",
 )
 LeaseNotFoundError = _request(
     "LeaseNotFoundError",
     Code.NOT_FOUND,
     "etcdserver: requested lease not found",
-    "No lease has this id.",
+    "The lease does not exist or has expired.",
 )
 LeaseExistsError = _request(
     "LeaseExistsError",
     Code.FAILED_PRECONDITION,
     "etcdserver: lease already exists",
-    "A lease has this id.",
+    "The lease ID is in use.",
 )
 LeaseTtlTooLargeError = _request(
     "LeaseTtlTooLargeError",
@@ -235,7 +233,7 @@ MemberExistsError = _request(
     "MemberExistsError",
     Code.FAILED_PRECONDITION,
     "etcdserver: member ID already exist",
-    "A member has this id.",
+    "The member ID is in use.",
 )
 PeerUrlExistsError = _request(
     "PeerUrlExistsError",
@@ -253,19 +251,19 @@ MemberBadUrlsError = _request(
     "MemberBadUrlsError",
     Code.INVALID_ARGUMENT,
     "etcdserver: given member URLs are invalid",
-    "A peer URL is not one.",
+    "A peer URL is invalid.",
 )
 MemberNotFoundError = _request(
     "MemberNotFoundError",
     Code.NOT_FOUND,
     "etcdserver: member not found",
-    "No member has this id.",
+    "The member does not exist.",
 )
 MemberNotLearnerError = _request(
     "MemberNotLearnerError",
     Code.FAILED_PRECONDITION,
     "etcdserver: can only promote a learner member",
-    "The member to promote votes already.",
+    "The member is already a voter.",
 )
 LearnerNotReadyError = _request(
     "LearnerNotReadyError",
@@ -295,13 +293,13 @@ TooManyRequestsError = _request(
     "TooManyRequestsError",
     Code.UNKNOWN,
     "etcdserver: too many requests",
-    "Too much waits to be applied. Nothing was done; a retry is safe.",
+    "The proposal queue is full. Nothing was done, so a retry is safe.",
 )
 LongReadRefusedError = _request(
     "LongReadRefusedError",
     Code.RESOURCE_EXHAUSTED,
     "etcdserver: too many large reads under way; read fewer keys at a time (limit), or retry later",
-    "No etcd says this: stock reads on until it has no memory left.",
+    "Kvorum only: the large-read queue is full. Stock keeps reading until it runs out of memory.",
 )
 RootUserNotExistError = _request(
     "RootUserNotExistError",
@@ -319,31 +317,31 @@ UserExistsError = _request(
     "UserExistsError",
     Code.FAILED_PRECONDITION,
     "etcdserver: user name already exists",
-    "A user has this name.",
+    "The user exists.",
 )
 UserEmptyError = _request(
     "UserEmptyError",
     Code.INVALID_ARGUMENT,
     "etcdserver: user name is empty",
-    "The user name is empty, or no token came while authentication is on.",
+    "The user name is empty, or the request is anonymous while auth is enabled.",
 )
 UserNotFoundError = _request(
     "UserNotFoundError",
     Code.FAILED_PRECONDITION,
     "etcdserver: user name not found",
-    "No user has this name.",
+    "The user does not exist.",
 )
 RoleExistsError = _request(
     "RoleExistsError",
     Code.FAILED_PRECONDITION,
     "etcdserver: role name already exists",
-    "A role has this name.",
+    "The role exists.",
 )
 RoleNotFoundError = _request(
     "RoleNotFoundError",
     Code.FAILED_PRECONDITION,
     "etcdserver: role name not found",
-    "No role has this name.",
+    "The role does not exist.",
 )
 RoleEmptyError = _request(
     "RoleEmptyError",
@@ -367,7 +365,7 @@ PermissionDeniedError = _request(
     "PermissionDeniedError",
     Code.PERMISSION_DENIED,
     "etcdserver: permission denied",
-    "The user may not do this.",
+    "The user's roles do not permit the request.",
 )
 RoleNotGrantedError = _request(
     "RoleNotGrantedError",
@@ -409,13 +407,13 @@ NotLeaderError = _request(
     "NotLeaderError",
     Code.FAILED_PRECONDITION,
     "etcdserver: not leader",
-    "Only the leader answers this.",
+    "Only the leader serves this request.",
 )
 BadLeaderTransfereeError = _request(
     "BadLeaderTransfereeError",
     Code.FAILED_PRECONDITION,
     "etcdserver: bad leader transferee",
-    "The target of the transfer is no voter.",
+    "The target of the leadership transfer is not a voter.",
 )
 WrongDowngradeVersionError = _request(
     "WrongDowngradeVersionError",
@@ -433,25 +431,25 @@ DowngradeInProgressError = _request(
     "DowngradeInProgressError",
     Code.FAILED_PRECONDITION,
     "etcdserver: cluster has a downgrade job in progress",
-    "A downgrade runs already.",
+    "A downgrade is already enabled.",
 )
 NoInflightDowngradeError = _request(
     "NoInflightDowngradeError",
     Code.FAILED_PRECONDITION,
     "etcdserver: no inflight downgrade job",
-    "No downgrade runs.",
+    "No downgrade is enabled.",
 )
 NotCapableError = _request(
     "NotCapableError",
     Code.FAILED_PRECONDITION,
     "etcdserver: not capable",
-    "The cluster version does not have this call yet.",
+    "The cluster version does not support this request.",
 )
 CorruptClusterError = _request(
     "CorruptClusterError",
     Code.DATA_LOSS,
     "etcdserver: corrupt cluster",
-    "Members disagree about the data.",
+    "The CORRUPT alarm is active: members' hashes differ.",
 )
 WatchCanceledError = _request(
     "WatchCanceledError",
@@ -463,7 +461,7 @@ RequestCanceledError = _request(
     "RequestCanceledError",
     Code.CANCELLED,
     "etcdserver: request canceled",
-    "The client gave the request up.",
+    "The client cancelled the request.",
 )
 NoLeaderError = _unavailable(
     "NoLeaderError",
@@ -492,14 +490,14 @@ AnswerDroppedError = _unavailable(
     "AnswerDroppedError",
     "etcdserver: the request was carried out, but its response was dropped; "
     "too many bytes of responses wait on this connection",
-    "No etcd says this: stock members queue responses until they have no memory left.",
+    "Kvorum only: the client reads too slowly. Stock buffers responses without limit.",
     maybe_done=True,
 )
 AnswerTooLargeError = _unavailable(
     "AnswerTooLargeError",
     "etcdserver: the write was done, but its answer is too large to be sent; "
     "read the keys by themselves, those it deleted at an older revision",
-    "No etcd says this: stock members put answers together until they have no memory left.",
+    "Kvorum only: the response exceeds 128 MiB. Stock builds responses without limit.",
     maybe_done=True,
     code=Code.RESOURCE_EXHAUSTED,
 )
@@ -512,13 +510,13 @@ TimeoutLeaderFailError = _unavailable(
 TimeoutConnectionLostError = _unavailable(
     "TimeoutConnectionLostError",
     "etcdserver: request timed out, possibly due to connection lost",
-    "The majority is out of reach.",
+    "The member has lost its connection to the quorum.",
     maybe_done=True,
 )
 TimeoutApplyError = _unavailable(
     "TimeoutApplyError",
     "etcdserver: request timed out, waiting for the applied index took too long",
-    "Apply is behind.",
+    "The applied index lags behind the commit index.",
 )
 UnhealthyClusterError = _unavailable(
     "UnhealthyClusterError",
@@ -535,37 +533,37 @@ DeadlineError = _unavailable(
 NotSupportedForLearnerError = _unavailable(
     "NotSupportedForLearnerError",
     "etcdserver: rpc not supported for learner",
-    "A learner does not answer this; a voter does.",
+    "A learner does not serve this request; use a voter.",
     code=Code.FAILED_PRECONDITION,
 )
 OldLearnerError = _unavailable(
     "OldLearnerError",
     "etcdserver: rpc not supported for learner",
-    "NotSupportedForLearnerError, as members before 3.6 say it.",
+    "NotSupportedForLearnerError, with the code of members before 3.6.",
 )
 
-# What clients of the lock and election services are told. Source: 3.5.1, through a gRPC client.
+# Errors of the lock and election services. Source: 3.5.1, through a gRPC client.
 SessionExpiredError = _request(
     "SessionExpiredError",
     Code.UNKNOWN,
     "mutex: session is expired",
-    "The lease, and with it the key, was gone before the lock was got.",
+    "The lease expired before the lock was acquired.",
 )
 NoElectionLeaderError = _request(
     "NoElectionLeaderError",
     Code.UNKNOWN,
     "election: no leader",
-    "Nobody stands in this election.",
+    "The election has no candidate.",
 )
 NotElectionLeaderError = _request(
     "NotElectionLeaderError",
     Code.UNKNOWN,
     "election: not leader",
-    "The key that made the caller leader is gone, or another.",
+    "The caller's leader key was deleted or replaced.",
 )
 LeaderMissingError = _request(
     "LeaderMissingError",
     Code.UNKNOWN,
     '"leader" field must be provided',
-    "The request does not tell which leadership it is about.",
+    "The request has no leader key.",
 )

@@ -1,4 +1,4 @@
-"""Host names to addresses, and addresses to sockets, as Go's package net does it."""
+"""Name resolution and listening sockets, with the rules of Go's package net."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from kvorum.cluster.urls import join_host_port
 
 
 def resolve(host: str, port: int) -> str:
-    """`host:port` as an address; of several, one of IPv4, as Go chooses.
+    """Resolve a host and port to `address:port`, preferring IPv4 as Go does.
 
     Raises:
-        OSError: the name is not known.
+        OSError: the name is unknown.
     """
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     best = min(found, key=lambda one: one[0] != socket.AF_INET)
@@ -21,7 +21,7 @@ def resolve(host: str, port: int) -> str:
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether `host` is `0.0.0.0` or `::`, in any spelling."""
+    """Return whether `host` is `0.0.0.0` or `::`, in any spelling."""
     try:
         return ip_address(_unmapped(host)).is_unspecified
     except ValueError:
@@ -29,9 +29,9 @@ def is_wildcard(host: str) -> bool:
 
 
 def listening_socket(host: str) -> tuple[socket.socket, str]:
-    """An unbound TCP socket, and the address to bind it to so that it listens on `host`.
+    """Return an unbound TCP socket, and the address to bind it to for `host`.
 
-    Either wildcard address serves both IP families, or IPv4 alone on a machine without IPv6.
+    Either wildcard address is dual-stack, or IPv4 only on a machine without IPv6.
 
     Raises:
         OSError

@@ -75,7 +75,7 @@ def fill(cluster: Cluster, make_room: Callable[[], None], crowd: Crowd) -> None:
                 break
     wait_for(lambda: member.returncode, END_S, "the full member still runs")
     assert member.returncode != 0
-    assert "make room or repair the disk" in member.log_text()
+    assert "disk space or repair the disk" in member.log_text()
     wait_answers(crowd, crowd.answered() + ANSWERS_MIN)
     make_room()
     cluster.restart(FULL, wait=False)

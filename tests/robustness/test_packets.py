@@ -139,7 +139,7 @@ def check_logs(cluster: Cluster) -> None:
     """No task of a Kvorum member has ended by an error that nobody expected."""
     for kind, member in zip(cluster.kinds, cluster.members, strict=True):
         text = member.log_text() if is_kvorum(kind) else ""
-        for sign in ("Traceback", "broke down", '"level":"error"', '"level":"panic"'):
+        for sign in ("Traceback", "broke down", "crashed", '"level":"error"', '"level":"panic"'):
             where = text.find(sign)
             assert where < 0, f"{member.name}: {text[max(0, where - 300) : where + 1000]}"
 

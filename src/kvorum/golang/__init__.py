@@ -1,1 +1,1 @@
-"""How Go writes and reads numbers, durations, quoted text and JSON."""
+"""Go's formatting and parsing of numbers, durations, quoted strings and JSON."""

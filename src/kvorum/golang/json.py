@@ -24,7 +24,7 @@ _SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
 def encode(value: Any) -> str:
-    """Write a value: None, bool, int, str, bytes, messages, and mappings and sequences of those."""
+    """Encode None, a bool, int, str, bytes or message, or a mapping or sequence of those."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -44,12 +44,12 @@ def encode(value: Any) -> str:
 
 
 def dumps(value: Any) -> bytes:
-    """As `encode`, in UTF-8: for records that members store, compare and hash as bytes."""
+    """Encode as UTF-8, for records that members store, compare and hash as bytes."""
     return encode(value).encode()
 
 
 def encode_string(text: str) -> str:
-    """Write a string."""
+    """Encode a string."""
     return f'"{_ESCAPED.sub(_escape, text)}"'
 
 
@@ -59,17 +59,17 @@ def _escape(match: re.Match[str]) -> str:
     if short is not None:
         return short
     if "\ud800" <= character <= "\udfff":
-        return "\\ufffd"  # Go has no half characters: this was a byte that is not UTF-8
+        return "\\ufffd"  # a lone surrogate stands for a byte that is not UTF-8
     return f"\\u{ord(character):04x}"
 
 
 def fields_of(message: Message) -> dict[str, Any]:
-    """The fields of a message that Go would write, by name."""
+    """Return the fields of a message that Go would encode, by name."""
     found: dict[str, Any] = {}
     for field in message.DESCRIPTOR.fields:
         if field.containing_oneof is not None:
             if message.HasField(field.name):
-                # gogo wraps the chosen one in a field that is called like the oneof.
+                # gogo wraps the set field in one named after the oneof.
                 name = field.containing_oneof.name.capitalize()
                 found[name] = {field.name: getattr(message, field.name)}
         elif _is_set(message, field):

@@ -1,7 +1,7 @@
-"""What is wrong with a text that is not JSON, in the words of Go's decoder.
+"""The syntax errors of Go's JSON decoder.
 
-The parser of the standard library says in C whether a text is JSON; this walk finds the words when
-it is not. So its cost (0.3 µs a character) matters only as far as `EXPLAINED_CHARS_MAX` goes.
+The standard library's C parser decides whether a text is JSON; this scanner only words the error.
+It costs 0.3 µs a character, up to `EXPLAINED_CHARS_MAX`.
 
 Source: texts of Go's encoding/json, as stock etcd 3.5.1 shows them.
 """
@@ -13,11 +13,11 @@ from typing import Final
 from kvorum.golang.quote import quote_first_byte
 
 EXPLAINED_CHARS_MAX: Final = 64 * 1024
-"""A longer text is refused without a word on where it goes wrong."""
+"""A longer text is rejected without details."""
 UNEXPECTED_EOF: Final = "unexpected EOF"
-"""Of a stream that ends inside of a value."""
+"""The error for a stream that ends inside a value."""
 UNEXPECTED_END: Final = "unexpected end of JSON input"
-"""Of a text that should be one value."""
+"""The error for a truncated single value."""
 
 _SPACE: Final = " \t\r\n"
 _DIGITS: Final = "0123456789"
@@ -26,11 +26,11 @@ _LITERALS: Final = {"t": "true", "f": "false", "n": "null"}
 
 
 class _Fault(Exception):
-    """The first fault; its text is the reason, empty for the end of the text."""
+    """The first syntax error. Its text is empty for an unexpected end."""
 
 
 def fault(text: str) -> str:
-    """Why the value at the beginning of `text`, which the JSON parser does not take, is none."""
+    """Return Go's error for the invalid JSON value at the start of `text`."""
     if len(text) > EXPLAINED_CHARS_MAX:
         return "invalid JSON"
     try:
@@ -41,10 +41,10 @@ def fault(text: str) -> str:
 
 
 def whole_fault(text: str) -> str:
-    """Why `text`, which should be one value and nothing else, is not."""
+    """Return Go's error for `text`, which should be exactly one JSON value."""
     if len(text) > EXPLAINED_CHARS_MAX:
         return "invalid JSON"
-    # Go's decoder asks at the end whether a space would be in order there.
+    # At the end, Go's decoder checks whether a space would be valid.
     walk = _Walk(text + " ")
     try:
         walk.value()
@@ -55,14 +55,14 @@ def whole_fault(text: str) -> str:
 
 
 class _Walk:
-    """Goes through a text up to its first fault. No recursion: a text may be nested deeply."""
+    """Scans a text up to its first error. Iterative, since nesting may be deep."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._at = 0
 
     def value(self) -> None:
-        """One value with all that is in it."""
+        """Scan one complete value."""
         inside: list[str] = []
         while True:
             char = self._token()
@@ -81,18 +81,18 @@ class _Walk:
                 return
 
     def end(self) -> None:
-        """Nothing but space up to the end."""
+        """Require only whitespace up to the end."""
         raise _bad(self._token(), "after top-level value")
 
     def _opened(self, end: str) -> bool:
-        """Behind an opening bracket; False: the closing one follows, and is taken."""
+        """Scan after an opening bracket. Returns False if it consumed the closing one."""
         if self._token() == end:
             return False
         self._at -= 1
         return True
 
     def _goes_on(self, inside: list[str]) -> bool:
-        """Behind a value. True: another one follows, or all is done."""
+        """Scan after a value. Returns True if another follows, or the text is complete."""
         if not inside:
             return True
         char = self._token()

@@ -1,10 +1,10 @@
-r"""Strings as Go quotes them, and reads what is quoted.
+r"""Go's string quoting and unquoting.
 
     quote(b'a"\xff')        "a\"\xff"
     unquote(b'"a\x41"')    aA
 
-Values of etcd are bytes; Go's strings are too. A `str` here is how Python hands out such bytes (in
-arguments and variables): UTF-8, with each byte that is none as a lone surrogate.
+etcd's values and Go's strings are bytes. A `str` here holds them as Python's arguments and
+environment do: UTF-8 with `surrogateescape`.
 
 Source: Go 1.16 strconv (Quote, IsPrint, Unquote).
 """
@@ -31,17 +31,17 @@ _PLAIN_ASCII = rb"[ !#-\[\]-~]*"
 
 
 def to_text(value: bytes) -> str:
-    """Bytes as Python's arguments hold them."""
+    """Decode bytes as Python decodes its arguments."""
     return value.decode("utf-8", "surrogateescape")
 
 
 def to_bytes(value: str) -> bytes:
-    """The bytes of an argument."""
+    """Encode an argument back to its bytes."""
     return value.encode("utf-8", "surrogateescape")
 
 
 def quote(value: bytes | str) -> str:
-    """Write `value` between double quotes, with everything that cannot be printed escaped."""
+    """Double-quote `value`, escaping unprintable characters, like `strconv.Quote`."""
     if isinstance(value, bytes):
         if re.fullmatch(_PLAIN_ASCII, value):
             return f'"{value.decode("ascii")}"'
@@ -50,10 +50,10 @@ def quote(value: bytes | str) -> str:
 
 
 def quote_first_byte(text: str) -> str:
-    """Write the first byte of `text` as a character between single quotes.
+    """Single-quote the first byte of `text` as a character.
 
-    That is how Go names a character that it does not expect: pflag among short flags, the JSON
-    decoder anywhere. Both go through a text byte by byte.
+    Go reports an unexpected character this way in pflag's short flags and in JSON, both of which
+    scan bytes.
     """
     character = chr(to_bytes(text[0])[0])
     if character == "'":
@@ -76,12 +76,12 @@ def _escape(character: str) -> str:
 
 
 def is_print(character: str) -> bool:
-    """Whether Go counts a character as printable: letters, marks, numbers, signs, ASCII space."""
+    """Return whether Go considers a character printable, like `strconv.IsPrint`."""
     return character == " " or unicodedata.category(character)[0] in _PRINTABLE_CATEGORIES
 
 
 class UnquoteError(ValueError):
-    """A text that is no Go string literal."""
+    """The text is not a Go string literal."""
 
     def __init__(self) -> None:
         super().__init__("invalid syntax")
@@ -98,16 +98,16 @@ _UNESCAPED = {
     b"\\": b"\\",
     b'"': b'"',
 }
-# Compiled where they are used, by `re`, which keeps them: only `txn` and `watch -i` read literals.
+# Compiled on first use: only `txn` and `watch -i` parse literals.
 _ESCAPE = rb"\\(?:([abfnrtv\\\"])|x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8}))"
 _LITERAL_PART = rb'[^"\\\n]+'
 
 
 def unquote(literal: bytes) -> bytes:
-    """Read a string literal between double quotes.
+    """Parse a double-quoted string literal.
 
     Raises:
-        UnquoteError: it is none.
+        UnquoteError: it is malformed.
     """
     if len(literal) < 2 or literal[:1] != b'"' or literal[-1:] != b'"':
         raise UnquoteError
@@ -128,7 +128,7 @@ def unquote(literal: bytes) -> bytes:
 
 
 def _valid(part: bytes) -> bytes:
-    """Go replaces each byte that is not UTF-8 when it unquotes."""
+    """Replace invalid UTF-8 bytes, as Go does when it unquotes."""
     text = to_text(part)
     if text.isascii():
         return part

@@ -1,4 +1,4 @@
-"""Durations, sizes and numbers as programs in Go have them: what log lines, flags and tables show.
+"""Go's formatting of durations, sizes and numbers, for log lines, flags and tables.
 
 Source: Go time (Duration.String), strconv (FormatFloat); dustin/go-humanize (Bytes).
 """
@@ -12,11 +12,11 @@ _BELOW_A_SECOND = ((1_000, "ns"), (1_000_000, "µs"), (_NS_PER_S, "ms"))
 _EXPONENT_FROM = 1_000_000
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _DIGITS_MAX = 40
-"""Of numbers that are read exactly; those of 64 bits have 20 at most."""
+"""The most digits that are parsed exactly. A 64-bit number has at most 20."""
 
 
 def format_duration(duration_ns: int) -> str:
-    """A duration in nanoseconds: `0s`, `901.026µs`, `100ms`, `1m30s`, `1h0m0.5s`."""
+    """Format nanoseconds: `0s`, `901.026µs`, `100ms`, `1m30s`, `1h0m0.5s`."""
     if duration_ns == 0:
         return "0s"
     sign, left = ("-", -duration_ns) if duration_ns < 0 else ("", duration_ns)
@@ -30,12 +30,12 @@ def format_duration(duration_ns: int) -> str:
 
 
 def duration_text(duration_s: float) -> str:
-    """As `format_duration`, of a duration in seconds."""
+    """Format seconds as a Go duration."""
     return format_duration(round(duration_s * _NS_PER_S))
 
 
 def _decimal(value: int, unit: int) -> str:
-    """`value / unit` exactly, without trailing zeros; `unit` is a power of ten."""
+    """Format `value / unit` exactly, without trailing zeros. `unit` is a power of ten."""
     whole, below = divmod(value, unit)
     if not below:
         return str(whole)
@@ -43,7 +43,7 @@ def _decimal(value: int, unit: int) -> str:
 
 
 def format_float(value: float) -> str:
-    """A number with as few digits as say it: `0.25`, `+Inf`, and from a million on `1.5e+06`."""
+    """Format a number in its shortest form: `0.25`, `+Inf`, and from a million `1.5e+06`."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
@@ -56,19 +56,19 @@ def format_float(value: float) -> str:
 
 
 def format_size(size_bytes: int) -> str:
-    """A size with two digits of precision: `20 kB`, `2.1 MB`, `8.6 GB`."""
+    """Format a size with two significant digits: `20 kB`, `2.1 MB`, `8.6 GB`."""
     if size_bytes < 10:
         return f"{size_bytes} B"
-    # In floating point, as there: so 10**9 is "1000 MB", for its logarithm falls short of 3.
+    # Floating point, as in Go: 10**9 is "1000 MB", because its logarithm falls just below 3.
     power = math.floor(math.log(size_bytes) / math.log(1000))
     value = math.floor(size_bytes / 1000**power * 10 + 0.5) / 10
     return f"{value:.{1 if value < 10 else 0}f} {_SIZE_UNITS[power]}"
 
 
 def read_digits(digits: str) -> int:
-    """The number that decimal digits stand for; of very many digits, one beyond every range.
+    """Parse decimal digits. Too many give a number that is out of every range.
 
-    Python itself raises ValueError at more than 4300 digits, and takes long before that.
+    `int` raises ValueError beyond 4300 digits, and is slow well before that.
     """
     digits = digits.lstrip("0")
     return int(digits or "0") if len(digits) <= _DIGITS_MAX else 10**_DIGITS_MAX

@@ -1,7 +1,7 @@
-"""Numbers, truth values and durations as Go reads them, with Go's words for what it does not read.
+"""Go's parsing of integers, booleans and durations, with its error texts.
 
-Flags and arguments go through Go's strconv and time packages in stock's programs, so their errors
-are what users know. The writers of the same values stand in `kvorum.golang.text`.
+Stock's programs parse flags and arguments with strconv and time, so users know those errors.
+`kvorum.golang.text` has the formatters.
 
 Source: Go 1.16 strconv (ParseInt, ParseUint, ParseBool) and time (ParseDuration); texts and limits
 were compared with those of stock etcdctl 3.5.1.
@@ -32,28 +32,28 @@ _UNIT_NS = {
     "m": 60_000_000_000,
     "h": 3_600_000_000_000,
 }
-# Compiled where it is used, by `re`, which keeps it: few commands read a duration.
+# Compiled on first use: few commands parse a duration.
 _NUMBER_AND_UNIT = r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)"
 
 
 class GoParseError(ValueError):
-    """A text that Go would not read. The message is Go's."""
+    """Go would reject the text. The message is Go's."""
 
 
 class GoRangeError(GoParseError):
-    """A number that is too large for its type, or too small."""
+    """The number is out of range for its type."""
 
 
 def parse_int(text: str, base: int, bits: int = 64) -> int:
-    """Read a number with or without a sign.
+    """Parse a signed integer.
 
     Args:
-        text: what was given.
-        base: 10, 16, or 0 for literals of the language (`0x1f`, `0b1`, `017`, `1_000`).
-        bits: size of the type.
+        text: the input.
+        base: 10, 16, or 0 for Go literals (`0x1f`, `0b1`, `017`, `1_000`).
+        bits: the size of the type.
 
     Raises:
-        GoParseError: `text` is no such number; GoRangeError: the type cannot hold it.
+        GoParseError: `text` is malformed, or (GoRangeError) out of range.
     """
     value = _unsigned(text[1:] if text[:1] in {"-", "+"} else text, base, bits)
     if value is None:
@@ -66,7 +66,7 @@ def parse_int(text: str, base: int, bits: int = 64) -> int:
 
 
 def parse_uint(text: str, base: int, bits: int = 64) -> int:
-    """Read a number that may have no sign; otherwise as `parse_int`."""
+    """Parse an unsigned integer; see `parse_int`."""
     value = _unsigned(text, base, bits)
     if value is None:
         raise _syntax_error("ParseUint", text)
@@ -76,9 +76,9 @@ def parse_uint(text: str, base: int, bits: int = 64) -> int:
 
 
 def _unsigned(text: str, base: int, bits: int) -> int | None:
-    """The number; None if `text` is none. It goes no further than to the digit that is too much.
+    """Parse digits, or return None if they are malformed.
 
-    So a number that is too large is told as such, whatever follows. That also bounds the work.
+    It stops at the first overflow, so that a range error takes precedence and the work is bounded.
     """
     is_literal = base == 0
     digits = text
@@ -96,7 +96,7 @@ def _unsigned(text: str, base: int, bits: int) -> int | None:
         value = value * base + digit
         if value >> bits:
             return value
-    # An underscore stands between digits, or behind the prefix.
+    # An underscore may only separate digits, or follow the prefix.
     return value if text and "__" not in text and text[0] != "_" != text[-1] else None
 
 
@@ -109,10 +109,10 @@ def _range_error(function: str, text: str) -> GoRangeError:
 
 
 def parse_bool(text: str) -> bool:
-    """Read a truth value.
+    """Parse a boolean.
 
     Raises:
-        GoParseError: `text` is none.
+        GoParseError: `text` is not one.
     """
     if text in TRUE_TEXTS:
         return True
@@ -122,10 +122,10 @@ def parse_bool(text: str) -> bool:
 
 
 def parse_duration_ns(text: str) -> int:
-    """Read a duration (`1h2m`, `1.5s`, `-3ms`); in nanoseconds.
+    """Parse a duration (`1h2m`, `1.5s`, `-3ms`) into nanoseconds.
 
     Raises:
-        GoParseError: `text` is none, or it is longer than 64 bits can tell.
+        GoParseError: `text` is malformed, or overflows 64 bits.
     """
     rest = text[1:] if text[:1] in {"-", "+"} else text
     if rest == "0":
@@ -152,10 +152,10 @@ def parse_duration_ns(text: str) -> int:
 
 
 def _fraction_ns(digits: str, unit_ns: int) -> int:
-    """What stands behind the point, in nanoseconds.
+    """Convert the digits after the decimal point to nanoseconds.
 
-    Go takes the digits that 63 bits can hold, and multiplies in floating point: a third of an hour,
-    written with 19 digits, is 20 minutes to the nanosecond.
+    Go takes the digits that fit 63 bits and multiplies in floating point: a third of an hour,
+    written with 19 digits, is exactly 20 minutes.
     """
     value, scale = 0, 1.0
     for digit in digits:

@@ -1,1 +1,1 @@
-"""The protocol between members, as stock etcd speaks it on its peer port."""
+"""The peer protocol (etcd's rafthttp): Raft transport and the peer HTTP API."""

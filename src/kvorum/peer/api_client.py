@@ -1,4 +1,4 @@
-"""What this member asks others besides raft; each question goes to one URL after the other.
+"""The client of the peer HTTP API. Each request tries a member's URLs in turn.
 
 Source: docs/facts/peer.md, "Endpoints" and "Founding and joining".
 """
@@ -26,15 +26,15 @@ from kvorum.server.interfaces.clients import LeaseLife
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefusedError
 
 QUESTION_TIMEOUTS: Final = 5
-"""A question may take so many timeouts in all, each of which is for one thing that is waited for:
-somebody who sends a byte now and then must not hold up a start."""
+"""A request's total deadline, in I/O timeouts: a peer that trickles bytes must not block startup.
+"""
 
 
 class PeerRequests:
-    """Questions to other members; see `PeerQueriesPort`.
+    """Implements `PeerQueriesPort`.
 
-    Every method raises `PeerHttpError` when no URL could be reached, and `PeerRefusedError` when
-    the member refused.
+    Methods raise `PeerHttpError` if no URL is reachable, and `PeerRefusedError` for an error
+    status.
     """
 
     def __init__(self, options: PeerOptions, *, timeout_s: float) -> None:
@@ -43,28 +43,28 @@ class PeerRequests:
         self._pool = ConnectionPool(options, io_timeout_s=timeout_s)
 
     def close(self) -> None:
-        """Let go of what is kept between questions."""
+        """Close the pooled connections."""
         self._pool.close()
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
-        """The cluster's id, and its members as JSON tells them (`id`, `peerURLs`, …)."""
+        """Fetch the cluster ID and the members' JSON records (`id`, `peerURLs`, …)."""
         answer = await self._ask(urls, "GET", "/members")
         try:
             cluster_id = int(answer.headers["x-etcd-cluster-id"], 16)
             members = json.loads(answer.body)
         except (KeyError, ValueError):
-            raise PeerHttpError("the answer of /members cannot be read") from None
+            raise PeerHttpError("the response of /members is malformed") from None
         if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
-            raise PeerHttpError("the answer of /members is no list of members")
+            raise PeerHttpError("the response of /members is not a list of members")
         return cluster_id, members
 
     async def versions(self, urls: Sequence[str]) -> dict[str, str]:
-        """Its `/version`: `etcdserver` and `etcdcluster`."""
+        """Fetch `/version`: `etcdserver` and `etcdcluster`."""
         value = _object((await self._ask(urls, "GET", "/version")).body)
         return {name: text for name, text in value.items() if isinstance(text, str)}
 
     async def downgrade_enabled(self, urls: Sequence[str]) -> bool:
-        """Whether its cluster is being downgraded; members before 3.5 do not know of that."""
+        """Fetch whether a downgrade is enabled. Members before 3.5 lack the endpoint."""
         try:
             answer = await self._ask(urls, "GET", "/downgrade/enabled")
         except PeerRefusedError as error:
@@ -77,18 +77,18 @@ class PeerRequests:
         await self._ask(urls, "POST", f"/members/promote/{member_id}", token=token)
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]:
-        """`hash`, `compact_revision`, `hash_revision` and `header`; what is zero is left out."""
+        """Fetch `hash`, `compact_revision`, `hash_revision` and `header`. Zeros are omitted."""
         body = json.dumps({"revision": revision}).encode()
         return _object((await self._ask(urls, "GET", "/members/hashkv", body)).body)
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
-        """Renew a lease at the leader. Returns the TTL in seconds."""
+        """Renew a lease on the leader. Returns the TTL in seconds."""
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         answer = await self._ask(urls, "POST", "/leases", body, often=True)
         try:
             return LeaseKeepAliveResponse.FromString(answer.body).TTL
         except ProtobufDecodeError as error:
-            raise PeerHttpError(f"the answer of /leases cannot be read: {error}") from None
+            raise PeerHttpError(f"the response of /leases is malformed: {error}") from None
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
@@ -101,7 +101,7 @@ class PeerRequests:
         try:
             found = LeaseInternalResponse.FromString(answer.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
-            raise PeerHttpError(f"the answer of /leases/internal cannot be read: {error}") from None
+            raise PeerHttpError(f"the response of /leases/internal is malformed: {error}") from None
         return LeaseLife(found.grantedTTL, found.TTL, tuple(found.keys))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
@@ -111,7 +111,7 @@ class PeerRequests:
         try:
             return DatabaseState(**_object(answer.body))
         except TypeError as error:
-            raise PeerHttpError(f"the answer of /kvorum/database cannot be read: {error}") from None
+            raise PeerHttpError(f"the response of /kvorum/database is malformed: {error}") from None
 
     async def _ask(
         self,
@@ -123,7 +123,7 @@ class PeerRequests:
         often: bool = False,
         token: str = "",
     ) -> Answer:
-        """Ask at one URL after the other. `often`: on a connection that is kept."""
+        """Send a request to each URL until one responds. `often` uses a pooled connection."""
         problem = PeerHttpError("the member has no peer URLs")
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
@@ -136,7 +136,7 @@ class PeerRequests:
                 async with asyncio.timeout(QUESTION_TIMEOUTS * self._timeout_s):
                     answer = await ask(url, method, path, headers, body)
             except TimeoutError:
-                problem = PeerHttpError(f"{url}: the answer takes too long")
+                problem = PeerHttpError(f"{url}: the request timed out")
                 continue
             except PeerHttpError as error:
                 problem = error
@@ -162,5 +162,5 @@ def _object(body: bytes) -> dict[str, Any]:
     except ValueError:
         value = None
     if not isinstance(value, dict):
-        raise PeerHttpError("the answer is no JSON object")
+        raise PeerHttpError("the response is not a JSON object")
     return value

@@ -1,4 +1,4 @@
-"""What one member asks another besides raft: who is there, leases, hashes, promotions.
+"""The server of the peer HTTP API: members, version, leases, hashKV and promotion.
 
 Source: docs/facts/peer.md, "Endpoints".
 """
@@ -54,11 +54,11 @@ _PROMOTE_TEXT: Final[dict[type[WireError], str]] = {
     MemberNotFoundError: "membership: ID not found",
     MemberNotLearnerError: "membership: can only promote a learner member",
 }
-"""Where the text between members is another than the one for clients."""
+"""Error texts that differ from those sent to clients."""
 
 
 class InformationService:
-    """The endpoints of the peer port that are not raft's."""
+    """The peer port's endpoints other than Raft's."""
 
     def __init__(self, info: PeerInfoPort, options: PeerOptions, log: Logger) -> None:
         self._info = info
@@ -67,7 +67,7 @@ class InformationService:
         self._log = log
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver | None:
-        """Begin a request; None: there is nothing at its path."""
+        """Start handling a request, or return None for an unknown path."""
         path = request.path
         if path == "/version":
             return self._get(request, exchange, self._versions)
@@ -81,7 +81,7 @@ class InformationService:
             return self._with_body(request, exchange, "POST", self._renew)
         if path == "/leases/internal":
             return self._with_body(request, exchange, "POST", self._time_to_live)
-        if path == "/kvorum/database":  # ours alone
+        if path == "/kvorum/database":  # Kvorum only
             return self._with_body(request, exchange, "POST", self._database)
         if path.startswith(PROMOTE_PATH):
             word = path.removeprefix(PROMOTE_PATH)
@@ -98,7 +98,7 @@ class InformationService:
         return FixedReceiver(answer(), exchange)
 
     def _tell_cluster(self, request: HttpRequest, exchange: Exchange) -> None:
-        """Answers of most endpoints say which cluster this is; stock's choice which."""
+        """Add the cluster ID header, on the same endpoints as stock."""
         if request.path.startswith(("/members", "/downgrade/")) and request.path != HASH_PATH:
             exchange.common = self._cluster
 
@@ -139,7 +139,7 @@ class InformationService:
             asked = json.loads(body)
         except (ValueError, RecursionError):
             asked = ""
-        # As Go reads JSON into a struct: what is not there is zero.
+        # As in Go's JSON decoding, a missing field is zero.
         revision = asked.get("revision") if isinstance(asked, dict) else asked
         revision = 0 if revision is None else revision
         is_number = isinstance(revision, int) and not isinstance(revision, bool)
@@ -161,7 +161,7 @@ class InformationService:
         return HttpResponse(200, _json({k: v for k, v in answer.items() if v}), JSON, self._cluster)
 
     def _database(self, body: bytes) -> HttpResponse:
-        """The body is empty, or says why the database is to be written anew."""
+        """Report the database's state. A non-empty body is a reason to defragment."""
         try:
             reason = DefragReason(body.decode()) if body else None
         except ValueError:
@@ -181,7 +181,7 @@ class InformationService:
         except LeaseNotFoundError:
             return refusal(404, "lease not found")
         except NotLeaderError:
-            return refusal(400, "not a primary lessor")  # the other endpoint: 500; stock's choice
+            return refusal(400, "not a primary lessor")  # as in stock; the other endpoint uses 500
         except UnavailableError:
             return refusal(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
@@ -205,7 +205,7 @@ class InformationService:
             return refusal(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseInternalResponse(
             LeaseTimeToLiveResponse=LeaseTimeToLiveResponse(
-                header=ResponseHeader(),  # a stock member that finds none ends
+                header=ResponseHeader(),  # a stock member crashes without it
                 ID=lease_id,
                 TTL=life.remaining_s,
                 grantedTTL=life.granted_s,
@@ -216,7 +216,7 @@ class InformationService:
 
 
 def member_json(member: dict[str, Any]) -> dict[str, Any]:
-    """A member as its peers read it: key order and left-out fields as Go writes them."""
+    """Build a member's JSON record, with Go's key order and omitted fields."""
     shown: dict[str, Any] = {"id": member["ID"], "peerURLs": list(member["peerURLs"])}
     if member["isLearner"]:
         shown["isLearner"] = True

@@ -1,4 +1,4 @@
-"""Bodies of requests to the peer port, and what is done when one is complete."""
+"""Receivers of request bodies on the peer port."""
 
 from __future__ import annotations
 
@@ -15,21 +15,22 @@ from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpResponse
 
 IDLE_ROUNDS: Final = 5
-"""An idle limit is counted in rounds without a byte and not read off a clock: a member that stood
-still itself would find the limit over, and the bytes unread that came meanwhile."""
+"""Idleness is counted in timer rounds, not by the clock: after a local stall the deadline would
+have passed, with received bytes still unread.
+"""
 MESSAGE_BODY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of a posted raft message: an append has at most 1 MiB of entries, or one entry of any size."""
+"""The limit of a posted Raft message: an append has up to 1 MiB of entries, or one of any size."""
 SMALL_BODY_BYTES_MAX: Final = 64 * 1024
 
 Answer = Callable[[bytes], "HttpResponse | Awaitable[HttpResponse]"]
 
 
 class BodyReceiver:
-    """Collects a body, and answers when it is complete.
+    """Buffers a body, and responds when it is complete.
 
     Args:
-        answer: makes the response of the body, at once or later.
-        size_max: a longer body is refused.
+        answer: builds the response from the body; it may return an awaitable.
+        size_max: a longer body is rejected.
     """
 
     def __init__(
@@ -71,30 +72,30 @@ class BodyReceiver:
         try:
             self._exchange.respond(await response)
         except Exception as error:
-            self._log.error("failed to answer another member", error=error)
+            self._log.error("failed to handle a peer request", error=error)
             self._exchange.respond(refusal(500, "internal error"))
 
 
 class StreamBody:
-    """The request of a stream has no body; its end is the end of the stream."""
+    """The empty body of a stream request. Its cancellation ends the stream."""
 
     def __init__(self, lost: Callable[[], None]) -> None:
         self._lost = lost
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        """There is none."""
+        """Ignore the data."""
 
     def cancelled(self) -> None:
         self._lost()
 
 
 class SnapshotBody:
-    """The body of a snapshot: goes into a file as it comes. The sender waits for a slow disk.
+    """Streams a snapshot's body into a file, with backpressure from the disk.
 
     Args:
-        receive: takes the snapshot when it is whole; returns the answer.
-        idle_s_max: how long no byte may come; then the sender is given up, and what has come is
-            dropped. Without it a sender whose machine is gone would be noticed by TCP alone.
+        receive: handles the complete snapshot and returns the response.
+        idle_s_max: the idle timeout, after which the download is discarded. Without it only TCP
+            would notice a dead sender.
     """
 
     def __init__(
@@ -139,7 +140,7 @@ class SnapshotBody:
                 self._task = asyncio.ensure_future(self._finish())
 
     def _written(self) -> None:
-        """The disk has taken a part, or refused."""
+        """Handle a completed or failed disk write."""
         file = self._receiver.file
         if self._over or file is None:
             return
@@ -152,13 +153,13 @@ class SnapshotBody:
         self._round.cancel()
         if self._task is None:
             self._receiver.discard()
-        # Else it is whole: what has come is kept, whether or not the sender hears of it.
+        # Otherwise it is complete, and is kept even if the sender never learns that.
 
     def _end_round(self) -> None:
         if self._quiet_rounds == IDLE_ROUNDS:
             self._refuse(500, f"failed to save KV snapshot (no bytes for {self._idle_s_max:g} s)")
             return
-        if self._receiver.has_room:  # else it is the sender who waits
+        if self._receiver.has_room:  # else the sender is waiting for us
             self._quiet_rounds += 1
         self._round = self._loop.call_later(self._idle_s_max / IDLE_ROUNDS, self._end_round)
 
@@ -166,7 +167,7 @@ class SnapshotBody:
         self._over = True
         self._round.cancel()
         self._receiver.discard()
-        self._log.warn("refused a database snapshot", error=text)
+        self._log.warn("rejected a database snapshot", error=text)
         self._exchange.hold_back(False)
         self._exchange.respond(refusal(status, text))
 

@@ -1,4 +1,4 @@
-"""Bytes that come in pieces and are taken in wholes."""
+"""A receive buffer for length-prefixed stream data."""
 
 from __future__ import annotations
 
@@ -12,19 +12,18 @@ from kvorum.proto.raftpb import Message
 _U64: Final = struct.Struct(">Q")
 
 COMPACT_BYTES: Final = 64 * 1024
-"""What has been taken is dropped when there is so much of it: not each time, as that moves the rest
-of a burst."""
+"""Consumed bytes are dropped at this size, not each time, since that moves the rest."""
 
 Part = Generator[None, None, bytes]
-"""A part of a message under way: yields while bytes are missing, returns them."""
+"""A pending read: yields while bytes are missing, then returns them."""
 
 
 class PeerBuffer:
-    """What has come of a stream and has not been taken yet.
+    """The received, unconsumed bytes of a stream.
 
-    A reader of a stream is a generator. It takes its parts with `yield from`, and yields what it
-    has made of them, or None while it waits for more: so it goes on where it was, and nothing is
-    looked at twice. The bound on a part is checked on its announced length, before it has come.
+    A stream parser is a generator. It reads with `yield from`, and yields a message, or None while
+    it needs more data, so nothing is parsed twice. Size limits are checked on the length prefix,
+    before the data arrives.
     """
 
     __slots__ = ("_at", "_data")
@@ -34,7 +33,7 @@ class PeerBuffer:
         self._at = 0
 
     def take(self, size: int) -> Part:
-        """The next `size` bytes."""
+        """Read the next `size` bytes."""
         while len(self._data) - self._at < size:
             yield
         data = bytes(memoryview(self._data)[self._at : self._at + size])
@@ -45,25 +44,25 @@ class PeerBuffer:
         return data
 
     def number(self) -> Generator[None, None, int]:
-        """The next 8 bytes as a number, the highest byte first."""
+        """Read a big-endian 64-bit integer."""
         data = yield from self.take(_U64.size)
         return int.from_bytes(data, "big")
 
     def block(self, size_max: int) -> Part:
-        """The next block, which its length stands before.
+        """Read a length-prefixed block.
 
         Raises:
-            DecodeError: it is announced as longer than `size_max`.
+            DecodeError: its length exceeds `size_max`.
         """
         size = yield from self.number()
         if size > size_max:
-            raise DecodeError("rafthttp: error limit exceeded")  # stock's words, which it answers
+            raise DecodeError("rafthttp: error limit exceeded")  # stock's text
         return (yield from self.take(size))
 
     def block_now(self, size_max: int) -> bytes | None:
-        """As `block`, without waiting: None when it has not come whole yet.
+        """Return the next block if it is complete, else None.
 
-        Cost: 0.4 µs where `block` takes 1.3; a burst of entries is read by it.
+        It takes 0.4 µs against 1.3 for `block`, which matters for a burst of entries.
         """
         data, at = self._data, self._at
         if len(data) - at < _U64.size:
@@ -75,14 +74,14 @@ class PeerBuffer:
         return bytes(data[at + _U64.size : end])
 
     def rest(self) -> bytes:
-        """All that has come and has not been taken."""
+        """Return and clear all unconsumed bytes."""
         data = bytes(memoryview(self._data)[self._at :])
         self._data.clear()
         self._at = 0
         return data
 
     def feed(self, data: bytes, reader: Iterator[Message | None]) -> list[Message]:
-        """Add what has come, and let `reader` go on until it wants more."""
+        """Append `data`, and run `reader` until it needs more."""
         self._data += data
         messages: list[Message] = []
         for message in reader:
@@ -93,7 +92,7 @@ class PeerBuffer:
 
 
 def block_of(data: bytes) -> bytes:
-    """`data` with its length before it, as `PeerBuffer.block` takes it."""
+    """Prefix `data` with its length."""
     return _U64.pack(len(data)) + data
 
 

@@ -1,4 +1,4 @@
-"""Whether a request of another member may come in.
+"""Admission checks of peer requests: version and cluster ID.
 
 Source: docs/facts/peer.md, "Who is let in".
 """
@@ -16,11 +16,11 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 _HEX_DIGITS: Final = frozenset(string.hexdigits)
 
 UNKNOWN_VERSION: Final = Version(2, 0)
-"""Of a member that does not say. Source: rafthttp (serverVersion)."""
+"""The version of a member that sends none. Source: rafthttp (serverVersion)."""
 
 
 def refusal(status: int, text: str) -> HttpResponse:
-    """An error as Go's `http.Error` writes it."""
+    """Build an error response as Go's `http.Error` does."""
     return HttpResponse(status, f"{text}\n".encode(), extra=NOSNIFF)
 
 
@@ -31,7 +31,7 @@ NOT_FOUND: Final = refusal(404, "404 page not found")
 
 
 def version_in(request: HttpRequest, name: bytes) -> Version:
-    """The version in a header."""
+    """Parse the version in a header."""
     try:
         return parse_version(request.header(name))
     except ConfigError:
@@ -39,7 +39,7 @@ def version_in(request: HttpRequest, name: bytes) -> Version:
 
 
 def check_sender(request: HttpRequest, options: PeerOptions) -> HttpResponse | None:
-    """The refusal of a sender of another version or another cluster; None: it may go on."""
+    """Return the rejection of an incompatible version or another cluster, or None."""
     theirs = version_in(request, b"x-server-version")
     wanted = version_in(request, b"x-min-cluster-version")
     if theirs[:2] < MIN_CLUSTER_VERSION[:2] or wanted[:2] > options.version[:2]:
@@ -50,12 +50,12 @@ def check_sender(request: HttpRequest, options: PeerOptions) -> HttpResponse | N
 
 
 def method_not_allowed(allowed: str = "") -> HttpResponse:
-    """The answer to another method than `allowed`; of some endpoints it does not say which."""
+    """Build a 405 response. Some endpoints omit the Allow header."""
     allow = (("Allow", allowed),) if allowed else ()
     return HttpResponse(405, b"Method Not Allowed\n", extra=(*allow, *NOSNIFF))
 
 
 def parse_hex_id(text: str) -> int | None:
-    """A member id; None: it is none."""
+    """Parse a hex member ID, or return None."""
     value = int(text, 16) if text and set(text) <= _HEX_DIGITS else 2**64
     return value if value < 2**64 else None

@@ -1,8 +1,8 @@
-"""The chunked coding of HTTP/1.1, read: what a stream of another member comes in.
+"""A decoder of HTTP/1.1 chunked encoding, for peer streams.
 
-h11 reads it too, at twice the price; a stream under load has thousands of chunks a second.
+h11 takes twice as long, and a stream under load has thousands of chunks a second.
 
-Source: RFC 9112, section 7.1. Extensions and trailers are passed over.
+Source: RFC 9112, section 7.1. Extensions and trailers are ignored.
 """
 
 from __future__ import annotations
@@ -13,31 +13,30 @@ from typing import Final
 from kvorum.errors import DecodeError
 
 LINE_BYTES_MAX: Final = 1024
-"""Of a chunk's head: 16 digits and extensions, which nobody sends."""
+"""The limit of a chunk header: 16 digits plus extensions, which no peer sends."""
 DIGITS_MAX: Final = 16
 _HEX_DIGITS: Final = frozenset(string.hexdigits.encode())
 _END: Final = b"\r\n"
 
 
 class ChunkDecoder:
-    """Takes a body's bytes as they come, gives back what is in the chunks."""
+    """Decodes a chunked body incrementally."""
 
     __slots__ = ("_left", "_line", "ended")
 
     def __init__(self) -> None:
         self._line = b""
-        """The beginning of a chunk's head."""
+        """An incomplete chunk header."""
         self._left = 0
-        """Bytes of the chunk that have not come yet, with the line's end behind it; 0: its head is
-        what comes next."""
+        """The chunk's remaining bytes, with its CRLF; 0 if a header comes next."""
         self.ended = False
-        """The last chunk has come."""
+        """The last chunk has arrived."""
 
     def feed(self, data: bytes) -> bytes:
-        """What `data` adds to the body.
+        """Return the body bytes in `data`.
 
         Raises:
-            DecodeError: it is not coded so.
+            DecodeError: the encoding is invalid.
         """
         if self._line:
             data, self._line = self._line + data, b""
@@ -63,16 +62,16 @@ class ChunkDecoder:
         self._left -= len(found)
 
     def _read_line(self, data: bytes, at: int) -> int:
-        """Read a chunk's head; where it ends."""
+        """Parse a chunk header and return its end."""
         stop = data.find(_END, at)
         if stop - at > LINE_BYTES_MAX or (stop < 0 and len(data) - at > LINE_BYTES_MAX):
-            raise DecodeError("the head of a chunk is too long")
+            raise DecodeError("a chunk header is too long")
         if stop < 0:
             self._line = data[at:]
             return len(data)
         digits = data[at:stop].partition(b";")[0].strip()
         if not digits or len(digits) > DIGITS_MAX or not _HEX_DIGITS.issuperset(digits):
-            raise DecodeError("the head of a chunk is no number")
+            raise DecodeError("a chunk size is not a number")
         size = int(digits, 16)
         self.ended = size == 0
         self._left = size + len(_END) if size else 0

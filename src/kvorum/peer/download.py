@@ -1,7 +1,7 @@
-"""A file that is written while its bytes come in.
+"""Writes a download to a file as it arrives.
 
-A slow disk holds whoever writes, so a thread does it, in order. The bytes are kept until the disk
-has them; at `UNWRITTEN_BYTES_MAX` their sender is to wait.
+A thread does the writes, so a slow disk does not block the event loop. At `UNWRITTEN_BYTES_MAX` of
+buffered data the sender must wait.
 """
 
 from __future__ import annotations
@@ -18,44 +18,44 @@ UNWRITTEN_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 class IncomingFile:
-    """A file that is written while its bytes come in.
+    """A temporary file that is written in the background.
 
     Args:
-        folder: where it is made, under a name of its own that begins with `prefix`.
-        on_written: called on the thread when the disk has taken some, or refused.
+        folder: its directory. It gets a unique name that starts with `prefix`.
+        on_written: called on the thread after each completed or failed write.
     """
 
     def __init__(self, folder: str, prefix: str, on_written: Callable[[], object]) -> None:
         self._fd, self.path = tempfile.mkstemp(dir=folder, prefix=prefix)
         self._on_written = on_written
-        # Only this thread uses the file, so it is never closed while it is written.
+        # Only this thread uses the file, so it is never closed during a write.
         self._thread = ThreadPoolExecutor(1, "snapshot")
         self.size_bytes = 0
         self._written_bytes = 0
         self._is_open = True
         self.error: OSError | None = None
-        """Why the disk has refused; nothing more is written then."""
+        """The first write error. Nothing is written after it."""
 
     @property
     def has_room(self) -> bool:
         return self.size_bytes - self._written_bytes < UNWRITTEN_BYTES_MAX
 
     def write(self, data: bytes) -> None:
-        """Take some bytes. Does not wait."""
+        """Queue bytes for writing, without blocking."""
         self.size_bytes += len(data)
         self._thread.submit(self._write, data)
 
     async def close(self) -> None:
-        """Return when everything is on the disk.
+        """Fsync and close the file.
 
         Raises:
-            OSError: it is not.
+            OSError: a write or the fsync failed.
         """
         await get_running_loop().run_in_executor(self._thread, self._sync)
         self._end()
 
     def discard(self) -> None:
-        """Remove the file, if it is still there."""
+        """Delete the file, if it still exists."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.path)
         self._end()

@@ -1,7 +1,6 @@
-"""HTTP/1.1 to other members: one request at a time on a connection, bodies of any length.
+"""An HTTP/1.1 client for peers, on h11: one request at a time, with streaming bodies.
 
-On the library h11. Other than a general client it knows no redirects, cookies or proxies: a member
-is reached at the URL that it has told, or it is not.
+It has no redirects, cookies or proxies: a member is only reached at its advertised URL.
 """
 
 from __future__ import annotations
@@ -34,18 +33,18 @@ KEEP_ALIVE: Final = (
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
 )
-"""A machine that is gone while an answer is waited for is noticed in 40 s."""
+"""TCP keepalive detects a dead peer in 40 s."""
 
 HeaderList = Sequence[tuple[str, str]]
 
 
 class PeerHttpError(PeerError):
-    """The other member could not be reached, or what it answered is no HTTP. The text says why."""
+    """The peer is unreachable, or its response is invalid."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A whole answer; names of headers are in lower case."""
+    """A complete response, with lowercase header names."""
 
     status: int
     headers: dict[str, str]
@@ -53,20 +52,20 @@ class Answer:
 
     @property
     def text(self) -> str:
-        """The body as a message for people."""
+        """The body as readable text."""
         return self.body.decode(errors="replace").strip()
 
 
 class PeerConnection:
-    """A connection to the member at `url`, made by the first request and again when it is lost.
+    """A connection to the member at `url`, dialed on demand and again after a failure.
 
     Args:
-        url: scheme, host and port; a path before ours is kept.
-        dial_timeout_s: how long connecting may take.
-        io_timeout_s: how long nothing may move, in either direction.
-        answer_timeout_s: how long the other side may think before it answers; the same if None.
-        tls: gives what `https` is spoken with.
-        local_address: to connect from; empty: the system's choice.
+        url: scheme, host and port. A path is kept as a prefix.
+        dial_timeout_s: the connect timeout.
+        io_timeout_s: the idle timeout, in either direction.
+        answer_timeout_s: the timeout for the response header; None means `io_timeout_s`.
+        tls: returns the TLS client for `https`.
+        local_address: the source address; empty lets the system choose.
     """
 
     def __init__(
@@ -105,7 +104,7 @@ class PeerConnection:
         headers: HeaderList = (),
         body: bytes | AsyncIterator[bytes] = b"",
     ) -> Answer:
-        """Ask, and read the whole answer.
+        """Send a request and read the whole response.
 
         Raises:
             PeerHttpError
@@ -117,7 +116,7 @@ class PeerConnection:
             async for chunk in self._chunks():
                 size += len(chunk)
                 if size > ANSWER_BYTES_MAX:
-                    raise PeerHttpError(f"{self.url}: the answer is too long")
+                    raise PeerHttpError(f"{self.url}: the response is too long")
                 parts.append(chunk)
         except BaseException as error:
             self.close()
@@ -130,7 +129,7 @@ class PeerConnection:
         return Answer(head.status, head.headers, b"".join(parts))
 
     async def open(self, path: str, headers: HeaderList = ()) -> Answer:
-        """Ask for something endless: the answer without its body, which `chunks` then gives.
+        """Open a stream and return its response header. Read the body with `chunks`.
 
         Raises:
             PeerHttpError
@@ -147,10 +146,10 @@ class PeerConnection:
             raise
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The body that `open` began, as it comes; ends when the other side ends it.
+        """Yield the body of an open stream until the peer ends it.
 
         Raises:
-            PeerHttpError: the connection broke, or nothing has come for `io_timeout_s`.
+            PeerHttpError: the connection broke, or was idle for `io_timeout_s`.
         """
         watch = asyncio.get_running_loop().call_later(self._io_timeout_s, self._end_if_silent)
         self._watch = watch
@@ -182,16 +181,16 @@ class PeerConnection:
             data = await reader.read(READ_BYTES)
             self._received_s = loop.time()
             if not data:
-                raise PeerHttpError(f"{self.url}: the answer broke off")
+                raise PeerHttpError(f"{self.url}: the response is truncated")
 
     def _end_if_silent(self, *, looked: bool = False) -> None:
-        """One timer for a stream and not one for each piece of it: those cost more than it does."""
+        """Enforce the idle timeout with one timer per stream: one per chunk would cost too much."""
         loop = asyncio.get_running_loop()
         left_s = self._received_s + self._io_timeout_s - loop.time()
         if left_s > 0:
             self._watch = loop.call_later(left_s, self._end_if_silent)
         elif not looked:
-            # The loop may have been held for so long: what has come meanwhile is read in this turn.
+            # The event loop may have been blocked: let it read pending data first.
             self._watch = loop.call_soon(partial(self._end_if_silent, looked=True))
         elif self._writer is not None:
             self._was_silent = True
@@ -199,12 +198,12 @@ class PeerConnection:
 
     @property
     def is_usable(self) -> bool:
-        """Whether there is a connection, as far as is known, that the next request can use."""
+        """Whether the connection appears to be open."""
         writer, reader = self._writer, self._reader
         return not (writer is None or writer.is_closing() or reader is None or reader.at_eof())
 
     def close(self) -> None:
-        """Let go of the connection; the next request makes a new one."""
+        """Close the connection. The next request dials again."""
         if self._writer is not None:
             self._writer.transport.abort()
         self._reader = self._writer = None
@@ -279,7 +278,7 @@ class PeerConnection:
         while isinstance(event, h11.InformationalResponse):
             event = await self._event(self._answer_timeout_s)
         if not isinstance(event, h11.Response):
-            raise PeerHttpError(f"{self.url}: no answer")
+            raise PeerHttpError(f"{self.url}: no response")
         headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
         return Answer(event.status_code, headers)
 
@@ -291,7 +290,7 @@ class PeerConnection:
             elif isinstance(event, h11.EndOfMessage):
                 return
             else:
-                raise PeerHttpError(f"{self.url}: the answer broke off")
+                raise PeerHttpError(f"{self.url}: the response is truncated")
 
     async def _event(self, timeout_s: float) -> h11.Event | type[h11.PAUSED]:
         while True:
@@ -302,11 +301,11 @@ class PeerConnection:
             async with asyncio.timeout(timeout_s):
                 data = await self._reader.read(READ_BYTES)
             if not data and self._machine.their_state is h11.SEND_RESPONSE:
-                raise EOFError("EOF")  # Go's word for it; the library has none that can be read
+                raise EOFError("EOF")  # Go's text; h11's is unreadable
             self._machine.receive_data(data)
 
     def _tell(self, error: BaseException) -> None:
-        """Raise any failure of the connection as one kind of error; leave others as they are."""
+        """Convert a connection failure to PeerHttpError, and leave other errors alone."""
         if isinstance(error, TimeoutError):
             raise PeerHttpError(f"{self.url}: i/o timeout") from error
         if isinstance(error, OSError | h11.ProtocolError | EOFError | ValueError):
@@ -314,17 +313,17 @@ class PeerConnection:
 
 
 def _reason(error: Exception) -> str:
-    """As Go words it: operators look for `connection refused`."""
+    """Word an error as Go does: operators search for `connection refused`."""
     number = error.errno if isinstance(error, OSError) else None
-    if number is None or number < 0:  # the resolver has numbers of its own
+    if number is None or number < 0:  # resolver errors have their own numbers
         return str(error)
-    return os.strerror(number).lower()  # the event loop's own text may be another
+    return os.strerror(number).lower()  # the event loop's text may differ
 
 
 def _split(url: str) -> tuple[SplitResult, str]:
-    """The parts of a URL, and why it cannot be connected to; empty: it can.
+    """Split a URL. Also returns why it cannot be dialed, or "".
 
-    Members may have URLs that Go's package takes apart and Python's does not.
+    Members may have URLs that Go parses and Python does not.
     """
     try:
         parts = urlsplit(url)

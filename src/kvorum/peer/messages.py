@@ -1,10 +1,10 @@
-"""The message stream: any raft message, one after the other.
+"""The codec of the message stream, which carries any Raft message.
 
     u64 length, raftpb.Message
     u64 length, raftpb.Message
     ...
 
-A heartbeat of the link itself is a raft heartbeat from nobody to nobody.
+A link heartbeat is a MsgHeartbeat with sender and target 0.
 
 Source: docs/facts/peer.md, "Message stream".
 """
@@ -21,10 +21,10 @@ MESSAGE_BYTES_MAX: Final = 512 * 1024 * 1024
 
 
 class MessageEncoder:
-    """Writes one stream.
+    """Encodes one stream.
 
     Args:
-        legacy: the other side is older than 3.6; see `Message.encode`.
+        legacy: the peer is older than 3.6; see `Message.encode`.
     """
 
     __slots__ = ("_legacy",)
@@ -40,7 +40,7 @@ class MessageEncoder:
 
 
 class MessageDecoder:
-    """Reads one stream. A decoder that has raised is of no more use."""
+    """Decodes one stream. It is unusable after an error."""
 
     __slots__ = ("_buffer", "_reader")
 
@@ -49,10 +49,10 @@ class MessageDecoder:
         self._reader = self._read()
 
     def feed(self, data: bytes) -> list[Message]:
-        """Messages that `data` completes; heartbeats of the link are left out.
+        """Return the messages that `data` completes, without link heartbeats.
 
         Raises:
-            DecodeError: this is no message, or one that is too long.
+            DecodeError: a message is malformed or too long.
         """
         return self._buffer.feed(data, self._reader)
 
@@ -64,5 +64,5 @@ class MessageDecoder:
 
 
 def is_link_heartbeat(message: Message) -> bool:
-    """Whether a message is no more than a sign of life."""
+    """Return whether a message is only a link heartbeat."""
     return message.type == MessageType.HEARTBEAT and not message.from_ and not message.to

@@ -1,6 +1,6 @@
-"""What goes between members, counted under etcd's names.
+"""The peer network metrics, under etcd's names.
 
-The numbers of a peer end when it is removed: they are kept with the ways to it.
+A peer's series end when it is removed, since they are stored with its transport.
 
 Source: `/metrics` of stock 3.5.1 and 3.6.16 in clusters of three.
 """
@@ -19,12 +19,12 @@ from kvorum.server.metrics.family import Values
 
 
 class PeerFigures:
-    """What is counted where requests of other members come in; keys are their ids.
+    """The metrics of incoming peer requests, by member ID.
 
     Attributes:
-        posted_bytes: of messages that came by POST.
-        received_snapshots: how long they took.
-        refused_snapshots: those that came whole and could not be used.
+        posted_bytes: bytes of messages received by pipeline.
+        received_snapshots: the duration of received snapshots.
+        refused_snapshots: snapshots that arrived complete but were unusable.
     """
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class PeerFigures:
         self.refused_snapshots: Counter[int] = Counter()
         self._writers: dict[tuple[int, StreamKind], StreamWriter] = {}
         self._sent_before: Counter[int] = Counter()
-        """By streams that others have taken the place of."""
+        """Bytes sent by streams that have been replaced."""
 
     def stream_opened(self, peer_id: int, kind: StreamKind, writer: StreamWriter) -> None:
         older = self._writers.get((peer_id, kind))
@@ -46,13 +46,13 @@ class PeerFigures:
         times.observe(took_s)
 
     def sent_bytes(self, peer_id: int) -> int:
-        """By streams, to one peer."""
+        """Return the bytes sent to a peer by streams."""
         writers = (self._writers.get((peer_id, kind)) for kind in StreamKind)
         return self._sent_before[peer_id] + sum(one.sent_bytes for one in writers if one)
 
 
 def peer_values(transport: PeerTransport, figures: PeerFigures) -> Values:
-    """The values of `etcd_network_*` but for those of clients."""
+    """Return the values of the peer metrics in `etcd_network_*`."""
     own = hex_id(transport.options.member_id)
     peers = {hex_id(peer.id): peer for peer in transport.peers()}
     sending = {

@@ -1,11 +1,11 @@
-"""The msgapp stream, version 2: what a leader appends, with little around the entries.
+"""The codec of the msgapp v2 stream, which carries a leader's appends compactly.
 
-    u8 0                                                   heartbeat of the link
-    u8 1, u64 count, count x (u64 length, Entry), u64 commit   entries right behind the last ones
-    u8 2, u64 length, raftpb.Message                       any MsgApp, in full
+    u8 0                                                       link heartbeat
+    u8 1, u64 count, count x (u64 length, Entry), u64 commit   entries that continue the last ones
+    u8 2, u64 length, raftpb.Message                           any MsgApp, in full
 
-Both sides remember the term and the index that the last message ended with; they start at 0. Form 1
-leaves out what follows from them, and is used where a message continues the one before it.
+Both sides track the term and index at which the last message ended, starting at 0. Form 1 omits
+what follows from them.
 
 Source: docs/facts/peer.md, "Msgapp stream".
 """
@@ -25,14 +25,14 @@ _ENTRIES: Final = b"\x01"
 _WHOLE: Final = b"\x02"
 
 ENTRIES_MAX: Final = 1_000_000
-"""Entries of one message. A leader sends about 1 MiB at a time; an entry costs 8 bytes at least."""
+"""The limit of entries per message. A leader sends about 1 MiB, at 8 bytes or more per entry."""
 
 
 class MsgAppEncoder:
-    """Writes one stream.
+    """Encodes one stream.
 
     Args:
-        legacy: the other side is older than 3.6; see `Message.encode`.
+        legacy: the peer is older than 3.6; see `Message.encode`.
     """
 
     __slots__ = ("_index", "_legacy", "_term")
@@ -43,7 +43,7 @@ class MsgAppEncoder:
         self._index = 0
 
     def encode(self, message: Message) -> bytes:
-        """One MsgApp."""
+        """Encode one MsgApp."""
         assert message.type == MessageType.APP, message
         entries = message.entries
         follows = self._index == message.index
@@ -62,11 +62,11 @@ class MsgAppEncoder:
 
 
 class MsgAppDecoder:
-    """Reads one stream. A decoder that has raised is of no more use.
+    """Decodes one stream. It is unusable after an error.
 
     Args:
-        remote: id of the member that sends.
-        local: our id.
+        remote: the sender's ID.
+        local: this member's ID.
     """
 
     __slots__ = ("_buffer", "_index", "_local", "_reader", "_remote", "_term")
@@ -80,10 +80,10 @@ class MsgAppDecoder:
         self._reader = self._read()
 
     def feed(self, data: bytes) -> list[Message]:
-        """Messages that `data` completes; heartbeats of the link are left out.
+        """Return the messages that `data` completes, without link heartbeats.
 
         Raises:
-            DecodeError: this is no message, or one that is too long.
+            DecodeError: a message is malformed or too long.
         """
         return self._buffer.feed(data, self._reader)
 

@@ -1,8 +1,8 @@
-"""One other member: the ways to it and from it, and which message takes which.
+"""One peer: its streams and pipeline, and which message takes which.
 
-    MsgApp          msgapp stream, else message stream, else POST
+    MsgApp          msgapp stream, else message stream, else pipeline (POST)
     MsgSnap         POST /raft/snapshot
-    any other       message stream, else POST
+    any other       message stream, else pipeline
 
 Source: docs/facts/peer.md, "Streams".
 """
@@ -35,7 +35,7 @@ from kvorum.server.metrics.families import TRANSFER_SECONDS
 
 
 class Remote:
-    """A member that is only sent to, by POST: it is not in our log yet."""
+    """A send-only peer, reached by pipeline, that the Raft log has not introduced yet."""
 
     def __init__(
         self, member_id: int, urls: Sequence[str], port: RaftPort, options: PeerOptions, log: Logger
@@ -45,7 +45,7 @@ class Remote:
         self.failures = 0
         self.snapshot_failures = 0
         self.snapshots_s = Histogram(TRANSFER_SECONDS)
-        """How long those took that were sent."""
+        """The duration of sent snapshots."""
         self._port = port
         self._options = options
         self._log = log
@@ -55,7 +55,7 @@ class Remote:
         )
 
     def send(self, message: Message) -> None:
-        """Send a message, or drop it and say so."""
+        """Send a message, or drop it and report the peer unreachable."""
         if message.type == MessageType.SNAP:
             self._send_snapshot(message)
         elif not self._take(message):
@@ -72,21 +72,21 @@ class Remote:
 
     @property
     def is_sent_snapshot(self) -> bool:
-        """Whether a snapshot is under way to it."""
+        """Whether a snapshot to it is in flight."""
         return self._snapshot is not None and not self._snapshot.done()
 
     def _take(self, message: Message) -> bool:
         return self.pipeline.send(message)
 
     def _posted(self, error: PeerHttpError | None) -> None:
-        """A POST has ended."""
+        """Handle the result of a POST."""
         if error is not None:
             self.failures += 1
             self._port.report_unreachable(self.id)
 
     def _send_snapshot(self, message: Message) -> None:
         if self._snapshot is not None:
-            self._snapshot.cancel()  # raft asks anew: what it was for is over
+            self._snapshot.cancel()  # Raft has requested a newer one
         self._snapshot = asyncio.ensure_future(self._run_snapshot(message))
 
     async def _run_snapshot(self, message: Message) -> None:
@@ -104,7 +104,7 @@ class Remote:
                 "failed to send database snapshot", snapshot_index=index, error=error, **fields
             )
             port.report_unreachable(self.id)
-            # Raft sends the next one as soon as it hears of it.
+            # Delay the report: Raft resends immediately.
             await asyncio.sleep(self._options.limits.snapshot_retry_s)
             port.report_snapshot(self.id, ok=False)
         else:
@@ -116,22 +116,21 @@ class Remote:
 
 
 class Peer(Remote):
-    """A member of our cluster."""
+    """A member of this cluster."""
 
     def __init__(
         self, member_id: int, urls: Sequence[str], port: RaftPort, options: PeerOptions, log: Logger
     ) -> None:
         super().__init__(member_id, urls, port, options, log)
-        # What becomes of its messages is not looked at: our own loop will see by those it sends.
+        # Results are ignored: the main loop detects failures by its own messages.
         self.bypass = Pipeline(
             self.urls, replace(options, limits=ONE_AT_A_TIME), removed=_ignore, done=_ignore
         )
-        """For `PeerTransport.send_beside`, whose loop runs it."""
-        self.received_count = 0
+        """The pipeline of `PeerTransport.send_beside`, which runs on that thread's loop."""
         self.disconnects = 0
         self.active_since: float | None = None
         self._told_ignored: set[int] = set()
-        """Kinds of messages that were ignored since a stream changed last, which the log tells."""
+        """Message types already logged as ignored since a stream last changed."""
         self._writers: dict[StreamKind, StreamWriter] = {}
         self._readers = [
             StreamReader(
@@ -149,7 +148,7 @@ class Peer(Remote):
         self.prober = Prober(member_id, self.urls, options, log)
 
     def attach(self, kind: StreamKind, exchange: Exchange, version: Version) -> StreamWriter:
-        """Use a stream that the peer has opened; it takes the place of an older one."""
+        """Attach a stream that the peer has opened, replacing an older one."""
         legacy = version[:2] < LEGACY_BEFORE[:2]
         encoder: MessageEncoder | MsgAppEncoder = MessageEncoder(legacy=legacy)
         if kind is StreamKind.MSGAPP:
@@ -188,7 +187,7 @@ class Peer(Remote):
         return self.pipeline.send(message) if writer is None else writer.send(message)
 
     def flush(self) -> None:
-        """See `PeerTransport.flush`."""
+        """Flush the stream writers."""
         for writer in list(self._writers.values()):
             writer.flush()
 
@@ -198,12 +197,11 @@ class Peer(Remote):
                 del self._writers[kind]
 
     def _process(self, message: Message) -> None:
-        self.received_count += 1
         try:
             self._port.process(message)
         except (RemovedSenderError, WrongTargetError, KvorumError) as error:
             if message.type not in self._told_ignored:
-                self._told_ignored.add(message.type)  # a peer may send thousands of them a second
+                self._told_ignored.add(message.type)  # a peer may send thousands a second
                 self._log.warn(
                     "ignored a raft message", raft_message=repr(message), error=repr(error)
                 )
@@ -234,4 +232,4 @@ class Peer(Remote):
 
 
 def _ignore(_: object = None) -> None:
-    """Whatever it was."""
+    """Do nothing."""

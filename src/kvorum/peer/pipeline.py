@@ -1,4 +1,4 @@
-"""Messages that go by POST: all of them while there is no stream, and the answers' meaning.
+"""The pipeline: sends Raft messages by POST while there is no stream.
 
 Source: docs/facts/peer.md, "Who is let in" and "Streams".
 """
@@ -16,12 +16,14 @@ from kvorum.proto.raftpb import Message
 
 RAFT_PATH: Final = "/raft"
 REMOVED: Final = "cannot process message from removed member"
-"""With a 403: the sender was removed. Others answer 403 too: a proxy, and newer members of stock to
-what was meant for another member, which had their URL before."""
+"""With a 403, this text means that the sender was removed.
+
+A proxy may respond 403 too, as do newer stock members to a message for their URL's previous owner.
+"""
 
 
 def check_answer(answer: Answer, removed: Callable[[], None]) -> None:
-    """Whether the other member took what was posted.
+    """Check that the peer accepted a POST.
 
     Raises:
         PeerHttpError: it did not.
@@ -35,12 +37,12 @@ def check_answer(answer: Answer, removed: Callable[[], None]) -> None:
 
 
 class Pipeline:
-    """Posts messages to one member, over a few connections at the same time.
+    """Posts messages to one member, over a few concurrent connections.
 
     Args:
-        urls: where it is.
-        removed: called when the member says that we were removed from the cluster.
-        done: called with None when a message has arrived, else with what went wrong.
+        urls: its peer URLs.
+        removed: called when it reports that this member was removed.
+        done: called after each message, with None or the error.
     """
 
     def __init__(
@@ -62,13 +64,13 @@ class Pipeline:
         self.sent_bytes = 0
 
     def send(self, message: Message) -> bool:
-        """Queue a message. False: it was dropped, for too many wait."""
+        """Queue a message. Returns False if the queue is full."""
         try:
-            # In the older form, which every version reads: what the other side is we may not know.
+            # The legacy encoding, which every version reads: the peer's version may be unknown.
             self._queue.put_nowait(message.encode(legacy_snapshot_field=True))
         except asyncio.QueueFull:
             return False
-        # Workers are made when there is work: a peer with streams needs none.
+        # Workers start on demand: a peer with streams needs none.
         if self._idle and self._queue.qsize():
             self._idle -= 1
             task = asyncio.ensure_future(self._work())
@@ -81,7 +83,7 @@ class Pipeline:
             task.cancel()
 
     async def _work(self) -> None:
-        """Post what is queued over one connection, until nothing is."""
+        """Post queued messages over one connection, until the queue is empty."""
         connection: PeerConnection | None = None
         try:
             while not self._queue.empty():
@@ -121,7 +123,7 @@ def connection_to(
     io_timeout_s: float | None = None,
     answer_timeout_s: float | None = None,
 ) -> PeerConnection:
-    """A connection with the timeouts of this member."""
+    """Create a connection with this member's timeouts."""
     return PeerConnection(
         url,
         dial_timeout_s=options.config.dial_timeout_s,

@@ -1,7 +1,6 @@
-"""Connections that questions to other members were asked on, kept for the next ones.
+"""A connection pool for the peer API.
 
-A member that does not lead asks its leader for each renewal of a lease. Most of what such a
-question cost was the connection made for it.
+A follower forwards every lease renewal to the leader, and dialing would dominate that cost.
 """
 
 from __future__ import annotations
@@ -14,32 +13,28 @@ from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 
 IDLE_MAX: Final = 32
-"""Connections that wait for a question; one more is closed."""
+"""The most idle connections kept."""
 IDLE_S: Final = 30.0
-"""How long they wait, about: leaders change, and members close what is not used."""
+"""The approximate idle timeout: leaders change, and members close unused connections."""
 
 
 class ConnectionPool:
-    """Connections to other members, kept for the next question.
-
-    Who needs many at a time gets many; few of them are kept.
-    """
+    """Reuses connections to peers. Concurrent ones are unlimited; few are kept idle."""
 
     def __init__(self, options: PeerOptions, *, io_timeout_s: float) -> None:
         self._options = options
         self._io_timeout_s = io_timeout_s
         self._idle: list[tuple[PeerConnection, float]] = []
-        """With the time of the last use; the one that was used last is last."""
+        """With the time of last use, most recent last."""
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_open = True
 
     async def request(
         self, url: str, method: str, path: str, headers: HeaderList, body: bytes
     ) -> Answer:
-        """Ask something that may be asked twice.
+        """Send an idempotent request.
 
-        The other side may close a connection in the moment when a question is sent on it; then it
-        is asked again, on a new one.
+        If the peer has just closed a pooled connection, the request is retried on a new one.
 
         Raises:
             PeerHttpError
@@ -55,7 +50,7 @@ class ConnectionPool:
         return await self._ask(fresh, method, path, headers, body)
 
     def close(self) -> None:
-        """Let go of all connections; none is kept from now on."""
+        """Close all connections and stop pooling."""
         self._is_open = False
         if self._sweeping is not None:
             self._sweeping.cancel()
@@ -92,7 +87,7 @@ class ConnectionPool:
             self._sweeping = loop.call_later(IDLE_S, self._sweep)
 
     def _sweep(self) -> None:
-        """Close what has not been used for long."""
+        """Close the connections that have been idle too long."""
         loop = asyncio.get_running_loop()
         while self._idle and loop.time() - self._idle[0][1] >= IDLE_S / 2:
             self._idle.pop(0)[0].close()

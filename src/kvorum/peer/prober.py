@@ -1,4 +1,4 @@
-"""Asking a member now and then whether it is there, how far away, and what time it has.
+"""The prober: measures a peer's health, round-trip time and clock drift.
 
 Source: docs/facts/peer.md, "Endpoints" and "Streams".
 """
@@ -25,7 +25,7 @@ CLOCK_DIFFERENCE_S_MAX: Final = 1.0
 
 
 class Prober:
-    """Probes one member, in a task of its own."""
+    """Probes one member, in a background task."""
 
     def __init__(self, peer_id: int, urls: UrlPicker, options: PeerOptions, log: Logger) -> None:
         self._peer_id = peer_id
@@ -79,15 +79,15 @@ class Prober:
 
 
 def _time_of(answer: Answer) -> float:
-    """The time of the other member, in seconds since 1970.
+    """Return the peer's Unix time in a probe response.
 
     Raises:
-        ValueError: it did not tell.
+        ValueError: the response has none.
     """
     if answer.status != 200:
         raise ValueError(f"unexpected http status {answer.status}")
     told = json.loads(answer.body)
     if not isinstance(told, dict) or not isinstance(told.get("Now"), str):
-        raise ValueError("the answer has no time")
-    # Go tells nanoseconds; Python reads as many digits as there are, and keeps six.
+        raise ValueError("the response has no time")
+    # Go sends nanoseconds; Python keeps six digits.
     return datetime.fromisoformat(told["Now"]).timestamp()

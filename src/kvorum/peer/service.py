@@ -1,4 +1,4 @@
-"""The peer port: everything that other members ask of this one, by HTTP/1.1.
+"""The HTTP/1.1 server of the peer port: Raft messages, streams and snapshots.
 
 Source: docs/facts/peer.md, "Endpoints" and "Who is let in".
 """
@@ -54,15 +54,16 @@ TAKEN: Final = HttpResponse(204, b"", "")
 
 
 async def not_started(_: HttpRequest) -> HttpResponse:
-    """What the port answers before there is a service.
+    """Respond with 503 until the member has started.
 
-    Founders ask each other whether there is a cluster already. Who heard nothing would wait.
+    Bootstrapping members ask each other whether a cluster exists, and would wait without a
+    response.
     """
     return HttpResponse(503, b"the member has not been started yet\n")
 
 
 class PeerService:
-    """Answers requests on the peer port; see `kvorum.rpc.http.router.PathService`."""
+    """Serves the peer port; implements `kvorum.rpc.http.router.PathService`."""
 
     def __init__(
         self, transport: PeerTransport, port: RaftPort, info: PeerInfoPort, log: Logger
@@ -75,10 +76,10 @@ class PeerService:
         self._information = InformationService(info, self._options, log)
         self._told_misaddressed: set[int] = set()
         self._told_refused: set[str] = set()
-        """Senders whose refusal the log has told, since they were last let in."""
+        """Senders whose rejection has been logged since they were last admitted."""
 
     def covers(self, request: HttpRequest) -> bool:
-        """Nobody else answers on the peer port."""
+        """Claim every request on the peer port."""
         return True
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver:
@@ -115,7 +116,7 @@ class PeerService:
         return handler(request, exchange)
 
     def _tell_refused(self, request: HttpRequest, refused: HttpResponse) -> None:
-        """Log the refusal, once however often it is tried. The first line is what stock says."""
+        """Log a rejection, once per sender. The first message is stock's."""
         sender = request.header(b"x-server-from")
         if len(self._told_refused) >= TOLD_REFUSED_MAX:
             self._told_refused.clear()
@@ -129,7 +130,7 @@ class PeerService:
             )
         else:
             self._log.warn(
-                "refused a request of another member",
+                "rejected a peer request",
                 remote_peer_id=sender,
                 remote_peer_server_version=request.header(b"x-server-version"),
                 remote_peer_server_minimum_cluster_version=request.header(b"x-min-cluster-version"),
@@ -149,12 +150,13 @@ class PeerService:
             message = Message.decode(body)
         except DecodeError:
             return refusal(400, "error unmarshalling raft message")
-        if self._transport.peer(message.from_) is not None:  # others may call themselves anything
+        # An unknown sender ID could be anything
+        if self._transport.peer(message.from_) is not None:
             self.figures.posted_bytes[message.from_] += len(body)
         return self._process(message) or TAKEN
 
     def _process(self, message: Message) -> HttpResponse | None:
-        """Step a message; the refusal, if it is refused."""
+        """Step a message. Returns the error response if it is rejected."""
         try:
             self._port.process(message)
         except RemovedSenderError:
@@ -198,12 +200,12 @@ class PeerService:
         return StreamBody(writer.lost)
 
     def _note_sender(self, request: HttpRequest) -> None:
-        """Learn where an unknown sender can be answered."""
+        """Record the peer URLs of an unknown sender, so that it can be responded to."""
         sender = parse_hex_id(request.header(b"x-server-from"))
         urls = [url for url in request.header(b"x-peerurls").split(",") if url]
         if sender is None or not urls or self._port.is_removed(sender):
             return
-        with contextlib.suppress(ConfigError):  # what is no URL leads nowhere
+        with contextlib.suppress(ConfigError):  # ignore invalid URLs
             self._transport.add_remote(sender, check_urls(urls))
 
     # Snapshots.
@@ -211,7 +213,7 @@ class PeerService:
     def _open_snapshot(self, request: HttpRequest, exchange: Exchange) -> Receiver:
         self._note_sender(request)
         receiver = SnapshotReceiver(self._port.snapshot_folder())
-        # Source: stock reads with the same limit as everything from other members (run: 5.0 s).
+        # Source: stock uses the same read timeout as for all peer traffic (observed: 5.0 s).
         idle_s_max = self._options.config.raft_read_timeout_s
         return SnapshotBody(
             exchange, receiver, self._take_snapshot, self._log, idle_s_max=idle_s_max
@@ -245,10 +247,10 @@ class PeerService:
         return TAKEN
 
     def _log_wrong_target(self, message: Message) -> None:
-        """Drop what is for another member, which had our URL before, and say nothing.
+        """Drop a message for the previous owner of this URL, and respond with success.
 
-        Newer versions of stock answer 403. To a sender of stock that means that it was removed, and
-        it stops; but it only has not heard yet that the other one was replaced by this one.
+        Newer stock versions respond 403, which a stock sender takes as its own removal, although it
+        has merely not learned of the replacement yet.
         """
         self._log.warn(
             "ignored a raft message for another member",

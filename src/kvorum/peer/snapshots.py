@@ -1,7 +1,7 @@
-"""A snapshot on its way: the raft message, then the database behind it, in one request.
+"""Snapshot transfer: the Raft message, then the database, in one request.
 
     u64 length, raftpb.Message (MsgSnap)
-    the database in bbolt's format, to the end of the body
+    the database in bbolt format, to the end of the body
 
 Source: docs/facts/peer.md, "Sending a snapshot".
 """
@@ -25,13 +25,14 @@ from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
 HEAD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of the raft message: it holds the membership."""
+"""The limit of the Raft message, which holds the membership."""
 STUCK_S_MAX: Final = 60.0
-"""How long the receiver may take no byte."""
+"""The idle timeout of the upload."""
 ANSWER_S_MAX: Final = 600.0
-"""How long the receiver may take from the last byte to its answer: a member like this one brings
-the database into its own format and reads all keys first, some 6 s of a core for 500 MB. Stock
-waits for ever."""
+"""The response timeout after the last byte.
+
+Kvorum first converts and indexes the database, in about 6 s of CPU for 500 MB. Stock waits forever.
+"""
 
 
 async def send_snapshot(
@@ -41,10 +42,10 @@ async def send_snapshot(
     port: RaftPort,
     removed: Callable[[], None],
 ) -> int:
-    """Send a MsgSnap with its database. Returns the bytes of the database.
+    """Send a MsgSnap with its database. Returns the database's size.
 
     Raises:
-        PeerHttpError: it did not arrive.
+        PeerHttpError: the transfer failed.
     """
     url = urls.pick()
     connection = connection_to(
@@ -78,7 +79,7 @@ async def _body(database: SnapshotBytes) -> AsyncIterator[bytes]:
 
 
 class SnapshotReceiver:
-    """Takes the body of one request: the message, then the database into a temporary file."""
+    """Receives one snapshot request: the message, then the database into a temporary file."""
 
     def __init__(self, folder: str) -> None:
         self._buffer = PeerBuffer()
@@ -87,16 +88,16 @@ class SnapshotReceiver:
         self._folder = folder
         self.file: IncomingFile | None = None
         self.on_written: Callable[[], object] = _nothing
-        """Called on another thread when a part of the file has been written, or cannot be."""
+        """Called on another thread after each completed or failed write."""
         self.message: Message | None = None
         self.begun_s = monotonic_s()
 
     def feed(self, data: bytes) -> None:
-        """Take a part of the body.
+        """Consume a chunk of the body.
 
         Raises:
-            DecodeError: it does not begin with a message with a snapshot.
-            OSError: there can be no file.
+            DecodeError: it does not start with a valid message.
+            OSError: the file cannot be created.
         """
         self._has_begun = self._has_begun or bool(data)
         if self.message is None:
@@ -116,13 +117,13 @@ class SnapshotReceiver:
         try:
             yield Message.decode(block)
         except DecodeError:
-            raise DecodeError("unexpected EOF") from None  # stock's word for all of them
+            raise DecodeError("unexpected EOF") from None  # stock's text for all decode errors
         while True:
             yield None
 
     @property
     def is_snapshot(self) -> bool:
-        """Whether the message is there, and of the right kind."""
+        """Whether a MsgSnap has been received."""
         message = self.message
         return (
             message is not None
@@ -132,16 +133,16 @@ class SnapshotReceiver:
 
     @property
     def has_room(self) -> bool:
-        """Whether the disk keeps up."""
+        """Whether the disk keeps up with the sender."""
         return self.file is None or self.file.has_room
 
     def discard(self) -> None:
-        """Remove the file, if it is still there."""
+        """Delete the file, if it still exists."""
         if self.file is not None:
             self.file.discard()
 
     def check_complete(self) -> Message:
-        """The message, at the end of the body.
+        """Return the message, at the end of the body.
 
         Raises:
             DecodeError: the body ended before it.
@@ -152,4 +153,4 @@ class SnapshotReceiver:
 
 
 def _nothing() -> None:
-    """Nobody wants to know."""
+    """Do nothing."""

@@ -1,6 +1,6 @@
-"""A stream that we have opened to another member: what it has to tell us comes from there.
+"""The stream reader: dials a peer and receives its Raft messages.
 
-Dialled again and again, at stock's pace, for as long as the peer is known.
+It redials at stock's interval for as long as the peer is known.
 
 Source: docs/facts/peer.md, "Headers", "Who is let in" and "Streams".
 """
@@ -29,26 +29,26 @@ _IGNORED: Final = {
     "incompatible version": "server version incompatibility",
     "cluster ID mismatch": "cluster ID mismatch",
 }
-"""Why a peer refuses us, and how stock's log tells of it."""
+"""A peer's rejection texts, and stock's log wording for them."""
 
 
 class StreamKind(Enum):
-    """Which stream; the value is its name in the URL."""
+    """The stream type. The value is its name in the URL."""
 
     MESSAGE = "message"
     MSGAPP = "msgapp"
 
 
 class StreamReader:
-    """Reads one stream of one peer, in a task of its own.
+    """Reads one stream of one peer, in a background task.
 
     Args:
-        kind: which stream.
-        peer_id: the member at the other end.
-        urls: where it is.
-        process: takes each message.
-        removed: called when the peer says that we were removed from the cluster.
-        changed: called with True when the stream is up and with False when it is down.
+        kind: the stream type.
+        peer_id: the peer.
+        urls: its peer URLs.
+        process: called with each message.
+        removed: called when the peer reports that this member was removed.
+        changed: called when the stream goes up or down.
     """
 
     def __init__(
@@ -79,9 +79,9 @@ class StreamReader:
         self._task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Tell of a bug here; one in the core that a message trips ends the member."""
+        """Log a bug in the reader. One in the Raft core stops the member instead."""
         if not task.cancelled() and task.exception() is not None:
-            self._log.error("a stream's reader broke down", error=repr(task.exception()))
+            self._log.error("a stream reader crashed", error=repr(task.exception()))
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -151,7 +151,7 @@ class StreamReader:
             raise PeerHttpError(
                 f"peer {self._peer_id:x} failed to find local node {self._options.member_id:x}"
             )
-        raise PeerHttpError(f"the peer refused the stream: {answer.status} {text}")
+        raise PeerHttpError(f"the peer rejected the stream: {answer.status} {text}")
 
     def _set_up(self, is_up: bool) -> None:
         if self.is_up == is_up or self._is_stopped:
@@ -169,7 +169,7 @@ class StreamReader:
         self._changed()
 
     def _tell(self, problem: str) -> None:
-        """Log why there is no stream; once, however often it is tried."""
+        """Log why the stream is down, once per reason."""
         if problem != self._told:
             self._told = problem
             self._log.warn(
@@ -181,7 +181,7 @@ class StreamReader:
 
 
 def _check_version(answer: Answer) -> None:
-    """Refuse a stream of somebody who does not say which etcd it is, as stock does."""
+    """Reject a stream without a supported server version, as stock does."""
     try:
         version = parse_version(answer.headers.get("x-server-version", ""))
     except ConfigError:

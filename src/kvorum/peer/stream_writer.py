@@ -1,7 +1,7 @@
-"""A stream that another member has opened to us: what we have to tell it goes there.
+"""The stream writer: sends Raft messages on a stream that a peer has opened.
 
-What one turn of the event loop has for the stream leaves in one write: a leader that answers reads
-has several small messages for each member in each turn, and a system call costs more than any.
+The messages of one event loop iteration go out in one write: a leader that serves reads has several
+small ones per peer, and a system call costs more than any of them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvorum.proto.raftpb import Message
 from kvorum.rpc.http.exchange import Exchange
 
 COLLECTED_BYTES_MAX: Final = 64 * 1024
-"""So much is sent without waiting for the turn's end."""
+"""Flush at this size, without waiting for the end of the iteration."""
 
 
 class Encoder(Protocol):
@@ -26,15 +26,14 @@ class Encoder(Protocol):
 
 
 class StreamWriter:
-    """Sends messages down one answer that does not end.
+    """Sends messages in one endless HTTP response.
 
-    A stream whose other end takes nothing for the write timeout is closed; that member then opens
-    another one, or is dead.
+    A stream that stays blocked for the write timeout is closed; a live peer opens another.
 
     Args:
-        exchange: the request that is answered.
-        encoder: for the stream's kind and the other side's version.
-        closed: called once, when the stream is of no more use.
+        exchange: the stream's request.
+        encoder: matches the stream type and the peer's version.
+        closed: called once, when the stream ends.
     """
 
     def __init__(
@@ -53,18 +52,18 @@ class StreamWriter:
         self._sent_at = 0.0
         self._full_since: float | None = None
         self._output: list[bytes] = []
-        """To be sent at the end of this turn."""
+        """Buffered until the end of this event loop iteration."""
         self._output_bytes = 0
         self.sent_bytes = 0
         exchange.take_time()
         exchange.on_writable = self._writable
         exchange.start(200, ())
-        # At once: the other side knows then that the stream is up.
+        # Send one at once, so that the peer knows that the stream is up.
         self._send(encoder.heartbeat())
         self._timer = self._loop.call_later(options.link_heartbeat_s, self._beat)
 
     def send(self, message: Message) -> bool:
-        """Send a message. False: it was dropped, for too much waits."""
+        """Send a message. Returns False if it was dropped because the buffer is full."""
         if not self._is_open:
             return False
         if not self._exchange.has_room(self._options.limits.stream_bytes_max):
@@ -86,7 +85,7 @@ class StreamWriter:
             self.lost()
 
     def lost(self) -> None:
-        """The stream broke. Called by whoever has the request; a second call does nothing."""
+        """Handle a broken stream. Idempotent."""
         if self._is_open:
             self._is_open = False
             self._output.clear()
@@ -94,7 +93,7 @@ class StreamWriter:
             self._closed(self)
 
     def flush(self) -> None:
-        """Let go what the turn's end would."""
+        """Write the buffered messages."""
         if self._output:
             data = b"".join(self._output)
             self._output.clear()

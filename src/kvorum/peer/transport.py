@@ -1,4 +1,4 @@
-"""The ways to all other members."""
+"""`PeerTransport`: the Raft transport to all peers."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from kvorum.server.interfaces.peers import RaftPort
 
 
 class PeerTransport:
-    """Sends what raft has for others, and feeds it what they send. See `PeerTransportPort`.
+    """Sends and receives Raft messages; implements `PeerTransportPort`.
 
-    Nothing here waits: a message that cannot be sent is dropped, and raft is told so.
+    It never blocks: a message that cannot be sent is dropped, and reported to Raft.
     """
 
     def __init__(self, port: RaftPort, options: PeerOptions, log: Logger) -> None:
@@ -29,34 +29,34 @@ class PeerTransport:
     # Sending.
 
     def send(self, messages: list[Message]) -> None:
-        """Send each message to the member that it is for."""
+        """Send each message to its target."""
         kept = without_superseded(messages) if len(messages) > 1 else messages
         for message in kept:
             to = message.to
             peer = self._peers.get(to) or self._remotes.get(to)
             if peer is None:
-                continue  # removed, and raft has not heard of it yet
+                continue  # removed, which Raft has not applied yet
             peer.send(message)
 
     def flush(self) -> None:
-        """Let what was sent leave now, and not at the end of the loop's turn."""
+        """Write buffered messages now, not at the end of the event loop iteration."""
         for peer in self._peers.values():
             peer.flush()
 
     def send_beside(self, messages: list[Message]) -> None:
-        """Send small messages while our loop is held; called on another thread's running loop.
+        """Send small messages from another thread's event loop, while the main one is blocked.
 
-        A member that is not there, or whose own loop is held, holds up nobody else.
+        An unreachable or blocked peer does not delay the others.
         """
         for message in messages:
             peer = self._peers.get(message.to)
             if peer is not None:
                 peer.bypass.send(message)
 
-    # Who there is.
+    # Peers.
 
     def add_peer(self, member_id: int, urls: Sequence[str]) -> None:
-        """A member of the cluster; connects to it."""
+        """Add a cluster member and connect to it."""
         if member_id == self.options.member_id or member_id in self._peers or not self._is_open:
             return
         remote = self._remotes.pop(member_id, None)
@@ -108,12 +108,12 @@ class PeerTransport:
         return list(self._peers.values())
 
     def active_since(self, member_id: int) -> float | None:
-        """Since when a member's streams are up, by the monotonic clock; None: they are not."""
+        """Return the monotonic time since which a member's streams are up, or None."""
         peer = self._peers.get(member_id)
         return None if peer is None else peer.active_since
 
     def stop(self) -> None:
-        """Let go of everybody. What is not sent yet is not sent any more."""
+        """Stop all peers, and drop unsent messages."""
         self._is_open = False
         for peer in (*self._peers.values(), *self._remotes.values()):
             peer.stop()
@@ -122,11 +122,11 @@ class PeerTransport:
 
 
 def without_superseded(messages: list[Message]) -> list[Message]:
-    """`messages` without those that a later one in the row makes superfluous.
+    """Drop the messages that a later one in the batch makes redundant.
 
-    Acknowledgements are cumulative. An append without entries only tells how far the log is
-    committed, which the next append to the same member tells too. Each that is left out saves a
-    write here and an answer there: half of the appends under load are of that kind.
+    Acknowledgments are cumulative, and an empty append only carries the commit index, as the next
+    append does too. Half of the appends under load are empty, and each saves a write and a
+    response.
     """
     kept: list[Message] = []
     later: set[tuple[int, int]] = set()

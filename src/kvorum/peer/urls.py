@@ -1,4 +1,4 @@
-"""Which of a member's URLs to use."""
+"""Picks one of a member's peer URLs."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ from collections.abc import Sequence
 
 
 class UrlPicker:
-    """One URL of several at a time; after a failure the next one.
-
-    Stock's picker. The URLs of one member lead to one member, so any that works will do.
-    """
+    """Sticks to one URL, and moves to the next after a failure, like stock's picker."""
 
     __slots__ = ("_at", "urls")
 
@@ -18,10 +15,10 @@ class UrlPicker:
         self._at = 0
 
     def pick(self) -> str:
-        urls = self.urls  # may be others a moment later: two threads use this
+        urls = self.urls  # read once: another thread may replace it
         return urls[self._at % len(urls)]
 
     def failed(self, url: str) -> None:
-        """`url` does not work; the next one is picked, if nobody has moved on already."""
+        """Move on from a failed `url`, unless another caller already has."""
         if url == self.pick():
             self._at += 1

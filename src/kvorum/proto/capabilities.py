@@ -1,8 +1,8 @@
-"""The version table: which etcd each kind of log entry, and each field of one, needs.
+"""The version table: the etcd version that each Raft request, and each field of one, needs.
 
-An older member panics on a request that it does not know, and silently drops a field that it does
-not know. So nothing newer than the cluster version is proposed, and a WAL is exported only to a
-version that can apply it. What is not listed is known to 3.2.
+An older member panics on an unknown request, and silently drops an unknown field. So nothing newer
+than the cluster version is proposed, and a WAL is exported only to a version that can apply it.
+What is not listed is known to 3.2.
 
 Source: the descriptors in the binaries of 3.2 to 3.6 (`tests/interop/test_capabilities.py`).
 """

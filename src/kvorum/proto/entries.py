@@ -1,7 +1,7 @@
-"""What a log entry holds: an `InternalRaftRequest`, built around a client's bytes.
+"""The data of a Raft entry: an `InternalRaftRequest`, built around a client's bytes.
 
-A request's bytes go into the entry as they came, if every member reads the same in them: the entry
-is the field's tag and length, the bytes, and a header with the request's id.
+If a request is canonically encoded, its bytes are embedded as they are: the field's tag and length,
+the bytes, and a header with the request ID.
 
 Source: docs/facts/peer.md, "Requests in the log"; docs/facts/disk.md, "Contents of an entry".
 """
@@ -63,7 +63,7 @@ AUTH_CHANGES: Final = (
     "auth_role_grant_permission",
     "auth_role_revoke_permission",
 )
-"""Those that change users and roles, or whether they matter."""
+"""The fields that change users, roles, or whether auth is enabled."""
 
 UNCHANGING_FIELDS: Final = (
     "auth_status",
@@ -72,7 +72,7 @@ UNCHANGING_FIELDS: Final = (
     "auth_role_get",
     "auth_role_list",
 )
-"""Stock members ask these through the log; only the member that asked needs the answer."""
+"""Reads that stock members send through Raft. Only the proposer needs the result."""
 
 KNOWN_FIELDS: Final = frozenset((*APPLIED_FIELDS, *AUTH_CHANGES, *UNCHANGING_FIELDS))
 """The requests that a member can apply."""
@@ -81,27 +81,27 @@ _HEADER: Final = varint(100 << 3 | 2)
 
 
 def tag_of(field: str) -> bytes:
-    """The tag of a request that has no constant here, by the name of its field."""
+    """Return the tag of a request without a constant here, by its field name."""
     return varint(InternalRaftRequest.DESCRIPTOR.fields_by_name[field].number << 3 | 2)
 
 
 def canonical(request: Any, raw: bytes) -> bytes:
-    """The bytes of a request for the log: in the form in which a client library writes it.
+    """Return a request's canonical encoding, as a client library would write it.
 
-    Members differ in how they read others. A field that comes twice may be merged or replaced, and
-    one of the wrong type is skipped here and ends a stock member. A usual put costs 0.4 µs, others
-    1 µs and more.
+    Members parse other encodings differently: a repeated field may be merged or replaced, and one
+    of the wrong type is skipped here but crashes a stock member. A typical put costs 0.4 µs, other
+    requests 1 µs or more.
 
     Args:
-        request: parsed from `raw`. Fields that are not known are taken out of it.
-        raw: as they came.
+        request: parsed from `raw`. Its unknown fields are discarded.
+        raw: the client's bytes.
 
     Raises:
-        DecodeError: `raw` has a fault that the protobuf library passes over.
+        DecodeError: `raw` has an error that the protobuf library ignores.
     """
     if request.__class__ is PutRequest:
         key, value = len(request.key), len(request.value)
-        # Both are in `raw`. When they fill it, there is nothing else.
+        # If the key and value fill `raw`, it has no other field.
         if key and value and len(raw) == 2 + len(varint(key)) + key + len(varint(value)) + value:
             return raw
     request.DiscardUnknownFields()
@@ -112,18 +112,18 @@ def canonical(request: Any, raw: bytes) -> bytes:
 
 
 def signature(user: bytes, auth_revision: int) -> bytes:
-    """The fields of an entry's header that say who asked, and at which revision of the users."""
+    """Encode the auth fields of an entry's header: the user and the auth revision."""
     return delimited(b"\x12", user) + b"\x18" + varint(auth_revision)
 
 
 def encode(tag: bytes, request: bytes, request_id: int, signed: bytes = b"") -> bytes:
-    """The data of an entry.
+    """Encode the data of an entry.
 
     Args:
         tag: the request's field in InternalRaftRequest: one of the constants above.
         request: the encoded request.
-        request_id: unique among all members; tells the proposer that the entry is its own.
-        signed: see `signature`; empty while authentication is disabled.
+        request_id: unique in the cluster, so that the proposer recognizes the entry.
+        signed: the result of `signature`; empty while authentication is disabled.
     """
     size = varint(len(request))
     if signed or request_id < 0x4000:
@@ -135,22 +135,22 @@ def encode(tag: bytes, request: bytes, request_id: int, signed: bytes = b"") -> 
 
 @lru_cache(maxsize=64)
 def _around_digits(high: int) -> tuple[bytes, bytes]:
-    """A header with an id alone: what is before and behind the two lowest digits of the id.
+    """Return the header bytes before and after a request ID's two lowest varint bytes.
 
-    `high` is the id without these. It rarely changes, for ids count up.
+    `high` is the rest of the ID, which rarely changes since IDs are sequential.
     """
     last_digits = varint(high)
     return _HEADER + bytes((len(last_digits) + 3,)) + b"\x08", last_digits
 
 
 def decode(data: bytes) -> InternalRaftRequest | V2Request:
-    """The request in an entry's data.
+    """Decode the request in an entry's data.
 
-    A v2 request is one that members up to 3.5 write bare; it is known by not being an
-    InternalRaftRequest, and by its method.
+    Members up to 3.5 also write bare v2 requests. These do not parse as InternalRaftRequest, and
+    have a method.
 
     Raises:
-        DecodeError: it is neither. Whoever went on would lose a write that other members have.
+        DecodeError: it is neither. Skipping it would lose a write that other members have.
     """
     try:
         request: InternalRaftRequest = strict.parse(InternalRaftRequest, data)
@@ -159,5 +159,5 @@ def decode(data: bytes) -> InternalRaftRequest | V2Request:
             old = V2Request.FromString(data)
             if old.HasField("Method"):
                 return old
-        raise DecodeError(f"an entry of {len(data)} bytes is no request: {error}") from error
+        raise DecodeError(f"an entry of {len(data)} bytes is not a request: {error}") from error
     return request

@@ -1,7 +1,7 @@
-"""The usual put, get and transaction, read without the protobuf library.
+"""Fast-path parsers for the common put, get and txn, without the protobuf library.
 
-A message object costs a request 1 to 2 µs, from its parsing to its end in memory, and a transaction
-is nine such objects. What is read here takes a third of that.
+A message object costs 1 to 2 µs from parsing to deallocation, and a transaction has nine of them.
+These parsers take a third of that.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from kvorum.proto.wire import read_varint, varint
 
 _SERIALIZABLE: Final = b"\x38\x01"
 _BY_MOD: Final = b"\x10\x02\x1a"
-"""How a compare begins that wants an equal mod revision: its target, and the tag of its key."""
+"""The start of a compare for an equal mod revision: its target, and the tag of its key."""
 
 
 def plain_put(raw: bytes) -> PlainPut | None:
-    """What `raw` says, if that is a key and a value of usual sizes, as client libraries write them.
+    """Parse a canonical put of only a key and a value of typical sizes, or return None.
 
-    Then every member reads the same in its bytes, and there is nothing about it to refuse.
+    Such a request is valid, and every member parses it alike.
     """
     try:
         end = raw[1] + 2
@@ -42,7 +42,7 @@ def plain_put(raw: bytes) -> PlainPut | None:
 
 
 def plain_get(raw: bytes) -> PlainGet | None:
-    """What `raw` says, if that is a key of a usual size, and perhaps `serializable`."""
+    """Parse a range of one short key, optionally `serializable`, or return None."""
     size = len(raw)
     if 2 < size < 0x82 and raw[0] == 0x0A:
         if raw[1] == size - 2:
@@ -53,10 +53,10 @@ def plain_get(raw: bytes) -> PlainGet | None:
 
 
 def plain_txn(raw: bytes) -> PlainTxn | None:
-    """What `raw` says, if that is kube-apiserver's write of a key of up to some 115 bytes.
+    """Parse kube-apiserver's write of a key of up to about 115 bytes, or return None.
 
-    The parts are taken from where they would be. Then what stands around the value is written anew
-    from them: only if that gives the same bytes does every member read the same in `raw`.
+    The fields are read from their expected positions, and everything around the value is then
+    re-encoded. Only if that reproduces `raw` is it canonical.
     """
     if raw[2:5] != _BY_MOD:
         return None
@@ -94,11 +94,11 @@ def plain_txn(raw: bytes) -> PlainTxn | None:
 
 
 Plain = Mapping[Any, Callable[[bytes], object]]
-"""Functions that read messages, by the class of the message."""
+"""Fast-path parsers, by message class."""
 
 PLAIN: Final[Plain] = {
     PutRequest: plain_put,
     RangeRequest: plain_get,
     TxnRequest: plain_txn,
 }
-"""None is the answer to all that is not as usual: let the library read it."""
+"""Each returns None for any other request, which the library then parses."""

@@ -1,7 +1,7 @@
-"""What `plain` reads: small objects that stand in for messages.
+"""The lightweight request objects that `fast_path` returns in place of protobuf messages.
 
-Each one tells the class of its message as its own. So whatever decides by that class (permissions,
-metrics, what a learner answers) cannot overlook it.
+Each reports its message's class as `__class__`, so that code that dispatches on the class
+(permissions, metrics, the learner check) cannot miss it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
 
 
 class PlainPut:
-    """A put of a key and a value, and nothing else."""
+    """A put of only a key and a value."""
 
     __slots__ = ("key", "value")
     lease: ClassVar[int] = 0
@@ -30,7 +30,7 @@ class PlainPut:
 
 
 class PlainGet:
-    """A get of one key as it is."""
+    """A read of one key at the current revision."""
 
     __slots__ = ("key", "serializable")
     range_end: ClassVar[bytes] = b""
@@ -44,16 +44,16 @@ class PlainGet:
         return RangeRequest
 
     def ListFields(self) -> Any:
-        """As a message has it, for lines of the log."""
+        """Return the message's fields, for log lines."""
         return RangeRequest(key=self.key, serializable=self.serializable).ListFields()
 
 
 class PlainTxn:
-    """The write of kube-apiserver: if a key has a mod revision, put it; else perhaps get it.
+    """kube-apiserver's write: compare a key's mod revision, then put it, or else optionally get it.
 
     Attributes:
-        revision: the mod revision that is expected; 0: the key is not there.
-        gets: the other case gets the key.
+        revision: the expected mod revision; 0 if the key must not exist.
+        gets: the failure branch gets the key.
     """
 
     __slots__ = ("_raw", "gets", "key", "lease", "revision", "value")
@@ -73,5 +73,5 @@ class PlainTxn:
         return TxnRequest
 
     def message(self) -> TxnRequest:
-        """The same as the library reads it, for those who walk through a transaction."""
+        """Parse the full message, for code that walks a transaction."""
         return TxnRequest.FromString(self._raw)

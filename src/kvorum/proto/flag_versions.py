@@ -1,7 +1,7 @@
-"""Which version of etcd removed which server flag or value.
+"""The server flags and values that each etcd version removed.
 
-The server decides by it what an emulated version accepts, and `kvorum upgrade check` what the next
-version would refuse.
+The server uses this to decide what an emulated version accepts, and `kvorum upgrade check` to
+predict what the next version rejects.
 
 Source: tried with 3.2.21, 3.3.15, 3.4.23, 3.5.1, 3.6.16 and 3.7.5.
 """
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from kvorum.proto.versions import Version
 
-_MOVE_V2 = "move what is left of version 2 data (`etcdutl check v2store`), then leave the flag away"
+_MOVE_V2 = "migrate any remaining v2 data (`etcdutl check v2store`), then remove the flag"
 
 _RENAMED = (
     "bootstrap-defrag-threshold-megabytes",
@@ -57,15 +57,15 @@ GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
         "enable-v2": _MOVE_V2,
         "experimental-enable-v2v3": _MOVE_V2,
         "proxy": "use `etcd grpc-proxy`",
-        "proxy-dial-timeout": "leave it away",
-        "proxy-failure-wait": "leave it away",
-        "proxy-read-timeout": "leave it away",
-        "proxy-refresh-interval": "leave it away",
-        "proxy-write-timeout": "leave it away",
+        "proxy-dial-timeout": "remove it",
+        "proxy-failure-wait": "remove it",
+        "proxy-read-timeout": "remove it",
+        "proxy-refresh-interval": "remove it",
+        "proxy-write-timeout": "remove it",
     },
     Version(3, 7): {
-        "discovery": "leave it away",
-        "discovery-proxy": "leave it away",
+        "discovery": "remove it",
+        "discovery-proxy": "remove it",
         **{f"experimental-{name}": f"use --{name}" for name in _RENAMED},
         **{
             f"experimental-{name}": f"set {gate} in --feature-gates"
@@ -73,7 +73,7 @@ GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
         },
     },
 }
-"""By the version that does not start with them: flags, and what to do instead."""
+"""The removed flags and their replacements, by the version that rejects them."""
 
 FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
     Version(3, 5): {"logger": ("zap",)},
@@ -82,16 +82,16 @@ FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
         "v2-deprecation": ("write-only", "write-only-drop-data", "gone", "write-only-skip-check"),
     },
 }
-"""By version: the flags that take fewer values than before, and the values that are left."""
+"""The flags that accept fewer values since a version, with the remaining values."""
 
 
 def removed_in(flag: str) -> Version:
-    """The first version without a flag of `GONE_FLAGS`."""
+    """Return the version that removed a flag of `GONE_FLAGS`."""
     return min(version for version, flags in GONE_FLAGS.items() if flag in flags)
 
 
 def takes_value(version: Version, flag: str, value: str) -> bool:
-    """Whether a value that a flag once took is still taken by `version`."""
+    """Return whether `version` still accepts a formerly valid value."""
     return all(
         value in flags[flag]
         for since, flags in FLAG_VALUES.items()

@@ -1,10 +1,9 @@
-"""Sets of half-open key intervals: what the deletions of a transaction touch, what a user may read.
+"""Sets of half-open key intervals, for a transaction's deletes and a user's permissions.
 
-Intervals that meet are joined, so that a question is one bisection however many deletions a
-request of 1.5 MiB brings.
+Adjacent intervals are merged, so a query is one bisection however many deletes a request has.
 
-Invariant: the starts ascend, each interval is non-empty and ends before the next one starts. The
-last one may be unbounded.
+Invariant: the starts ascend, and each interval is non-empty and ends before the next one starts.
+The last one may be unbounded.
 """
 
 from __future__ import annotations
@@ -13,21 +12,21 @@ from bisect import bisect_left, bisect_right
 
 
 class IntervalSet:
-    """`end` is the first key behind an interval; None: there is none."""
+    """A set of intervals. An `end` is exclusive; None is unbounded."""
 
     __slots__ = ("_ends", "_starts", "_tail")
 
     def __init__(self) -> None:
         self._starts: list[bytes] = []
         self._ends: list[bytes] = []
-        # Start of the unbounded interval, None: there is none. It does not overlap the others.
+        # The start of the unbounded interval, if any. It overlaps no other.
         self._tail: bytes | None = None
 
     def add(self, start: bytes, end: bytes | None) -> None:
-        """Add `[start, end)`; an interval that ends before it starts holds nothing."""
+        """Add `[start, end)`. An inverted interval is empty."""
         if end is not None and end <= start:
             return
-        # Those that overlap or touch the new one: from `low` to before `high`.
+        # `[low, high)` are the intervals that overlap or touch the new one.
         low = bisect_left(self._ends, start)
         high = len(self._starts) if end is None else bisect_right(self._starts, end)
         if low < high:
@@ -50,7 +49,7 @@ class IntervalSet:
             self.add(other._tail, None)
 
     def remove(self, key: bytes) -> None:
-        """Take one key out."""
+        """Remove one key."""
         if key not in self:
             return
         behind = key + b"\0"
@@ -73,7 +72,7 @@ class IntervalSet:
         return place >= 0 and key < self._ends[place]
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Whether every key of `[start, end)` is in. An empty interval is not asked about."""
+        """Return whether the set contains all of the non-empty interval `[start, end)`."""
         if self._tail is not None and start >= self._tail:
             return True
         place = bisect_right(self._starts, start) - 1

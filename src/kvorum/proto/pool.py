@@ -1,8 +1,7 @@
-"""Message classes from descriptors, in a pool of our own.
+"""Builds message classes in a private descriptor pool.
 
-The default descriptor pool holds one definition of each message name for a whole process. A
-program that imports Kvorum beside another etcd library (python-etcd3, aetcd) would have two
-definitions of `etcdserverpb.PutRequest`, which is an error there. So ours live in a private pool.
+The default pool allows one definition of each message name per process. A program that also imports
+python-etcd3 or aetcd would otherwise define `etcdserverpb.PutRequest` twice, which is an error.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Raft's records as plain slotted objects, with their own encoder and decoder.
+"""Raft's messages as plain slotted classes, with their own encoder and decoder.
 
-These are made and read for every proposal, so they are not protobuf message objects: building an
-`Entry` costs a third of the protobuf one, and etcd writes zero scalars that proto3 would omit.
-The bytes are those of `raft.proto`; a test holds both against each other.
+They are created for every proposal, and an `Entry` costs a third of a protobuf object. etcd also
+writes zero scalars that proto3 omits. A test checks the bytes against `raft.proto`.
 
 Source: etcd raft raftpb/raft.proto; which zero fields are written: docs/facts/disk.md, "Raft
 records", and docs/facts/peer.md, "Raft messages".
@@ -18,7 +17,7 @@ from kvorum.proto.wire import delimited, read_field, read_varint, varint
 
 
 class EntryType(IntEnum):
-    """What the data of a log entry is."""
+    """The type of a Raft entry's data."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -26,7 +25,7 @@ class EntryType(IntEnum):
 
 
 class MessageType(IntEnum):
-    """What a message is for. Numbers 19 to 23 never leave a member."""
+    """The type of a Raft message. Numbers 19 to 23 are local to a member."""
 
     HUP = 0
     BEAT = 1
@@ -64,7 +63,7 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """How a change of several steps is gone through."""
+    """How a change of several steps enters and leaves the joint configuration."""
 
     AUTO = 0
     JOINT_IMPLICIT = 1
@@ -72,7 +71,7 @@ class ConfChangeTransition(IntEnum):
 
 
 class Entry:
-    """One record of the replicated log. `data` None (a new leader's entry) and b"" differ."""
+    """A Raft log entry. `data` is None in a new leader's entry, which differs from b""."""
 
     __slots__ = ("data", "index", "term", "type")
 
@@ -107,9 +106,9 @@ class Entry:
 
 
 def _quick_entry(data: bytes) -> Entry | None:
-    """An entry written as etcd writes it, with numbers of the usual sizes; None: any other.
+    """Decode an entry in etcd's encoding with typical field sizes, or return None.
 
-    Cost: 1.0 µs where `_any_entry` takes 3.3; a start and a follower read every entry by it.
+    It takes 1.0 µs against 3.3 for `_any_entry`, on every entry at startup and on a follower.
     """
     size = len(data)
     if (
@@ -160,7 +159,7 @@ def _any_entry(data: bytes) -> Entry:
 
 @dataclass(slots=True, init=False)
 class HardState:
-    """What a member must not forget: its term, its vote in it, and what it knows committed."""
+    """A member's persistent state: its term, its vote, and the commit index."""
 
     term: int
     vote: int
@@ -189,7 +188,7 @@ class HardState:
 
 @dataclass(slots=True)
 class ConfState:
-    """Who votes and who learns, also while two configurations are joined."""
+    """The voters and learners, including those of a joint configuration."""
 
     voters: list[int] = field(default_factory=list)
     learners: list[int] = field(default_factory=list)
@@ -223,7 +222,7 @@ class ConfState:
 
 @dataclass(slots=True)
 class SnapshotMetadata:
-    """Where in the log a snapshot stands, and the configuration there."""
+    """A snapshot's index and term, and the configuration at that index."""
 
     conf_state: ConfState = field(default_factory=ConfState)
     index: int = 0
@@ -251,7 +250,7 @@ class SnapshotMetadata:
 
 @dataclass(slots=True)
 class Snapshot:
-    """State of the machine at a log position. `metadata.index` 0 means: no snapshot."""
+    """The state machine at a log position. `metadata.index` 0 means no snapshot."""
 
     data: bytes | None = None
     metadata: SnapshotMetadata = field(default_factory=SnapshotMetadata)
@@ -327,7 +326,7 @@ class ConfChange:
 
 @dataclass(slots=True)
 class ConfChangeV2:
-    """A change of several members. No changes at all means: leave the joint configuration."""
+    """A change of several members. An empty one leaves the joint configuration."""
 
     transition: int = 0
     changes: list[ConfChangeSingle] = field(default_factory=list)
@@ -354,7 +353,7 @@ class ConfChangeV2:
 
 
 class Message:
-    """One raft message, between members or, for the storage types, inside one."""
+    """A Raft message: between members or, for the storage types, within one."""
 
     __slots__ = (
         "commit",
@@ -415,11 +414,11 @@ class Message:
         )
 
     def encode(self, *, legacy_snapshot_field: bool = False) -> bytes:
-        """The message as members of etcd 3.6 write it.
+        """Encode the message as etcd 3.6 does.
 
         Args:
-            legacy_snapshot_field: write field 9 even when there is no snapshot, as 3.4 and 3.5 do,
-                and leave field 13 (vote) out.
+            legacy_snapshot_field: always write field 9 (snapshot) and omit field 13 (vote), as 3.4
+                and 3.5 do.
         """
         parts = [
             b"\x08%b\x10%b\x18%b\x20%b\x28%b\x30%b"
@@ -455,7 +454,7 @@ class Message:
                 message.entries.append(Entry.decode(_bytes(value)))
             elif number == 9:
                 snapshot = Snapshot.decode(_bytes(value))
-                # 3.4 and 3.5 send an empty one in every message; it means none.
+                # 3.4 and 3.5 send an empty snapshot in every message.
                 message.snapshot = snapshot if snapshot.metadata.index else None
             elif number == 10:
                 message.reject = bool(_int(value))
@@ -503,7 +502,7 @@ def _bytes(value: int | bytes) -> bytes:
 
 
 def _ints(value: int | bytes) -> list[int]:
-    """A repeated number field, packed or not."""
+    """Decode a repeated integer field, packed or not."""
     if isinstance(value, int):
         return [value]
     numbers, offset = [], 0

@@ -1,16 +1,16 @@
-"""Ranges of keys: the `range_end` that stands for "every key that begins with", and the like."""
+"""Key ranges: the `range_end` of a prefix, and of an open-ended range."""
 
 from __future__ import annotations
 
 EVERYTHING_AFTER = b"\x00"
-"""As `range_end`: every key from the first one on. As key too: every key there is."""
+"""As `range_end`, all keys from `key` on. As both `key` and `range_end`, all keys."""
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The `range_end` for every key that begins with `prefix`.
+    """Return the `range_end` of all keys with `prefix`.
 
-    It is the smallest key above all of them: the prefix with its last byte that is not 0xff counted
-    up and what follows that byte dropped. A prefix of nothing but 0xff has none above it.
+    That is the prefix with its last byte below 0xff incremented, and the rest dropped. A prefix of
+    only 0xff bytes gives an open-ended range.
     """
     kept = prefix.rstrip(b"\xff")
     if not kept:
@@ -19,10 +19,10 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
-    """Key and `range_end` for every key that begins with `prefix`; all keys for an empty one."""
+    """Return `key` and `range_end` for a prefix. An empty prefix selects all keys."""
     return (prefix, prefix_end(prefix)) if prefix else (EVERYTHING_AFTER, EVERYTHING_AFTER)
 
 
 def from_key_range(key: bytes) -> tuple[bytes, bytes]:
-    """Key and `range_end` for `key` and every key above it; all keys for an empty one."""
+    """Return `key` and `range_end` for all keys from `key` on. An empty key selects all."""
     return key or EVERYTHING_AFTER, EVERYTHING_AFTER

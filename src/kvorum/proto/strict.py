@@ -1,10 +1,10 @@
-"""Reads messages as stock's generated parsers do, faults and their texts included.
+"""A protobuf parser that matches stock's generated ones, errors and their texts included.
 
-The protobuf library says only that it could not parse, takes a field of the wrong wire type for an
-unknown one, merges a oneof that comes twice, and stops where messages are nested 100 deep. Stock
-does none of it. This is used where the library refuses or is in doubt: it takes 100 times as long.
+The protobuf library gives no error details, treats a field of the wrong wire type as unknown,
+merges a repeated oneof, and stops at a depth of 100. Stock does none of that. This parser is 100
+times slower, so it only runs where the library fails or may differ.
 
-Source: gogo/protobuf's generated Unmarshal methods, by what stock etcd 3.5.1 answered.
+Source: gogo/protobuf's generated Unmarshal methods, by the responses of stock etcd 3.5.1.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvorum.proto.wire import UINT64_MASK, to_signed
 VARINT, FIXED64, BYTES, GROUP, END_GROUP, FIXED32 = range(6)
 VARINT_BITS_MAX: Final = 64
 CHECKED_FIELDS_MAX: Final = 4096
-"""Fields that `fault` looks at, about 5 ms. A request can have a million, and needs no login."""
+"""The fields that `fault` checks: about 5 ms. An anonymous request can have a million."""
 _EOF: Final = "unexpected EOF"
 _OVERFLOW: Final = "proto: integer overflow"
 
@@ -34,10 +34,10 @@ _WIRE_TYPES: Final = {
 
 
 def parse(kind: Any, data: bytes) -> Any:
-    """`data` as a message of the class `kind`, by the library where that can read it.
+    """Parse `data` as a message of class `kind`, with the library if it can.
 
     Raises:
-        DecodeError: with the first fault, in the order in which stock's parsers meet them.
+        DecodeError: with the first error that stock's parser would report.
     """
     try:
         return kind.FromString(data)
@@ -46,17 +46,17 @@ def parse(kind: Any, data: bytes) -> Any:
 
 
 def read(kind: Any, data: bytes) -> Any:
-    """As `parse`, but always as stock does. Fields that are not known are left out."""
+    """Parse `data` as stock does, dropping unknown fields."""
     message = kind()
     _read(kind.DESCRIPTOR, data, message, repeat(None))
     return message
 
 
 def fault(kind: Any, data: bytes) -> str | None:
-    """What is wrong with `data` as a message of the class `kind`; None: nothing.
+    """Return stock's parse error for `data` as a message of class `kind`, or None.
 
-    Only the first `CHECKED_FIELDS_MAX` fields are checked. The library's verdict stands for the
-    rest: it decides the text of an error at most, since the log gets what the library has read.
+    Only the first `CHECKED_FIELDS_MAX` fields are checked. For the rest the library decides, which
+    affects at most an error text: the Raft entry gets what the library parsed.
     """
     try:
         _read(kind.DESCRIPTOR, data, None, repeat(None, CHECKED_FIELDS_MAX))
@@ -68,14 +68,14 @@ def fault(kind: Any, data: bytes) -> str | None:
 
 
 def _read(message: Descriptor, data: bytes, into: Any, fuel: Iterator[None]) -> None:
-    """Check the fields in `data`, and add them to `into` unless that is None.
+    """Validate the fields in `data`, and set them on `into` unless that is None.
 
     Raises:
-        StopIteration: `fuel`, of which each field takes an item, has run out.
+        StopIteration: `fuel`, of which each field consumes an item, is exhausted.
     """
     offset, end = 0, len(data)
     outer: list[tuple[Descriptor, Any, int]] = []
-    """The messages around this one, and where they end. No recursion: Python's has a limit."""
+    """The enclosing messages and their ends. Iterative, to avoid the recursion limit."""
     while offset < end or outer:
         if offset == end:
             message, into, end = outer.pop()
@@ -119,7 +119,7 @@ def _read(message: Descriptor, data: bytes, into: Any, fuel: Iterator[None]) -> 
 
 
 def _part(message: Any, field: FieldDescriptor) -> Any:
-    """The message in a field of `message`, to be read into."""
+    """Return the submessage to parse a field into."""
     if message is None:
         return None
     if field.is_repeated:
@@ -142,7 +142,7 @@ def _set(message: Any, field: FieldDescriptor, value: int | bytes) -> None:
 
 
 def _number(field: FieldDescriptor, value: int) -> int:
-    """What a varint stands for. Of one that is too long for its field the low bits count."""
+    """Convert a varint to its field's type, truncating it to the low bits."""
     if field.type == FieldDescriptor.TYPE_BOOL:
         return value != 0
     if field.type == FieldDescriptor.TYPE_UINT64:
@@ -161,12 +161,12 @@ def _text(field: FieldDescriptor, value: bytes) -> bytes | str:
     try:
         return value.decode()
     except UnicodeDecodeError:
-        # Stock takes it, but no `str` can have it.
+        # Stock accepts it, but a `str` cannot hold it.
         raise DecodeError(f"proto: field {go_name(field.name)} is not valid UTF-8") from None
 
 
 def _skip(wire_type: int, data: bytes, offset: int, end: int, fuel: Iterator[None]) -> int:
-    """The offset behind a field that is not known. A group ends with any end of a group."""
+    """Return the offset after an unknown field. Any end-group tag ends a group."""
     depth = 0
     while True:
         if wire_type == VARINT:
@@ -207,5 +207,5 @@ def _varint(data: bytes, offset: int, end: int) -> tuple[int, int]:
 
 
 def go_name(name: str) -> str:
-    """The name that Go's generator gives a field: `range_end` is `RangeEnd`."""
+    """Return Go's generated name of a field: `range_end` is `RangeEnd`."""
     return "".join(part[:1].upper() + part[1:] for part in name.split("_"))

@@ -1,8 +1,7 @@
-"""Versions: which etcd this member presents itself as, and the arithmetic of X.Y.Z.
+"""etcd version numbers, and the versions that Kvorum emulates.
 
-A member shows two versions. The *server version* is a property of the program (one of
-`SERVER_VERSIONS`); the *cluster version* is agreed through the log, is always
-X.Y.0, and is never above the lowest server version among the members.
+The *server version* belongs to the program (one of `SERVER_VERSIONS`). The *cluster version* is
+replicated through Raft, is always X.Y.0, and never exceeds the members' lowest server version.
 
 Source: docs/facts/peer.md, "Cluster version"; docs/facts/client.md, "Plain HTTP".
 """
@@ -17,7 +16,7 @@ from kvorum.errors import ConfigError
 
 
 class Version(NamedTuple):
-    """A version without pre-release or build parts; compares as its numbers do."""
+    """A version without pre-release or build parts, ordered numerically."""
 
     major: int
     minor: int
@@ -28,12 +27,12 @@ class Version(NamedTuple):
 
     @property
     def short(self) -> str:
-        """`X.Y`, as the storage of an emulated version and the API version are named."""
+        """`X.Y`, the form of `--emulated-version` and of the API version."""
         return f"{self.major}.{self.minor}"
 
     @property
     def cluster(self) -> Version:
-        """The cluster version that this server version stands for: X.Y.0."""
+        """The matching cluster version, X.Y.0."""
         return Version(self.major, self.minor, 0)
 
 
@@ -41,7 +40,7 @@ _PATTERN = re.compile(r"(0|[1-9]\d{0,8})\.(0|[1-9]\d{0,8})(?:\.(0|[1-9]\d{0,8}))
 
 
 def parse_version(text: str) -> Version:
-    """Read `X.Y` or `X.Y.Z`; a pre-release or build suffix is allowed and dropped.
+    """Parse `X.Y` or `X.Y.Z`, dropping a pre-release or build suffix.
 
     Raises:
         ConfigError: `text` is not a version.
@@ -81,11 +80,11 @@ OLDEST_STOCK, NEWEST_STOCK = parse_version(EMULATED_MINORS[0]), parse_version(EM
 """The range of stock versions that a data directory can be imported from and exported to."""
 
 VERSION_NOT_DECIDED = "not_decided"
-"""Stands for the cluster version in `GET /version` until there is one."""
+"""The cluster version in `GET /version` while it is unset."""
 
 
 def server_version(emulated: str) -> Version:
-    """The server version presented for a value of `--emulated-version`.
+    """Return the server version that a value of `--emulated-version` reports.
 
     Raises:
         ConfigError: the value is not one of `EMULATED_MINORS`.

@@ -1,7 +1,7 @@
-"""Protobuf wire pieces for the places where a message is built or read by hand.
+"""Protobuf wire primitives, for messages that are encoded or decoded by hand.
 
-The hot path embeds bytes that came from a client into bigger messages without decoding them
-(a put into a raft entry, a stored KeyValue into a response). That takes only tags and varints.
+The hot path embeds encoded messages in larger ones without decoding them (a put in a Raft entry, a
+stored KeyValue in a response). That needs only tags and varints.
 
 Source: the protobuf encoding specification (base-128 varints, length-delimited fields).
 """
@@ -15,36 +15,39 @@ from kvorum.errors import DecodeError
 UINT64_MASK: Final = (1 << 64) - 1
 _ONE_BYTE: Final = [bytes((n,)) for n in range(0x80)]
 _MORE_FOLLOW = [bytes((n | 0x80,)) for n in range(0x80)]
-# Put together and not made one by one, which takes 10 ms of each start.
+# Built by concatenation: encoding each would add 10 ms to startup.
 _TWO_BYTES = [low + high for high in _ONE_BYTE for low in _MORE_FOLLOW]
 CONTINUED: Final = [low + high for high in _MORE_FOLLOW for low in _MORE_FOLLOW]
-"""Two bytes that go on, for each number below 0x4000: revisions up to 2^28 take two look-ups
-(150 ns) where the loop takes 600."""
+"""Each number below 0x4000 as two bytes with continuation bits.
+
+A revision up to 2^28 then takes two lookups (150 ns) instead of a loop (600 ns).
+"""
 LAST: Final = _ONE_BYTE + _TWO_BYTES[0x80:]
 """Each number below 0x4000 as a varint."""
 
 
 def varint(value: int) -> bytes:
-    """`value`, at most 64 bits, as a varint; a negative one in two's complement (10 bytes)."""
+    """Encode a 64-bit integer as a varint. A negative one takes 10 bytes."""
     if 0 <= value < 0x4000:
         return LAST[value]
     if value < 0:
         return varint(value & UINT64_MASK)
     if value < 0x1000_0000:
         return CONTINUED[value & 0x3FFF] + LAST[value >> 14]
-    return CONTINUED[value & 0x3FFF] + CONTINUED[value >> 14 & 0x3FFF] + varint(value >> 28)
+    low = CONTINUED[value & 0x3FFF] + CONTINUED[value >> 14 & 0x3FFF]
+    return low + (LAST[value >> 28] if value < 0x400_0000_0000 else varint(value >> 28))
 
 
 def delimited(tag: bytes, payload: bytes) -> bytes:
-    """A length-delimited field: tag, length, payload."""
+    """Encode a length-delimited field."""
     return tag + varint(len(payload)) + payload
 
 
 def read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """The unsigned varint at `offset`, and the offset behind it.
+    """Decode the unsigned varint at `offset`. Returns it and the next offset.
 
     Raises:
-        DecodeError: the data ends inside the varint, or it is longer than 64 bits.
+        DecodeError: it is truncated, or longer than 64 bits.
     """
     result = shift = 0
     try:
@@ -65,12 +68,12 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
 
 
 def read_field(data: bytes, offset: int) -> tuple[int, int, int | bytes, int]:
-    """The field at `offset`: (number, wire type, value, offset behind it).
+    """Decode the field at `offset` as (number, wire type, value, next offset).
 
-    The value is an int for wire types 0 (varint), 1 and 5 (little-endian fixed), bytes for 2.
+    The value is an int for wire types 0 (varint), 1 and 5 (little-endian fixed), and bytes for 2.
 
     Raises:
-        DecodeError: the field is cut short, or has a wire type or number that is not legal.
+        DecodeError: the field is truncated, or its wire type or number is invalid.
     """
     tag, offset = read_varint(data, offset)
     number, wire_type = tag >> 3, tag & 7
@@ -89,7 +92,7 @@ def read_field(data: bytes, offset: int) -> tuple[int, int, int | bytes, int]:
     else:
         raise DecodeError(f"wire type {wire_type} of field {number} is not supported")
     if end > len(data):
-        raise DecodeError(f"field {number} ends behind the message")
+        raise DecodeError(f"field {number} extends beyond the message")
     chunk = data[offset:end]
     if wire_type == 2:
         return number, wire_type, chunk, end
@@ -97,5 +100,5 @@ def read_field(data: bytes, offset: int) -> tuple[int, int, int | bytes, int]:
 
 
 def to_signed(value: int) -> int:
-    """The int64 that an unsigned 64-bit varint stands for."""
+    """Reinterpret an unsigned 64-bit varint as an int64."""
     return value - (1 << 64) if value >> 63 else value

@@ -1,7 +1,7 @@
-"""The consensus core: Raft with etcd's messages, as a pure library.
+"""The Raft core, with etcd's messages, as a pure library.
 
-No I/O, no clock, no threads, no randomness of its own. `RawNode` takes ticks, messages and
-proposals and gives `Ready`; the module `ready` numbers the duties of whoever drives it.
+It has no I/O, clock, threads or randomness of its own. `RawNode` takes ticks, messages and
+proposals and returns `Ready`; the module `ready` lists the driver's duties.
 """
 
 from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NOBODY, Config, Rng

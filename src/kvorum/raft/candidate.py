@@ -1,4 +1,4 @@
-"""What a member does while it stands for election, with or without pre-vote."""
+"""The candidate and pre-candidate roles."""
 
 from __future__ import annotations
 
@@ -18,19 +18,18 @@ if TYPE_CHECKING:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Take in a message of this member's term."""
+    """Handle a message of the current term."""
     kind = message.type
     if kind == MessageType.PROP:
         raise ProposalDroppedError(DropReason.CAMPAIGNING)
     if kind in follower.FROM_LEADER:
-        # Somebody else has won the term (or leads it still, during a pre-vote).
+        # Another member has won the term or, during a pre-vote, still leads it.
         raft.follow(message.from_)
         follower.step(raft, message)
     elif kind == _awaited_answer(raft):
         _count_vote(raft, message)
     else:
-        # Also the answers to a pre-vote that is over, and a leader's wish that this member
-        # campaign: it does.
+        # Includes late pre-vote responses, and MsgTimeoutNow: it is campaigning already.
         raft.ignore(message, "candidate")
 
 
@@ -51,8 +50,8 @@ def _count_vote(raft: Raft, message: Message) -> None:
         refused_count=refused,
     )
     if result is VoteResult.LOST:
-        # A refusal of the pre-vote carries the voter's term, which is this member's or higher (and
-        # then it has become follower by that); so the term stays.
+        # A pre-vote rejection with a higher term has already made this member a follower, so the
+        # term stays.
         raft.become_follower(raft.term, NOBODY)
     elif result is VoteResult.WON:
         if raft.role is StateRole.PRE_CANDIDATE:

@@ -1,10 +1,7 @@
-"""Changes of the configuration, from one `Configuration` to the next.
+"""Configuration changes, as pure functions from one `Configuration` to the next.
 
-A change of one voter may be made in one step, because any majority before and any majority after
-it share a member. Everything else goes through a joint configuration: it is entered with the
-changes, and left by a change that holds none.
-
-Pure: nothing here knows of logs or progress.
+One voter can change in a single step, because the majorities before and after overlap. Anything
+else uses joint consensus: the changes enter the joint configuration, and an empty change leaves it.
 
 Source: Raft thesis 4.1 (one at a time), 4.3 (joint); etcd raft's ConfChangeV2 for the transitions.
 """
@@ -31,10 +28,10 @@ _KNOWN_TRANSITIONS = frozenset(ConfChangeTransition)
 
 
 def decode_change(entry: Entry) -> ConfChangeV2:
-    """The change that an entry of one of the two types holds.
+    """Decode the change in a ConfChange or ConfChangeV2 entry.
 
     Raises:
-        DecodeError: the data is no configuration change.
+        DecodeError: the data is malformed.
     """
     data = entry.data or b""
     if entry.type == EntryType.CONF_CHANGE:
@@ -43,21 +40,18 @@ def decode_change(entry: Entry) -> ConfChangeV2:
 
 
 def encode_change(change: ConfChange | ConfChangeV2) -> Entry:
-    """The entry to propose for a change. The old kind stays old, so that old members read it."""
+    """Build the entry of a change. A V1 change stays V1, so that old members can read it."""
     kind = EntryType.CONF_CHANGE if isinstance(change, ConfChange) else EntryType.CONF_CHANGE_V2
     return Entry(kind, 0, 0, change.encode())
 
 
 def leaves_joint(change: ConfChangeV2) -> bool:
-    """Whether the change is the one that ends a joint configuration."""
+    """Return whether the change leaves a joint configuration."""
     return not change.changes and change.transition == ConfChangeTransition.AUTO
 
 
 def refusal(config: Configuration, change: ConfChangeV2) -> str | None:
-    """Why a leader should not take the change into its log now; None when it may.
-
-    The texts are etcd's.
-    """
+    """Return why a leader must not append the change now, in etcd's words, or None."""
     if config.is_joint and not leaves_joint(change):
         return "must transition out of joint config first"
     if not config.is_joint and not change.changes:
@@ -71,10 +65,10 @@ def refusal(config: Configuration, change: ConfChangeV2) -> str | None:
 
 
 def changed(config: Configuration, change: ConfChangeV2) -> Configuration:
-    """The configuration after `change`, in the way that its transition asks for.
+    """Return the configuration after `change`.
 
     Raises:
-        ConfChangeError: it cannot be made; with etcd's text.
+        ConfChangeError: the change is invalid; with etcd's text.
     """
     if leaves_joint(change):
         return leave_joint(config)
@@ -85,10 +79,10 @@ def changed(config: Configuration, change: ConfChangeV2) -> Configuration:
 
 
 def simple(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Configuration:
-    """Make changes in one step; at most one voter may come or go.
+    """Apply changes in one step, adding or removing at most one voter.
 
     Raises:
-        ConfChangeError: more would, or no voter would be left, or the configuration is joint.
+        ConfChangeError: more voters would change, none would remain, or the config is joint.
     """
     if config.is_joint:
         raise ConfChangeError("can't apply simple config change in joint config")
@@ -101,10 +95,10 @@ def simple(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Config
 def enter_joint(
     config: Configuration, changes: Iterable[ConfChangeSingle], *, auto_leave: bool
 ) -> Configuration:
-    """Join the configuration with the one that the changes make of it.
+    """Enter the joint configuration of the current one and the changed one.
 
     Raises:
-        ConfChangeError: it is joint already, or there is no voter before or after.
+        ConfChangeError: it is joint already, or has no voter before or after.
     """
     if config.is_joint:
         raise ConfChangeError("config is already joint")
@@ -120,7 +114,7 @@ def enter_joint(
 
 
 def leave_joint(config: Configuration) -> Configuration:
-    """Drop the outgoing half; the learners that waited for that become learners.
+    """Drop the outgoing voters and turn `learners_next` into learners.
 
     Raises:
         ConfChangeError: the configuration is not joint.
@@ -131,10 +125,10 @@ def leave_joint(config: Configuration) -> Configuration:
 
 
 def configuration_of(state: ConfState) -> Configuration:
-    """The configuration that a snapshot, from the disk or from a peer, tells of.
+    """Build the configuration of a snapshot's ConfState.
 
     Raises:
-        ConfChangeError: it contradicts itself.
+        ConfChangeError: it is inconsistent.
     """
     voters, outgoing = frozenset(state.voters), frozenset(state.voters_outgoing)
     learners, waiting = frozenset(state.learners), frozenset(state.learners_next)
@@ -156,15 +150,15 @@ def configuration_of(state: ConfState) -> Configuration:
 
 
 def _apply(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Configuration:
-    """Make the changes, one after the other, to the incoming half and the learners."""
+    """Apply the changes in order to the incoming voters and the learners."""
     voters, learners = set(config.voters), set(config.learners)
     waiting = set(config.learners_next)
     for change in changes:
         node = change.node_id
         if change.type not in _KNOWN_TYPES:
             raise ConfChangeError(f"unexpected conf type {change.type}")
-        # Id 0 marks a change that the server refused after it was committed (etcd does the same).
-        # An update changes what the server knows of a member, and nothing here.
+        # ID 0 marks a committed change that the server rejected, as in etcd. An update concerns
+        # only the server.
         if node == 0 or change.type == ConfChangeType.UPDATE_NODE:
             continue
         voters.discard(node)
@@ -173,7 +167,7 @@ def _apply(config: Configuration, changes: Iterable[ConfChangeSingle]) -> Config
         if change.type == ConfChangeType.ADD_NODE:
             voters.add(node)
         elif change.type == ConfChangeType.ADD_LEARNER_NODE:
-            # Still a voter of the outgoing half: it cannot be both, so it waits until that is left.
+            # An outgoing voter cannot also be a learner until the joint configuration is left.
             (waiting if node in config.outgoing else learners).add(node)
     if not voters:
         raise ConfChangeError("removed all voters")

@@ -1,4 +1,4 @@
-"""What a member of the core is made from."""
+"""The configuration of a Raft node."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from kvorum.raft.storage import Storage
 from kvorum.raft.trace import Trace
 
 NOBODY: Final = 0
-"""No member has this id."""
+"""The ID of no member."""
 
 APPEND_THREAD: Final = 2**64 - 1
-"""Where MsgStorageAppend goes, and where its MsgStorageAppendResp comes from."""
+"""The target of MsgStorageAppend and the sender of MsgStorageAppendResp."""
 
 APPLY_THREAD: Final = 2**64 - 2
-"""Where MsgStorageApply goes, and where its MsgStorageApplyResp comes from."""
+"""The target of MsgStorageApply and the sender of MsgStorageApplyResp."""
 
 MIB: Final = 1024 * 1024
 
 
 class Rng(Protocol):
-    """The randomness that the core needs; `random.Random` has it."""
+    """The core's source of randomness, such as `random.Random`."""
 
     def randrange(self, start: int, stop: int, /) -> int:
-        """A number of `[start, stop)`."""
+        """Return a number in `[start, stop)`."""
         ...
 
 
@@ -35,34 +35,34 @@ class Config:
     """Identity, timing, limits and options of one member.
 
     Attributes:
-        id: this member; neither 0 nor one of the two local threads.
-        election_tick: ticks without a leader's message after which a follower may campaign; the
-            real timeout is drawn from `[election_tick, 2 * election_tick)`.
-        heartbeat_tick: ticks between two heartbeats of a leader; less than `election_tick`.
-        storage: what the member had stored.
+        id: this member's ID; neither 0 nor that of a local thread.
+        election_tick: the election timeout in ticks. The actual one is drawn from `[election_tick,
+            2 * election_tick)`.
+        heartbeat_tick: the heartbeat interval in ticks; less than `election_tick`.
+        storage: the stable storage.
         rng: draws the election timeouts.
-        applied: the newest entry that the state machine has; entries up to it do not come again.
-        max_size_per_msg: encoded bytes of entries in one MsgApp. One entry is always sent.
-        max_committed_size_per_ready: encoded bytes of committed entries that may be out to be
-            applied; None takes `max_size_per_msg`.
-        max_uncommitted_entries_size: payload bytes that a leader holds uncommitted before it
-            refuses proposals. One proposal is always taken when nothing waits.
-        max_inflight_msgs: unanswered MsgApps with entries to one peer.
-        max_inflight_bytes: payload bytes in them; at least `max_size_per_msg`. The stream pauses
-            when it is reached, so it may be passed by one message.
-        check_quorum: a leader that has not heard a quorum for an election timeout steps down, and
-            votes are withheld while a leader has been heard.
-        pre_vote: ask whether an election could be won before the term is raised.
-        read_only_lease_based: answer reads from the leader's lease instead of a round of
-            heartbeats. Depends on clocks; needs `check_quorum`.
-        disable_proposal_forwarding: a follower drops proposals instead of sending them on.
-        async_storage_writes: storing and applying are asked for by messages (see `ready`).
-        step_down_on_removal: a leader that is removed or made a learner becomes a follower.
-        disable_conf_change_validation: take every configuration change into the log.
-        trace: told what happens.
+        applied: the applied index; entries up to it are not delivered again.
+        max_size_per_msg: encoded bytes of entries in one MsgApp. At least one entry is sent.
+        max_committed_size_per_ready: encoded bytes of committed entries being applied; None means
+            `max_size_per_msg`.
+        max_uncommitted_entries_size: uncommitted payload bytes beyond which a leader drops
+            proposals. One proposal is always accepted if none is pending.
+        max_inflight_msgs: unacknowledged MsgApps with entries, per peer.
+        max_inflight_bytes: their payload bytes; at least `max_size_per_msg`. The last message may
+            exceed it.
+        check_quorum: a leader steps down after an election timeout without a quorum, and followers
+            ignore votes while they hear a leader.
+        pre_vote: check that an election can be won before incrementing the term.
+        read_only_lease_based: serve reads from the leader's lease instead of a heartbeat round.
+            Depends on clocks; needs `check_quorum`.
+        disable_proposal_forwarding: a follower drops proposals instead of forwarding them.
+        async_storage_writes: request storage writes and applies by messages (see `ready`).
+        step_down_on_removal: a leader that is removed or demoted becomes a follower.
+        disable_conf_change_validation: append every configuration change.
+        trace: receives trace events.
 
     Raises:
-        ConfigError: a value cannot be.
+        ConfigError: a value is invalid.
     """
 
     id: int
@@ -112,7 +112,7 @@ class Config:
 
     @property
     def apply_bytes_max(self) -> int:
-        """The limit on committed entries out to be applied."""
+        """The limit on the bytes of committed entries being applied."""
         if self.max_committed_size_per_ready is None:
             return self.max_size_per_msg
         return self.max_committed_size_per_ready

@@ -1,17 +1,16 @@
-"""The state of one member, and the only place where its role or term changes.
+"""The Raft state machine: the only place where a member's role or term changes.
 
     step(message) ─▶ terms.py ─▶ follower.py | candidate.py | leader.py ─▶ messages, log
 
-What a member does in a role stands in the module of the role, what messages of another term mean in
-`terms`; here is what all share: the state, the passage from one role or term to another, and what
-comes back from storage. Time is counted in ticks that the driver feeds in.
+Each role has its own module, and `terms` handles messages of other terms. This one has what they
+share: the state, the transitions, and the storage responses. Time is counted in the driver's ticks.
 
 Invariants
-    R1  term never goes back; a vote is given once in a term
+    R1  the term never decreases; a member votes once per term
     R2  lead is this member exactly when its role is LEADER
-    R3  messages that promise what is not stored yet wait in `messages_after_append`
+    R3  messages that depend on unstable state wait in `messages_after_append`
 
-Pure: no clock, I/O, logging or globals. The same seed and the same calls give the same answers.
+Pure: no clock, I/O, logging or globals. The same seed and calls give the same results.
 
 Source: Raft paper, figure 2; Raft thesis 9.6 (pre-vote), 6.2 (check-quorum), 3.10 (transfer).
 """
@@ -41,14 +40,14 @@ from kvorum.raft.sizes import ENTRY_OVERHEAD_BYTES, payload_bytes
 from kvorum.raft.trace import TraceEvent, TraceKind
 from kvorum.raft.tracker import Tracker
 
-# Their term is the election's, not always this member's; whoever makes one sets it.
+# They carry the election's term, which the sender sets, and not always this member's.
 _VOTE_TYPES: Final = frozenset(
     {MessageType.VOTE, MessageType.VOTE_RESP, MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP}
 )
-# A proposal or read is sent on to whoever leads, in whatever term.
+# Proposals and reads are forwarded to the leader of any term.
 _TERMLESS_TYPES: Final = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-# A promise: what was appended, or voted, is stored. A vote before an election is one, too: it must
-# not be given twice in the term that this member still has to store.
+# These promise that an append or vote is durable. Pre-vote responses wait too: they must not be
+# given twice in a term that is not stored yet.
 _PROMISES: Final = frozenset(
     {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
 )
@@ -69,27 +68,26 @@ _STEP_OF_ROLE: Final = {
 
 
 class Raft:
-    """One member. Driven by `RawNode`; the modules of the roles work on it.
+    """One member's Raft state. `RawNode` drives it, and the role modules operate on it.
 
     Attributes:
-        id, term, vote, role, lead: as in the Raft paper; 0 stands for nobody.
-        log, tracker: the log; the configuration and, at a leader, the progress of the others.
-        is_learner: this member receives the log and does not vote.
+        id, term, vote, role, lead: as in the Raft paper; 0 is no member.
+        log, tracker: the Raft log; the configuration and, on a leader, the peers' progress.
+        is_learner: this member replicates the log and does not vote.
         messages: to be sent at once.
-        messages_after_append: to be sent when what was appended before them is stored.
-        read_states: confirmed reads for the driver.
-        lead_transferee: to whom leadership is being handed over.
-        term_start_index: at a leader, its first entry of the term; older ones are committed only
-            by way of it.
-        pending_conf_index: no configuration change stands in the log above this index; none may be
-            proposed before it is applied.
-        uncommitted_bytes: payload of proposals that were not applied yet.
-        reads: reads that wait for a round of heartbeats.
-        early_reads: reads that wait for the first commit of the term.
-        election_elapsed, heartbeat_elapsed: ticks; the first since the leader was heard or, at a
-            leader, since the quorum was checked.
+        messages_after_append: to be sent once earlier appends are durable.
+        read_states: confirmed reads, for the driver.
+        lead_transferee: the target of a leadership transfer.
+        term_start_index: a leader's first entry of its term. Older entries commit only through it.
+        pending_conf_index: the log has no configuration change above this index, and none may be
+            proposed until it is applied.
+        uncommitted_bytes: the payload of unapplied proposals.
+        reads: reads that wait for a heartbeat round.
+        early_reads: reads that wait for the term's first commit.
+        election_elapsed: ticks since the leader was heard or, on a leader, since the quorum check.
+        heartbeat_elapsed: ticks since the last heartbeat.
         randomized_election_timeout: ticks after which this member campaigns.
-        leader_lost: the connection to the leader broke and it was not heard since.
+        leader_lost: the connection to the leader broke, and it has not been heard since.
     """
 
     __slots__ = (
@@ -153,10 +151,10 @@ class Raft:
     # -- state -------------------------------------------------------------------------------
 
     def _load(self, hard_state: HardState, applied: int) -> None:
-        """Take up where the member stopped.
+        """Restore the state after a restart.
 
-        The stored commit index may be behind what was applied: it is written without waiting for
-        the disk. What is applied, or in a snapshot, was committed.
+        The stored commit index may lag the applied index, because it is written without an fsync.
+        Whatever is applied or in a snapshot was committed.
         """
         self.log.commit_to(max(hard_state.commit, applied))
         if applied:
@@ -172,25 +170,25 @@ class Raft:
 
     @property
     def promotable(self) -> bool:
-        """Whether this member may stand for election."""
+        """Whether this member may campaign."""
         known = self.tracker.progress.get(self.id)
         return known is not None and not known.is_learner and self.log.unstable.snapshot is None
 
     def emit(self, kind: TraceKind, **details: Any) -> None:
-        """Tell the trace callback, if there is one."""
+        """Send an event to the trace callback, if there is one."""
         if self._trace is not None:
             self._trace(TraceEvent(kind, self.id, self.term, details))
 
     def ignore(self, message: Message, reason: str) -> None:
-        """Tell the trace callback that a message had no effect."""
+        """Trace that a message had no effect."""
         self.emit(TraceKind.MESSAGE_IGNORED, sender=message.from_, type=message.type, reason=reason)
 
     def send(self, message: Message) -> None:
-        """Queue a message of this member: now, or behind what is to be stored."""
+        """Queue a message, to be sent now or after the pending appends."""
         if not message.from_:
             message.from_ = self.id
         if message.type in _VOTE_TYPES:
-            assert message.term, message  # whoever asks or answers must say for which term
+            assert message.term, message  # the caller sets the election's term
         elif message.type not in _TERMLESS_TYPES:
             assert not message.term, message
             message.term = self.term
@@ -200,12 +198,12 @@ class Raft:
             self.messages.append(message)
 
     def acknowledge_own(self, index: int) -> None:
-        """Let the log up to `index` count as this member's own, once it is stored."""
+        """Acknowledge the leader's own log up to `index`, once it is durable."""
         waiting = self.messages_after_append
         if waiting:
             last = waiting[-1]
             if last.type == _APP_RESP and last.to == self.id and last.term == self.term:
-                # Several proposals before one Ready: one answer says it all.
+                # Several proposals in one Ready need only one response.
                 last.index = index
                 return
         waiting.append(Message(_APP_RESP, self.id, self.id, self.term, 0, index))
@@ -219,7 +217,7 @@ class Raft:
         self.emit(TraceKind.BECAME_FOLLOWER, lead=lead)
 
     def become_pre_candidate(self) -> None:
-        """Ask whether an election could be won; neither term nor vote change."""
+        """Start a pre-vote. Term and vote do not change."""
         assert self.role is not StateRole.LEADER, self.role
         self.tracker.votes = {}
         self.lead = NOBODY
@@ -234,9 +232,9 @@ class Raft:
         self.emit(TraceKind.BECAME_CANDIDATE)
 
     def become_leader(self) -> None:
-        """Lead the term, and begin it with an entry without data.
+        """Become the leader and append an empty entry.
 
-        Nothing of earlier terms can be committed but by way of that entry (Raft paper, 5.4.2).
+        Entries of earlier terms commit only through that entry (Raft paper, 5.4.2).
         """
         assert self.role is StateRole.CANDIDATE, self.role
         self._reset(self.term)
@@ -245,21 +243,21 @@ class Raft:
         own = self.tracker.progress[self.id]
         own.become_replicate()
         own.recent_active = True
-        # A change may stand in the part of the log that is not committed. Looking for it would
-        # cost a scan; waiting until all that is applied costs nothing.
+        # The uncommitted tail may hold a configuration change. Waiting until it is all applied is
+        # cheaper than scanning it.
         self.pending_conf_index = self.log.last_index
         self.term_start_index = self.log.last_index + 1
         self.emit(TraceKind.BECAME_LEADER)
         leader.append(self, [Entry(EntryType.NORMAL, self.term, self.term_start_index)])
 
     def forget_leader(self) -> None:
-        """As a follower, know no leader, in the same term and with the same timeout running."""
+        """Forget the leader, keeping the term and the running election timeout."""
         assert self.role is StateRole.FOLLOWER, self.role
         self.emit(TraceKind.LEADER_FORGOTTEN, lead=self.lead)
         self.lead = NOBODY
 
     def follow(self, lead: int) -> None:
-        """The leader of the term was heard: stay, or become, its follower."""
+        """Stay or become a follower of `lead`, which was just heard."""
         if self.role is not StateRole.FOLLOWER:
             self.become_follower(self.term, lead)
         self.election_elapsed = 0
@@ -267,7 +265,7 @@ class Raft:
         self.lead = lead
 
     def cast_vote(self, candidate_id: int) -> None:
-        """Give this term's vote away."""
+        """Record this term's vote."""
         assert self.vote in {NOBODY, candidate_id}, self.vote  # R1
         self.vote = candidate_id
         self.election_elapsed = 0
@@ -281,7 +279,7 @@ class Raft:
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.leader_lost = False
-        # Redrawn at every start of a term: members that drew the same would split every vote.
+        # Redraw each term: members with the same timeout would split every vote.
         ticks = self.config.election_tick
         self.randomized_election_timeout = self.config.rng.randrange(ticks, 2 * ticks)
         self.lead_transferee = NOBODY
@@ -295,19 +293,19 @@ class Raft:
     # -- input -------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One tick passed."""
+        """Advance the logical clock by one tick."""
         if self.role is StateRole.LEADER:
             leader.tick(self)
         else:
             election.tick(self)
 
     def step(self, message: Message) -> None:
-        """Take in a message, from a peer, from the driver or from storage.
+        """Handle a message from a peer, the driver or the storage.
 
         Raises:
-            ProposalDroppedError: a proposal was not taken.
-            MalformedMessageError: the message contradicts itself.
-            LogDamagedError: this member's log is not what the cluster knows of it.
+            ProposalDroppedError: a proposal was dropped.
+            MalformedMessageError: the message is inconsistent.
+            LogDamagedError: this member's log contradicts the cluster's.
         """
         kind = message.type
         if (message.term != self.term or not message.term) and not terms.settle(self, message):
@@ -332,7 +330,7 @@ class Raft:
             self.snapshot_stored(message.snapshot)
 
     def snapshot_stored(self, snapshot: Snapshot) -> None:
-        """A snapshot is stored and has taken the place of the state machine."""
+        """Record that a snapshot is durable and has replaced the state machine."""
         index = snapshot.metadata.index
         self.log.unstable.snapshot_stored(index)
         self.applied_to(index, 0)
@@ -342,33 +340,32 @@ class Raft:
         if entries:
             payload = payload_bytes(entries)
             self.applied_to(entries[-1].index, payload + ENTRY_OVERHEAD_BYTES * len(entries))
-            # Below zero it would go at a member that has come to lead since they were proposed.
+            # It could go negative on a member that was elected after they were proposed.
             self.uncommitted_bytes = max(0, self.uncommitted_bytes - payload)
 
     def applied_to(self, index: int, size_bytes: int) -> None:
-        """The state machine has everything up to `index`."""
-        # A snapshot may have overtaken entries that were out to be applied.
+        """Record that the state machine has applied everything up to `index`."""
+        # A snapshot may have overtaken entries that were being applied.
         index = max(index, self.log.applied)
         self.log.applied_to(index, size_bytes)
         if self.role is StateRole.LEADER:
             self.leave_joint_if_due()
 
     def leave_joint_if_due(self) -> None:
-        """As leader, propose to leave a joint configuration that is to be left by itself."""
+        """On a leader, propose to leave a joint configuration that has `auto_leave`."""
         if not self.tracker.config.auto_leave or self.log.applied < self.pending_conf_index:
             return
         try:
             leader.propose(self, [Entry(EntryType.CONF_CHANGE_V2)])
         except ProposalDroppedError:
-            # Leadership is being handed over. Whoever gets it comes here again, and so does this
-            # member when it keeps it.
+            # A leadership transfer is in progress. Whichever member ends up leading retries.
             return
         self.emit(TraceKind.AUTO_LEAVE_STARTED)
 
     # -- configuration -----------------------------------------------------------------------
 
     def switch_config(self, config: Configuration) -> ConfState:
-        """Take over a configuration whose change was committed, or that a snapshot brought."""
+        """Switch to the configuration of a committed change or a snapshot."""
         self.tracker.install(config, self.log.last_index)
         self.is_learner = self.id in config.learners
         self.emit(TraceKind.CONFIG_SWITCHED, configuration=str(config))

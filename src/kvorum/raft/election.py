@@ -1,8 +1,8 @@
-"""Standing for election, and answering those who do.
+"""Leader election: campaigning and voting.
 
-An election is asked for by the timeout, by the driver, or by a leader that hands over. With
-pre-vote it begins by asking whether it could be won: a member that was cut off does not raise the
-term of a cluster that works without it.
+An election starts on a timeout, at the driver's request, or by leadership transfer. With pre-vote
+it first checks that it can win, so a partitioned member does not raise the term of a working
+cluster.
 
 Source: Raft paper 5.2, 5.4.1; Raft thesis 3.10 (transfer), 4.2.3 (disruptive servers), 9.6.
 """
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
 TRANSFER_CONTEXT: Final = b"CampaignTransfer"
-"""Context of a vote that the old leader asked for.
+"""The context of a vote request that a leadership transfer started.
 
 Source: docs/facts/peer.md, "Raft messages".
 """
@@ -30,7 +30,7 @@ _CONF_CHANGE_TYPES = frozenset({EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2}
 
 
 class Campaign(StrEnum):
-    """What kind of election is stood for."""
+    """The type of a campaign."""
 
     PRE_ELECTION = "pre-election"
     ELECTION = "election"
@@ -38,27 +38,27 @@ class Campaign(StrEnum):
 
 
 TURN_TICKS: Final = 2
-"""What a member that has lost its leader waits for the one whose turn it is before."""
+"""The stagger between members that campaign after losing the leader's connection."""
 
 
 def tick(raft: Raft) -> None:
-    """A tick without leading: campaign when the timeout has run out."""
+    """Tick a non-leader, and campaign at the election timeout."""
     raft.election_elapsed += 1
     timeout = raft.randomized_election_timeout
     if raft.leader_lost:
         timeout = min(timeout, _turn(raft))
     if raft.election_elapsed >= timeout and raft.promotable:
         raft.election_elapsed = 0
-        raft.leader_lost = False  # should this come to nothing, the next one is by chance again
+        raft.leader_lost = False  # if this campaign fails, the next timeout is random again
         start(raft, first_campaign(raft))
 
 
 def _turn(raft: Raft) -> int:
-    """Ticks after which this member campaigns when the connection to the leader has broken.
+    """Return the ticks after which to campaign once the leader's connection has broken.
 
-    Chance keeps the members from campaigning at once. Where all have noticed, they can take turns
-    instead, by their ids, from when on votes are given (`is_withheld`; the others may be a tick
-    behind). It costs nothing when somebody has not noticed, or cannot win: the others follow.
+    Members that all noticed need no random timeout: they go in ID order, starting when votes are
+    granted again (`is_withheld`; the others may be a tick behind). If one has not noticed or cannot
+    win, the next follows.
     """
     others = raft.tracker.config.all_voters - {raft.lead}
     rank = sum(voter < raft.id for voter in others)
@@ -66,19 +66,19 @@ def _turn(raft: Raft) -> int:
 
 
 def first_campaign(raft: Raft) -> Campaign:
-    """How an election begins that no leader asked for."""
+    """Return the campaign type of an election that is not a transfer."""
     return Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION
 
 
 def start(raft: Raft, kind: Campaign) -> None:
-    """Stand for election, unless this member must not."""
+    """Campaign, if this member is allowed to."""
     reason = None
     if raft.role is StateRole.LEADER:
         reason = "already leader"
     elif not raft.promotable:
         reason = "not a voter, or a snapshot is being stored"
     elif _has_unapplied_change(raft):
-        # By the configuration that is committed it might be no voter, or need other votes.
+        # Under the committed configuration it might not be a voter, or need other votes.
         reason = "a committed configuration change is not applied"
     if reason is not None:
         raft.emit(TraceKind.CAMPAIGN_REFUSED, reason=reason)
@@ -94,7 +94,7 @@ def _has_unapplied_change(raft: Raft) -> bool:
 
 
 def campaign(raft: Raft, kind: Campaign) -> None:
-    """Ask every voter for its vote, this member itself by way of its storage."""
+    """Request every voter's vote. Its own counts once it is durable."""
     if kind is Campaign.PRE_ELECTION:
         raft.become_pre_candidate()
         term = raft.term + 1
@@ -106,7 +106,7 @@ def campaign(raft: Raft, kind: Campaign) -> None:
     context = TRANSFER_CONTEXT if kind is Campaign.TRANSFER else None
     for voter in sorted(raft.tracker.config.all_voters):
         if voter == raft.id:
-            # Counts when it comes back: the vote has to be stored first.
+            # Counted on delivery, after the vote has been stored.
             raft.send(Message(answer_, voter, term=term))
             continue
         raft.send(
@@ -122,10 +122,10 @@ def campaign(raft: Raft, kind: Campaign) -> None:
 
 
 def is_withheld(raft: Raft, message: Message) -> bool:
-    """Whether a vote is not even considered, because the leader was heard a short while ago.
+    """Return whether to ignore a vote request because the leader was heard recently.
 
-    Source: Raft thesis 4.2.3; needs check-quorum, without which a leader that has lost its quorum
-    would be kept alive so.
+    Source: Raft thesis 4.2.3. It needs check-quorum, or it would keep a leader without quorum
+    alive.
     """
     return (
         raft.config.check_quorum
@@ -136,10 +136,10 @@ def is_withheld(raft: Raft, message: Message) -> bool:
 
 
 def answer(raft: Raft, message: Message) -> None:
-    """Grant or refuse a vote, in any role.
+    """Grant or reject a vote, in any role.
 
-    A learner votes, too: that it is asked means that it is a voter in a newer configuration than
-    it knows, and without it there might be no quorum (etcd issue 10998).
+    A learner votes too: being asked means that it is a voter in a newer configuration, which might
+    have no quorum without it (etcd issue 10998).
     """
     pre_vote = message.type == MessageType.PRE_VOTE
     answer_ = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
@@ -159,8 +159,8 @@ def answer(raft: Raft, message: Message) -> None:
     if not granted:
         raft.send(Message(answer_, message.from_, term=raft.term, reject=True))
         return
-    # With the term that was asked for: a pre-vote's is above this member's, and the candidate
-    # would take an answer with the old term for a late one.
+    # Use the requested term: a pre-vote's is above this member's, and the candidate would discard a
+    # response with the old one.
     raft.send(Message(answer_, message.from_, term=message.term))
     if not pre_vote:
         raft.cast_vote(message.from_)

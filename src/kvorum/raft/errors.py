@@ -1,7 +1,6 @@
-"""What the consensus core refuses, and why.
+"""The errors of the Raft core.
 
-Every class is a `KvorumError`. A broken invariant of the core itself is an `AssertionError`: it
-must end the member and is caught nowhere.
+All are `KvorumError`s. A broken invariant is an `AssertionError`, which is fatal and never caught.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from kvorum.errors import KvorumError
 
 
 class RaftError(KvorumError):
-    """Base of the core's own errors. `text` is what etcd's core says in the same case."""
+    """The base of the core's errors. `text` is that of etcd's raft in the same case."""
 
     text = "raft: refused"
 
@@ -21,7 +20,7 @@ class RaftError(KvorumError):
 
 
 class DropReason(StrEnum):
-    """Why a proposal was not taken."""
+    """Why a proposal was dropped."""
 
     NO_LEADER = "no leader is known"
     CAMPAIGNING = "an election is under way"
@@ -33,7 +32,7 @@ class DropReason(StrEnum):
 
 
 class ProposalDroppedError(RaftError):
-    """The proposal was not appended and not forwarded: nothing happened, a retry is safe."""
+    """The proposal was neither appended nor forwarded, so a retry is safe."""
 
     text = "raft proposal dropped"
 
@@ -43,48 +42,48 @@ class ProposalDroppedError(RaftError):
 
 
 class PeerNotFoundError(RaftError):
-    """A response came from a member that is not in the configuration. It was ignored."""
+    """A response from a member outside the configuration was ignored."""
 
     text = "raft: cannot step as peer not found"
 
 
 class LocalMessageError(RaftError):
-    """A message of a type that never leaves a member came from another one. It was ignored."""
+    """A local message type from another member was ignored."""
 
     text = "raft: cannot step raft local message"
 
 
 class MalformedMessageError(RaftError):
-    """A peer's message contradicts itself. It was ignored."""
+    """An inconsistent message from a peer was ignored."""
 
 
 class ConfChangeError(RaftError):
-    """The configuration cannot be changed so. It is as it was, on every member alike."""
+    """The configuration change is invalid. Every member keeps its configuration."""
 
 
 class LogDamagedError(RaftError):
-    """The member's log is not what the cluster knows of it. It must stop and be replaced."""
+    """The member's log contradicts the cluster's. It must stop and be replaced."""
 
 
 class CompactedLogError(RaftError):
-    """The index asked for is below the first one that the storage still has."""
+    """The requested index is below the storage's first index."""
 
     text = "requested index is unavailable due to compaction"
 
 
 class UnavailableLogError(RaftError):
-    """The index asked for is above the last one that the storage has."""
+    """The requested index is above the storage's last index."""
 
     text = "requested entry at index is unavailable"
 
 
 class SnapshotTemporarilyUnavailableError(RaftError):
-    """The storage is still preparing a snapshot; the core asks again later."""
+    """The storage is still preparing a snapshot; the core retries."""
 
     text = "snapshot is temporarily unavailable"
 
 
 class SnapshotOutOfDateError(RaftError):
-    """The snapshot is not newer than the one that the storage has."""
+    """The snapshot is not newer than the storage's."""
 
     text = "requested index is older than the existing snapshot"

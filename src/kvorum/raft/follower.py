@@ -1,4 +1,4 @@
-"""What a follower, or a learner, does: take the leader's log, and send on what is the leader's.
+"""The follower and learner roles: replicate the leader's log, and forward requests to it.
 
 Source: Raft paper 5.3, figure 2 (AppendEntries), figure 13 (InstallSnapshot).
 """
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
 FROM_LEADER: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
-"""Messages that only the leader of the term sends."""
+"""Messages that only the term's leader sends."""
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Take in a message of this member's term."""
+    """Handle a message of the current term."""
     handler = _HANDLERS.get(message.type)
     if handler is None:
         raft.ignore(message, "follower")
@@ -37,7 +37,7 @@ def step(raft: Raft, message: Message) -> None:
         handler(raft, message)
 
 
-# -- the leader's log ------------------------------------------------------------------------
+# Replication.
 
 
 def _append(raft: Raft, message: Message) -> None:
@@ -45,7 +45,7 @@ def _append(raft: Raft, message: Message) -> None:
     log = raft.log
     _check_run(message)
     if message.index < log.committed:
-        # Late, or the leader does not know how far this member is: tell it.
+        # A stale message, or the leader lacks this member's progress: report the commit index.
         _acknowledge(raft, message.from_, log.committed)
         return
     if not log.has(message.index, message.log_term):
@@ -64,13 +64,13 @@ def _append(raft: Raft, message: Message) -> None:
             )
         log.append(entries[position:] if position else entries)
     last_new = message.index + len(entries)
-    # Not further than what came: what this member has behind it need not be the leader's.
+    # Commit no further than this message: later local entries may not be the leader's.
     log.commit_to(min(message.commit, last_new))
     _acknowledge(raft, message.from_, last_new)
 
 
 def _check_run(message: Message) -> None:
-    """Refuse entries that do not follow each other and what stands before them."""
+    """Reject entries whose indexes or terms are not consecutive."""
     entries = message.entries
     if not entries:
         return
@@ -87,10 +87,10 @@ def _acknowledge(raft: Raft, leader: int, index: int) -> None:
 
 
 def _refuse(raft: Raft, message: Message) -> None:
-    """Say that the logs part below the message, and give a hint at where they may agree.
+    """Reject an append that does not match the log, with a hint where it may.
 
-    Everything of this log above the message's term cannot be the leader's; skipping it here saves a
-    round for each entry. The leader does the same with the term that the hint carries.
+    Local entries above the message's term cannot be the leader's, and skipping them saves a round
+    trip each. The leader does the same with the hint's term.
     """
     log = raft.log
     hint, hint_term = log.find_agreement(min(message.index, log.last_index), message.log_term)
@@ -129,7 +129,7 @@ def _snapshot(raft: Raft, message: Message) -> None:
 
 
 def _restore(raft: Raft, snapshot: Snapshot) -> bool:
-    """Take the snapshot in place of the log. False: it was not needed, or is not for us."""
+    """Replace the log with a snapshot. Returns False if it is not needed or not applicable."""
     metadata, log = snapshot.metadata, raft.log
     reason = None
     if metadata.index <= log.committed:
@@ -142,7 +142,7 @@ def _restore(raft: Raft, snapshot: Snapshot) -> bool:
         if raft.id not in config.members:
             reason = "this member is not in its configuration"
         elif log.has(metadata.index, metadata.term):
-            # Nothing of it is missing here, only that it is committed was not known.
+            # The log has all of it; only the commit index was behind.
             log.commit_to(metadata.index)
             reason = "the log reaches it"
     if reason is not None:
@@ -155,7 +155,7 @@ def _restore(raft: Raft, snapshot: Snapshot) -> bool:
     return True
 
 
-# -- what is the leader's --------------------------------------------------------------------
+# Forwarding.
 
 
 def _propose(raft: Raft, message: Message) -> None:
@@ -167,11 +167,11 @@ def _propose(raft: Raft, message: Message) -> None:
 
 
 def _send_on(raft: Raft, message: Message) -> None:
-    """Pass a message to the leader; without one it is lost, and whoever waits asks again."""
+    """Forward a message to the leader. Without one it is dropped, and the caller retries."""
     if raft.lead == NOBODY:
         raft.ignore(message, "no leader")
         return
-    # A message of its own: the one that came may be looked at by others, and has another term.
+    # Copy it: the original may be shared, and has another term.
     raft.send(
         Message(
             message.type,
@@ -185,14 +185,14 @@ def _send_on(raft: Raft, message: Message) -> None:
 
 def _forget_leader(raft: Raft, message: Message) -> None:
     if raft.config.read_only_lease_based:
-        # Votes given early could elect a leader while the old one still trusts its lease.
+        # Early votes could elect a leader while the old one still relies on its lease.
         raft.emit(TraceKind.FORGET_LEADER_REFUSED)
     elif raft.lead != NOBODY:
         raft.forget_leader()
 
 
 def _timeout_now(raft: Raft, message: Message) -> None:
-    # Without pre-vote even where that is on: the leader knows that this member is up to date.
+    # Skip pre-vote: the leader knows that this member is up to date.
     election.start(raft, election.Campaign.TRANSFER)
 
 

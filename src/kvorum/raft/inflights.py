@@ -1,4 +1,4 @@
-"""MsgApps that one peer has not answered yet, counted and weighed.
+"""Flow control: the unacknowledged MsgApps to one peer, by count and bytes.
 
 Invariants
     I1  the last indexes in the window ascend
@@ -12,7 +12,7 @@ from collections import deque
 
 
 class Inflights:
-    """A window of messages, each known by the index of its last entry and its payload bytes."""
+    """A window of messages, each recorded as its last index and payload bytes."""
 
     __slots__ = ("_bytes_max", "_count_max", "_window", "bytes_total")
 
@@ -27,18 +27,18 @@ class Inflights:
 
     @property
     def full(self) -> bool:
-        """Whether either limit is reached. The last message may have passed that on bytes."""
+        """Whether either limit is reached. The last message may exceed the byte limit."""
         return len(self._window) >= self._count_max or self.bytes_total >= self._bytes_max
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """A message was sent whose last entry is `last_index`."""
+        """Record a sent message whose last entry is `last_index`."""
         assert not self.full, (len(self._window), self.bytes_total)  # I3
         assert not self._window or self._window[-1][0] < last_index, last_index  # I1
         self._window.append((last_index, size_bytes))
         self.bytes_total += size_bytes
 
     def free_to(self, index: int) -> None:
-        """The peer has everything up to and with `index`."""
+        """Free the messages up to and including `index`."""
         window = self._window
         while window and window[0][0] <= index:
             self.bytes_total -= window.popleft()[1]

@@ -1,4 +1,4 @@
-"""What a leader does: take proposals, count answers, commit, confirm reads, hand over.
+"""The leader role: append proposals, commit, confirm reads, transfer leadership.
 
 Source: Raft paper 5.3, 5.4.2; Raft thesis 3.10 (transfer), 4 (membership), 6.2 (check-quorum),
 6.4 (reads).
@@ -30,7 +30,7 @@ _KNOWN_TYPES: Final = frozenset(EntryType)
 
 
 def tick(raft: Raft) -> None:
-    """A tick at a leader: check the quorum each election timeout, send heartbeats."""
+    """Tick a leader: check the quorum each election timeout, and send heartbeats."""
     raft.heartbeat_elapsed += 1
     raft.election_elapsed += 1
     if raft.election_elapsed >= raft.config.election_tick:
@@ -40,7 +40,7 @@ def tick(raft: Raft) -> None:
             raft.become_follower(raft.term, NOBODY)
             return
         if raft.lead_transferee != NOBODY:
-            # It had a whole timeout; proposals must not be refused for longer (thesis 3.10).
+            # The transfer had a full timeout; proposals must not be dropped longer (thesis 3.10).
             _abort_transfer(raft)
             raft.leave_joint_if_due()
     if raft.heartbeat_elapsed >= raft.config.heartbeat_tick:
@@ -49,7 +49,7 @@ def tick(raft: Raft) -> None:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Take in a message of this member's term."""
+    """Handle a message of the current term."""
     handler = _HANDLERS.get(message.type)
     if handler is not None:
         handler(raft, message)
@@ -69,18 +69,18 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def append(raft: Raft, entries: list[Entry]) -> None:
-    """Add entries, which hold their term and index already, to this leader's log."""
+    """Append entries that already have their term and index."""
     raft.log.append(entries)
     raft.acknowledge_own(raft.log.last_index)
 
 
 def propose_data(raft: Raft, batch: list[bytes]) -> None:
-    """Propose plain data: the hot path.
+    """Propose normal entries (hot path).
 
-    0.25 µs an entry in large batches (CPython 3.11), nearly all of it making the `Entry`.
+    0.25 µs an entry in large batches (CPython 3.11), mostly to create the `Entry`.
 
     Raises:
-        ProposalDroppedError: nothing of the batch was taken.
+        ProposalDroppedError: the whole batch was dropped.
     """
     _check_open(raft)
     term, first = raft.term, raft.log.last_index + 1
@@ -91,18 +91,17 @@ def propose_data(raft: Raft, batch: list[bytes]) -> None:
 
 
 def propose(raft: Raft, entries: list[Entry]) -> None:
-    """Propose entries of any type; their term and index are given here, in new entries.
+    """Propose entries of any type, as copies with their term and index.
 
-    A configuration change that may not be made now becomes an empty entry, so that whoever
-    proposed it sees it pass without effect.
+    A configuration change that is not allowed now becomes an empty entry.
 
     Raises:
-        ProposalDroppedError: nothing of it was taken.
+        ProposalDroppedError: the whole batch was dropped.
     """
     _check_open(raft)
     if not entries or any(entry.type not in _KNOWN_TYPES for entry in entries):
         raise ProposalDroppedError(DropReason.MALFORMED)
-    # Decoded all before any counts: the whole batch is taken, or nothing.
+    # Decode all first, so that the batch is atomic.
     changes = [_decoded(entry) if entry.type != _NORMAL else None for entry in entries]
     pending_index = raft.pending_conf_index
     numbered: list[Entry] = []
@@ -130,10 +129,10 @@ def _check_open(raft: Raft) -> None:
 
 
 def _reserve(raft: Raft, size_bytes: int) -> None:
-    """Count bytes against the limit on what is not committed.
+    """Charge bytes against the limit on uncommitted entries.
 
-    One proposal is always taken when nothing waits, however large: it could never be made
-    otherwise. Entries without data are always taken: they are the core's own, and must not fail.
+    With nothing pending any size is accepted, or it could never be proposed. Empty entries are the
+    core's own, and always pass.
     """
     waiting = raft.uncommitted_bytes
     if waiting and size_bytes and waiting + size_bytes > raft.config.max_uncommitted_entries_size:
@@ -163,10 +162,9 @@ def _on_propose(raft: Raft, message: Message) -> None:
 
 
 def _commit(raft: Raft) -> bool:
-    """Commit what a quorum has, and tell everybody. False: nothing new is committed."""
+    """Commit what a quorum has, and broadcast it. Returns whether the commit index advanced."""
     index = raft.tracker.committed_index()
-    # An entry of an earlier term can still be replaced although a quorum has it; from the first of
-    # this term on, all are this term's (Raft paper, figure 8).
+    # An entry of an earlier term can be overwritten even if a quorum has it (Raft paper, figure 8).
     if index <= raft.log.committed or index < raft.term_start_index:
         return False
     raft.log.commit_to(index)
@@ -184,7 +182,7 @@ def _on_append_answer(raft: Raft, message: Message, progress: Progress) -> None:
         replication.handle_refusal(raft, message, progress)
         return
     if message.index > raft.log.last_index:
-        # No member can have more of this term's log than its leader.
+        # No member can have more of this term's log than the leader.
         raft.ignore(message, "acknowledges entries that do not exist")
         return
     if not replication.note_match(raft, message, progress):
@@ -193,7 +191,7 @@ def _on_append_answer(raft: Raft, message: Message, progress: Progress) -> None:
     if message.from_ == raft.id:
         return
     if committed:
-        # The commit index went out to everybody; what is left is to use the room in the window.
+        # The commit index was broadcast; only fill the freed window.
         while replication.send_append(raft, message.from_, progress, if_empty=False):
             pass
     else:
@@ -205,8 +203,8 @@ def _on_append_answer(raft: Raft, message: Message, progress: Progress) -> None:
 def _on_heartbeat_answer(raft: Raft, message: Message, progress: Progress) -> None:
     progress.recent_active = True
     progress.waiting = False
-    # Something is missing there, or a message of ours was lost. Sending at once, even without
-    # entries and into a full window, finds out which.
+    # The peer is behind, or a message was lost. Send at once, even an empty append into a full
+    # window, to find out which.
     if progress.match < raft.log.last_index or progress.state is ProgressState.PROBE:
         replication.send_append(raft, message.from_, progress)
     if message.context and not raft.config.read_only_lease_based:
@@ -222,19 +220,19 @@ def _on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> Non
         progress.snapshot_failed()
     else:
         progress.become_probe()
-    # Arrived: its answer comes soon. Failed: do not send the next one in the same moment.
+    # On success, wait for its response. On failure, do not resend immediately.
     progress.waiting = True
 
 
 def _on_unreachable(raft: Raft, message: Message, progress: Progress) -> None:
-    # What is in flight is probably lost; streaming on would lose more.
+    # Messages in flight are probably lost, and pipelining would lose more.
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
     raft.emit(TraceKind.PEER_UNREACHABLE, peer=message.from_)
 
 
 def config_switched(raft: Raft) -> None:
-    """The configuration changed: a quorum may be there already, members may be new."""
+    """React to a new configuration, which may have a smaller quorum or new members."""
     if not _commit(raft):
         for member, progress in raft.tracker.peers:
             # A new member would otherwise wait for the next heartbeat.
@@ -250,9 +248,9 @@ def config_switched(raft: Raft) -> None:
 
 
 def read_index_now(raft: Raft) -> int | None:
-    """The index for a read that needs no round through the members; None when it needs one."""
+    """Return the read index if it needs no heartbeat round, else None."""
     committed = raft.log.committed
-    # `_has_committed`, without the call: every linearizable read comes here.
+    # `_has_committed`, inlined: every linearizable read comes here.
     if raft.role is not StateRole.LEADER or committed < raft.term_start_index:
         return None
     alone = raft.tracker.is_singleton or raft.config.read_only_lease_based
@@ -260,11 +258,10 @@ def read_index_now(raft: Raft) -> int | None:
 
 
 def _has_committed(raft: Raft) -> bool:
-    """Whether this leader has committed in its term.
+    """Return whether this leader has committed an entry in its term.
 
-    Until then its commit index may be behind what earlier leaders committed (thesis 6.4). That
-    holds for a single voter, too: it may have been restarted with an older commit index than it had
-    answered its clients by.
+    Until then its commit index may be stale (thesis 6.4). That holds for a single voter too, which
+    may have restarted with an older commit index than it had acknowledged.
     """
     return raft.log.committed >= raft.term_start_index
 
@@ -310,7 +307,7 @@ def _answer_read(raft: Raft, request: Message, index: int) -> None:
         )
 
 
-# -- handing over ----------------------------------------------------------------------------
+# Leadership transfer.
 
 
 def _on_transfer(raft: Raft, message: Message, progress: Progress) -> None:
@@ -321,7 +318,7 @@ def _on_transfer(raft: Raft, message: Message, progress: Progress) -> None:
     if raft.lead_transferee != NOBODY:
         _abort_transfer(raft)
     raft.emit(TraceKind.TRANSFER_STARTED, to=to)
-    # It has from now on one election timeout to take over.
+    # The transferee gets one election timeout from now.
     raft.election_elapsed = 0
     raft.lead_transferee = to
     if progress.match == raft.log.last_index:

@@ -1,15 +1,14 @@
-"""The log of one member: what is stored, what is not yet, what is committed and applied.
+"""The Raft log: stable and unstable entries, with the commit and applied indexes.
 
 Invariants
     L1  applied <= applying <= committed <= last_index
     L2  first_index - 1 <= committed
-    L3  last_index and last_term are those of the newest entry, stored or not
+    L3  last_index and last_term are those of the newest entry, stable or not
 
-`applied` is what the state machine has, `applying` what was handed to it. Entries are handed out
-only as far as their bytes fit the limit: a state machine that is behind does not make a member keep
-its whole backlog in lists.
+`applied` is what the state machine has finished, and `applying` what it was given. That is limited
+in bytes, so a slow state machine does not make the member copy its whole backlog.
 
-Source: Raft paper 5.3, 5.4.1 (which log is newer); etcd-io/raft's log hints for the way back.
+Source: Raft paper 5.3, 5.4.1 (the up-to-date rule); etcd-io/raft's rejection hints.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ from kvorum.raft.unstable import Unstable
 
 
 class RaftLog:
-    """Entries by index, and the marks upon them.
+    """Entries by index, and the commit and apply positions.
 
     Args:
-        storage: what is stored already.
-        apply_bytes_max: encoded bytes of entries that may be out to be applied.
-        apply_unstable: committed entries may be applied before this member has stored them. With
-            asynchronous storage they may not: nothing says when the write before them is done.
+        storage: the stable entries.
+        apply_bytes_max: the limit on encoded bytes being applied.
+        apply_unstable: allow applying committed entries before they are stored locally. False with
+            asynchronous storage, where nothing orders the write before the apply.
     """
 
     __slots__ = (
@@ -59,19 +58,19 @@ class RaftLog:
         self.last_index = storage.last_index()
         self.last_term = storage.term(self.last_index)
         self.unstable = Unstable(self.last_index + 1)
-        # What is below the first entry was compacted, hence committed and applied.
+        # Entries below the first were compacted, so they are committed and applied.
         self.committed = self.applying = self.applied = storage.first_index() - 1
         self.applying_bytes = 0
 
     # -- reading -----------------------------------------------------------------------------
 
     def first_index(self) -> int:
-        """Index of the oldest entry that is still there."""
+        """Return the index of the oldest available entry."""
         snapshot = self.unstable.snapshot
         return self.storage.first_index() if snapshot is None else snapshot.metadata.index + 1
 
     def term(self, index: int) -> int:
-        """Term of an entry in `[first_index - 1, last_index]`.
+        """Return the term of an entry in `[first_index - 1, last_index]`.
 
         Raises:
             CompactedLogError: `index` is below that range.
@@ -89,14 +88,14 @@ class RaftLog:
         return self.storage.term(index)
 
     def has(self, index: int, term: int) -> bool:
-        """Whether the entry at `index` is there and of `term`."""
+        """Return whether the log has an entry with this index and term."""
         try:
             return self.term(index) == term
         except (CompactedLogError, UnavailableLogError):
             return False
 
     def slice(self, lo: int, hi: int, bytes_max: int) -> list[Entry]:
-        """Entries of `[lo, hi)`, cut to `bytes_max` but at least one.
+        """Return the entries `[lo, hi)`, limited to `bytes_max` but at least one.
 
         Raises:
             CompactedLogError: `lo` is below the first index.
@@ -115,33 +114,33 @@ class RaftLog:
         return limit_bytes(stored + unstable.slice(unstable.offset, hi), bytes_max)
 
     def pages(self, lo: int, hi: int, bytes_max: int) -> Iterator[list[Entry]]:
-        """Entries of `[lo, hi)` in pieces of at most `bytes_max`."""
+        """Yield the entries `[lo, hi)` in pages of at most `bytes_max`."""
         while lo < hi:
             page = self.slice(lo, hi, bytes_max)
             yield page
             lo += len(page)
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot, stored or not.
+        """Return the newest snapshot, stable or not.
 
         Raises:
-            SnapshotTemporarilyUnavailableError: the storage is making one.
+            SnapshotTemporarilyUnavailableError: the storage is preparing one.
         """
         return self.unstable.snapshot or self.storage.snapshot()
 
     # -- comparing ---------------------------------------------------------------------------
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends with `term` at `index` is at least as new as this one."""
+        """Return whether a log that ends at (`index`, `term`) is at least as up to date."""
         return term > self.last_term or (term == self.last_term and index >= self.last_index)
 
     def find_agreement(self, index: int, term: int) -> tuple[int, int]:
-        """The last index, at most `index`, whose term is at most `term`; and its term.
+        """Return the last index up to `index` whose term is at most `term`, and that term.
 
-        Two logs cannot agree above it when the other one has `term` at `index`. The term is 0
-        where it is not known any more, and `index` comes back as it is when it is above the log.
+        A log with `term` at `index` cannot match this one above the result. The term is 0 if it is
+        unknown, and an `index` above the log is returned unchanged.
 
-        Cost: one step for each entry skipped.
+        Cost: O(entries skipped).
         """
         while True:
             try:
@@ -153,7 +152,7 @@ class RaftLog:
             index -= 1
 
     def find_conflict(self, entries: list[Entry]) -> int | None:
-        """Position of the first of `entries` that this log does not have; None: it has all."""
+        """Return the position of the first of `entries` that the log lacks, or None."""
         if entries and entries[0].index == self.last_index + 1:
             return 0
         for position, entry in enumerate(entries):
@@ -164,7 +163,7 @@ class RaftLog:
     # -- writing -----------------------------------------------------------------------------
 
     def append(self, entries: list[Entry]) -> None:
-        """Add entries, replacing what stands at and after the first of them.
+        """Append entries, truncating the log at the first of them.
 
         Raises:
             LogDamagedError: a committed entry would be replaced.
@@ -179,10 +178,10 @@ class RaftLog:
         self.last_index, self.last_term = last.index, last.term
 
     def commit_to(self, index: int) -> None:
-        """Entries up to `index` are committed.
+        """Advance the commit index to `index`.
 
         Raises:
-            LogDamagedError: the log does not reach that far.
+            LogDamagedError: the log ends before it.
         """
         if index <= self.committed:
             return
@@ -194,7 +193,7 @@ class RaftLog:
         self.committed = index
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Start again behind a snapshot from the leader; it is committed."""
+        """Reset the log to a leader's snapshot, which is committed."""
         metadata = snapshot.metadata
         assert metadata.index > self.committed, (metadata.index, self.committed)
         self.unstable.restore(snapshot)
@@ -210,14 +209,14 @@ class RaftLog:
 
     @property
     def has_next_committed(self) -> bool:
-        """Whether there are committed entries to hand out now."""
+        """Whether committed entries can be delivered now."""
         if self._apply_paused or self.unstable.snapshot is not None:
-            # A snapshot comes first: the state machine must not see entries from before it.
+            # A pending snapshot comes first: the state machine must not get older entries.
             return False
         return self.applying < self._appliable_index()
 
     def hand_out_committed(self) -> list[Entry]:
-        """The committed entries to apply next; they count as being applied from now on."""
+        """Return the next committed entries, and mark them as being applied."""
         if not self.has_next_committed:
             return []
         newest = self._appliable_index()
@@ -225,12 +224,12 @@ class RaftLog:
         entries = self.slice(self.applying + 1, newest + 1, room)
         self.applying = entries[-1].index
         self.applying_bytes += encoded_bytes(entries)
-        # When the limit cut them off, wait for what is out instead of following with crumbs.
+        # If the limit truncated them, wait for the apply instead of delivering tiny batches.
         self._apply_paused = self.applying_bytes >= self._apply_bytes_max or self.applying < newest
         return entries
 
     def applied_to(self, index: int, size_bytes: int) -> None:
-        """The state machine has everything up to `index`; `size_bytes` of it came this time."""
+        """Record that `size_bytes` of entries, up to `index`, have been applied."""
         assert self.applied <= index <= self.committed, (self.applied, index, self.committed)
         self.applied = index
         self.applying = max(self.applying, index)

@@ -1,9 +1,9 @@
-"""Who votes and who learns: one configuration, as a value.
+"""`Configuration`: the voters and learners, as an immutable value.
 
-Invariants, checked when one is made
+Invariants, checked on construction
     M1  a learner votes in neither half
-    M2  who is to become a learner votes in the outgoing half (and will not in the incoming one)
-    M3  without an outgoing half nobody waits to become a learner, and there is nothing to leave
+    M2  `learners_next` are voters of the outgoing half only
+    M3  without an outgoing half there is no `learners_next` and no `auto_leave`
 
 Source: Raft thesis 4 (membership), 4.2.1 (learners as non-voting members), 4.3 (joint consensus).
 """
@@ -21,14 +21,14 @@ EMPTY: frozenset[int] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Members by their part.
+    """Member IDs by role.
 
     Attributes:
-        voters: the voters; while joint, those of the configuration being entered.
-        outgoing: the voters of the configuration being left; empty unless joint.
-        learners: receive the log and do not vote.
-        learners_next: voters of `outgoing` that become learners when it has been left.
-        auto_leave: the leader leaves the joint configuration by itself.
+        voters: the voters; while joint, those of the incoming configuration.
+        outgoing: the voters of the outgoing configuration; empty unless joint.
+        learners: members that replicate the log and do not vote.
+        learners_next: outgoing voters that become learners when the joint configuration is left.
+        auto_leave: the leader leaves the joint configuration automatically.
     """
 
     voters: frozenset[int] = EMPTY
@@ -49,16 +49,16 @@ class Configuration:
 
     @property
     def all_voters(self) -> frozenset[int]:
-        """Who votes in either half."""
+        """The voters of either half."""
         return self.voters | self.outgoing if self.outgoing else self.voters
 
     @property
     def members(self) -> frozenset[int]:
-        """Everybody who receives the log."""
+        """All voters and learners."""
         return self.all_voters | self.learners
 
     def committed(self, acked: Mapping[int, int]) -> int:
-        """The highest index that a quorum has acknowledged."""
+        """Return the highest index that a quorum has acknowledged."""
         return joint_index(self.voters, self.outgoing, acked)
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
@@ -74,7 +74,7 @@ class Configuration:
         )
 
     def __str__(self) -> str:
-        """As etcd's log lines write it: `voters=(1 2)&&(1) learners=(3) autoleave`."""
+        """Format as etcd logs it: `voters=(1 2)&&(1) learners=(3) autoleave`."""
         text = f"voters={_ids(self.voters)}"
         if self.outgoing:
             text += f"&&{_ids(self.outgoing)}"

@@ -1,15 +1,15 @@
-"""What a leader knows of one member's log, and whether it may send more of its own.
+"""A leader's replication progress for one member.
 
 States
-    PROBE      where the logs part is not known; one message, then wait for its answer or a
-               heartbeat's
-    REPLICATE  the logs agree; entries are streamed within the window
-    SNAPSHOT   a snapshot is on its way; nothing is sent until it has arrived or failed
+    PROBE      the match point is unknown; send one message, then wait for its response or a
+               heartbeat response
+    REPLICATE  the logs match; entries are pipelined within the window
+    SNAPSHOT   a snapshot is in flight; nothing is sent until it arrives or fails
 
 Invariants
     P1  0 <= match < next
-    P2  pending_snapshot is 0 but in SNAPSHOT
-    P3  the window is empty but in REPLICATE
+    P2  pending_snapshot is 0 except in SNAPSHOT
+    P3  the window is empty except in REPLICATE
 
 Source: Raft paper 5.3 (nextIndex, matchIndex); Raft thesis 10.2.1 (pipelining).
 """
@@ -22,7 +22,7 @@ from kvorum.raft.inflights import Inflights
 
 
 class ProgressState(IntEnum):
-    """How a leader sends to a member."""
+    """How a leader replicates to a member."""
 
     PROBE = 0
     REPLICATE = 1
@@ -30,17 +30,17 @@ class ProgressState(IntEnum):
 
 
 class Progress:
-    """One member, as its leader sees it.
+    """One member's progress.
 
     Attributes:
-        match: the last index where the member's log is known to be the leader's.
-        next: the first index that was not sent yet.
-        sent_commit: the commit index that the last message told.
-        pending_snapshot: index of the snapshot on its way, or 0.
-        recent_active: heard from since the last check of the quorum.
-        waiting: nothing is sent until an answer comes (not asked in SNAPSHOT).
-        inflights: messages with entries that were not answered.
-        is_learner: receives the log and does not vote.
+        match: the highest index known to match the leader's log.
+        next: the next index to send.
+        sent_commit: the commit index in the last message.
+        pending_snapshot: the index of the snapshot in flight, or 0.
+        recent_active: heard from since the last quorum check.
+        waiting: paused until a response arrives (unused in SNAPSHOT).
+        inflights: the unacknowledged messages with entries.
+        is_learner: it replicates the log and does not vote.
     """
 
     __slots__ = (
@@ -69,7 +69,7 @@ class Progress:
         self.is_learner = is_learner
 
     def restart(self, last_index: int) -> None:
-        """Forget everything: a new term begins and `last_index` ends the leader's log."""
+        """Reset for a new term, in which the leader's log ends at `last_index`."""
         self.match = 0
         self.next = last_index + 1
         self.sent_commit = 0
@@ -78,48 +78,48 @@ class Progress:
 
     @property
     def paused(self) -> bool:
-        """Whether nothing may be sent now."""
+        """Whether sending is paused."""
         return self.waiting or self.state is ProgressState.SNAPSHOT
 
     def become_probe(self) -> None:
-        """Look again for the place where the logs agree."""
-        # After a snapshot that arrived, the answer may still be on its way: start behind it.
+        """Start probing for the match point."""
+        # A delivered snapshot's response may still be in flight: start after it.
         self.next = max(self.match, self.pending_snapshot) + 1
         self.sent_commit = min(self.sent_commit, self.next - 1)
         self._enter(ProgressState.PROBE)
 
     def become_replicate(self) -> None:
-        """The logs agree up to `match`: stream from there."""
+        """Start pipelining from `match`."""
         self.next = self.match + 1
         self._enter(ProgressState.REPLICATE)
 
     def become_snapshot(self, index: int) -> None:
-        """A snapshot that ends at `index` was sent."""
+        """Record that a snapshot at `index` was sent."""
         self.next = index + 1
         self.sent_commit = index
         self._enter(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
 
     def snapshot_failed(self) -> None:
-        """The snapshot did not arrive: go back to where the member's log is known."""
+        """Fall back to probing from `match` after a failed snapshot."""
         assert self.state is ProgressState.SNAPSHOT, self.state
         self.pending_snapshot = 0
         self.become_probe()
 
     def sent(self, entry_count: int, size_bytes: int, commit: int) -> None:
-        """A MsgApp with so many entries, of so many payload bytes, was sent."""
+        """Record a sent MsgApp."""
         if self.state is ProgressState.REPLICATE:
             if entry_count:
                 self.next += entry_count
                 self.inflights.add(self.next - 1, size_bytes)
-            # A message into a full window is a probe of whether the window was lost on the way.
+            # A message into a full window probes whether the window was lost.
             self.waiting = self.inflights.full
         elif entry_count:
             self.waiting = True
         self.sent_commit = commit
 
     def acknowledge(self, index: int) -> bool:
-        """The member has the leader's log up to `index`. False: that was known."""
+        """Record a match up to `index`. Returns False if that was known."""
         if index <= self.match:
             return False
         self.match = index
@@ -129,7 +129,7 @@ class Progress:
         return True
 
     def refuse(self, index: int, hint: int) -> bool:
-        """The member refused entries behind `index`; at most `hint` can agree. False: old news."""
+        """Record a rejection at `index`, with a match of at most `hint`. False if it is stale."""
         if self.state is ProgressState.SNAPSHOT:
             return False
         if self.state is ProgressState.REPLICATE:
@@ -137,7 +137,7 @@ class Progress:
                 return False
             self.next = self.match + 1
         else:
-            # Only the answer to the probe that is out counts: it stood at next - 1.
+            # Only the response to the current probe, at next - 1, counts.
             if index != self.next - 1:
                 return False
             self.next = max(min(index, hint + 1), self.match + 1)
@@ -147,7 +147,7 @@ class Progress:
         return True
 
     def can_learn_commit(self, commit: int) -> bool:
-        """Whether a message without entries would tell the member a newer commit index."""
+        """Return whether an empty append would advance the member's commit index."""
         return self.sent_commit < commit and self.sent_commit < self.next - 1
 
     def _enter(self, state: ProgressState) -> None:

@@ -1,6 +1,6 @@
-"""Majorities: what index they have acknowledged, and how they have voted.
+"""Quorum arithmetic: the committed index and the result of a vote.
 
-A joint configuration needs a majority of both its halves; an empty half agrees to everything, so a
+A joint configuration needs a majority of both halves. An empty half agrees to everything, so a
 simple configuration is a joint one with an empty second half.
 
 Source: Raft paper 5.3, 5.4 (majorities), 6 (joint consensus).
@@ -13,11 +13,11 @@ from enum import IntEnum
 from typing import Final
 
 EVERY_INDEX: Final = 2**64 - 1
-"""What an empty majority has acknowledged."""
+"""The committed index of an empty configuration."""
 
 
 class VoteResult(IntEnum):
-    """How a vote stands."""
+    """The state of a vote."""
 
     PENDING = 1
     LOST = 2
@@ -25,23 +25,23 @@ class VoteResult(IntEnum):
 
 
 def majority_index(voters: Collection[int], acked: Mapping[int, int]) -> int:
-    """The highest index that a majority of `voters` has acknowledged.
+    """Return the highest index that a majority of `voters` has acknowledged.
 
     Args:
-        voters: ids; none of them twice.
-        acked: index acknowledged by an id; 0 where it is missing.
+        voters: distinct IDs.
+        acked: each ID's acknowledged index; 0 if missing.
 
     Cost: O(n log n).
     """
     if not voters:
         return EVERY_INDEX
     indexes = sorted([acked.get(voter, 0) for voter in voters])
-    # With n voters, n // 2 + 1 of them have acknowledged what stands at this place or more.
+    # n // 2 + 1 of the n voters have acknowledged at least this index.
     return indexes[(len(indexes) - 1) // 2]
 
 
 def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Whether a majority of `voters` said yes, or no longer can."""
+    """Return whether a majority of `voters` has granted the vote, or no longer can."""
     if not voters:
         return VoteResult.WON
     needed = len(voters) // 2 + 1
@@ -57,14 +57,14 @@ def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteRes
 def joint_index(
     incoming: Collection[int], outgoing: Collection[int], acked: Mapping[int, int]
 ) -> int:
-    """The highest index that both majorities have acknowledged."""
+    """Return the highest index that both majorities have acknowledged."""
     return min(majority_index(incoming, acked), majority_index(outgoing, acked))
 
 
 def joint_vote(
     incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]
 ) -> VoteResult:
-    """Won when both majorities are won, lost when one is lost."""
+    """Return WON if both majorities are won, and LOST if either is lost."""
     first, second = majority_vote(incoming, votes), majority_vote(outgoing, votes)
     if first is second:
         return first

@@ -1,6 +1,6 @@
-"""The face of the core: inputs as methods, outputs as `Ready`.
+"""`RawNode`: the Raft core's API, with inputs as methods and outputs as `Ready`.
 
-Not thread-safe: one thread, or one event loop, drives a node. See `ready` for what the driver owes.
+Not thread-safe. See `ready` for the driver's duties.
 """
 
 from __future__ import annotations
@@ -49,15 +49,15 @@ _ANSWER_TYPES: Final = frozenset(
 
 
 class RawNode:
-    """One member, to be driven by ticks, messages and proposals.
+    """One member, driven by ticks, messages and proposals.
 
     Attributes:
-        raft: the member's state, to read: `.term`, `.lead`, `.role`, `.log.committed`,
-            `.log.applied`, `.log.last_index`, `.is_learner`. The properties here repeat some.
+        raft: the member's state, read-only: `.term`, `.lead`, `.role`, `.log.committed`,
+            `.log.applied`, `.log.last_index`, `.is_learner`.
 
     Raises:
-        LogDamagedError: hard state and log of the storage contradict each other.
-        ConfChangeError: the stored configuration contradicts itself.
+        LogDamagedError: the stored HardState and log contradict each other.
+        ConfChangeError: the stored configuration is inconsistent.
     """
 
     __slots__ = ("_async", "_hard_state", "_on_advance", "_out", "_soft_state", "raft")
@@ -67,7 +67,7 @@ class RawNode:
         self._async = config.async_storage_writes
         self._soft_state = self.raft.soft_state()
         self._hard_state = self.raft.hard_state()
-        self._out: Ready | None = None  # classic mode: the one that was not advanced
+        self._out: Ready | None = None  # classic mode: the Ready that awaits `advance`
         self._on_advance: list[Message] = []
 
     @property
@@ -80,7 +80,7 @@ class RawNode:
 
     @property
     def lead(self) -> int:
-        """Who leads the term; 0 when this member does not know."""
+        """The leader's ID, or 0 if it is unknown."""
         return self.raft.lead
 
     @property
@@ -89,40 +89,40 @@ class RawNode:
 
     @property
     def committed(self) -> int:
-        """Index of the newest entry known to be committed."""
+        """The commit index."""
         return self.raft.log.committed
 
     # -- input -------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One tick of the logical clock has passed."""
+        """Advance the logical clock by one tick."""
         self.raft.tick()
 
     def campaign(self) -> None:
-        """Stand for election now, with pre-vote where that is on. A leader ignores it."""
+        """Start an election, with pre-vote if that is enabled. A leader ignores it."""
         self.raft.step(Message(MessageType.HUP, from_=self.raft.id))
 
     def propose(self, data: bytes) -> None:
         """Propose one entry.
 
         Raises:
-            ProposalDroppedError: it was not taken; its `reason` tells why.
+            ProposalDroppedError: see its `reason`.
         """
         self.propose_batch([data])
 
     def propose_batch(self, batch: list[bytes]) -> None:
-        """Propose many entries, in order and all or none. A follower sends them on as one message.
+        """Propose entries atomically and in order. A follower forwards them in one message.
 
-        That nothing is raised does not mean that they will be committed.
+        Success does not mean that they will commit.
 
         Args:
-            batch: at least one.
+            batch: at least one entry's data.
 
         Raises:
-            ProposalDroppedError: none was taken.
+            ProposalDroppedError: all were dropped.
 
-        Cost: at a leader 0.25 to 0.4 µs an entry in batches of 50 or more, 2 µs for one alone
-            (CPython 3.11).
+        Cost on a leader: 0.25 to 0.4 µs an entry in batches of 50 or more, and 2 µs for a single
+        one (CPython 3.11).
         """
         assert batch
         raft = self.raft
@@ -133,25 +133,25 @@ class RawNode:
         raft.step(Message(MessageType.PROP, from_=raft.id, entries=entries))
 
     def propose_conf_change(self, change: ConfChange | ConfChangeV2) -> None:
-        """Propose a change of the configuration. An empty `ConfChangeV2` leaves a joint one.
+        """Propose a configuration change. An empty `ConfChangeV2` leaves a joint one.
 
-        A leader lets only one change be on its way, and none that cannot be made now: in its place
-        an empty entry is committed.
+        A leader allows one pending change at a time. It replaces any other, or an invalid one, with
+        an empty entry.
 
         Raises:
-            ProposalDroppedError: it was not taken.
+            ProposalDroppedError: it was dropped.
         """
         entries = [encode_change(change)]
         self.raft.step(Message(MessageType.PROP, from_=self.raft.id, entries=entries))
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2) -> ConfState:
-        """Switch to the configuration that a committed change makes, and return it.
+        """Apply a committed configuration change and return the new ConfState.
 
-        Must be called for each committed change, in order, before the entries behind it are
-        applied. A change that the server refuses is applied with node id 0.
+        Call it for each committed change, in order, before later entries are applied. Apply a
+        change that the server rejects with node ID 0.
 
         Raises:
-            ConfChangeError: it cannot be made. The configuration stays; that is so on all members.
+            ConfChangeError: the change is invalid. Every member keeps its configuration.
         """
         config = changed(
             self.raft.tracker.config,
@@ -160,17 +160,16 @@ class RawNode:
         return self.raft.switch_config(config)
 
     def step(self, message: Message) -> None:
-        """Take in a message of another member, or of one of the two local threads.
+        """Handle a message from another member or from a local thread.
 
-        Whoever receives messages from a network must not let through a sender that calls itself
-        `APPEND_THREAD` or `APPLY_THREAD`.
+        The network layer must reject senders that claim to be `APPEND_THREAD` or `APPLY_THREAD`.
 
         Raises:
-            LocalMessageError: another member sent what never leaves a member.
-            PeerNotFoundError: an answer of somebody who is no member.
-            ProposalDroppedError: a proposal that was sent on to this member was not taken.
-            MalformedMessageError: the message contradicts itself.
-            LogDamagedError: this member's log is not what the cluster knows of it: stop.
+            LocalMessageError: another member sent a local message type.
+            PeerNotFoundError: a response came from a non-member.
+            ProposalDroppedError: a forwarded proposal was dropped.
+            MalformedMessageError: the message is inconsistent.
+            LogDamagedError: this member's log contradicts the cluster's; it must stop.
         """
         kind, sender = message.type, message.from_
         if kind in _LOCAL_TYPES:
@@ -183,65 +182,64 @@ class RawNode:
         self.raft.step(message)
 
     def read_index(self, context: bytes) -> None:
-        """Ask for an index at which a read is linearizable; it comes as a `ReadState`.
+        """Request a read index, which arrives as a `ReadState`.
 
-        No answer comes when no leader is known, when leadership changes, or when a message is
-        lost: ask again. A leader that is the only voter answers in the next Ready, without a round.
+        None arrives without a leader, after a leader change, or if a message is lost: retry. A
+        leader that is the only voter responds in the next Ready.
 
         Args:
-            context: comes back with the answer; must differ from those of reads under way.
+            context: returned with the result; must be unique among reads in flight.
         """
         self.raft.step(Message(MessageType.READ_INDEX, entries=[Entry(data=context)]))
 
     def read_index_now(self) -> int | None:
-        """What `read_index` would answer, where nobody has to be asked.
+        """Return the read index if no peer has to confirm it, else None.
 
-        That is so at a leader which is the only voter, or trusts its lease, once it has committed
-        in its term. None: use `read_index`.
+        That holds on a leader that is the only voter or uses lease-based reads, once it has
+        committed in its term.
         """
         return leader.read_index_now(self.raft)
 
     def transfer_leader(self, to: int) -> None:
-        """Ask the leader to hand over to `to`. Proposals are refused meanwhile.
+        """Start a leadership transfer to `to`. Proposals are dropped meanwhile.
 
-        Given up silently after an election timeout; ignored when `to` is no voter.
+        It is aborted silently after an election timeout, and ignored if `to` is not a voter.
         """
         self.raft.step(Message(MessageType.TRANSFER_LEADER, from_=to))
 
     def forget_leader(self) -> None:
-        """As a follower, grant votes although the leader was heard a short while ago."""
+        """Let a follower grant votes although it heard the leader recently."""
         self.raft.step(Message(MessageType.FORGET_LEADER))
 
     def report_unreachable(self, peer: int) -> None:
-        """A message to `peer` could not be sent."""
+        """Report that a message to `peer` could not be sent."""
         self.raft.step(Message(MessageType.UNREACHABLE, from_=peer))
 
     def report_disconnected(self, peer: int) -> None:
-        """The connection to `peer` broke. A follower campaigns sooner when that was its leader.
+        """Report a broken connection. A follower campaigns sooner if `peer` is its leader.
 
-        A leader that is heard again is followed on as if nothing had happened.
+        Hearing from the leader again cancels that.
         """
         raft = self.raft
         if raft.role is StateRole.FOLLOWER and raft.lead == peer:
             raft.leader_lost = True
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
-        """A snapshot sent to `peer` has been taken in there, or has failed.
+        """Report whether a snapshot reached `peer`.
 
-        Until this is called, or the peer has caught up, nothing else is sent to it.
+        Until this is called, or the peer catches up, nothing else is sent to it.
         """
         self.raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
 
     def status(self) -> Status:
-        """A copy of the member's state."""
+        """Return a copy of the member's state."""
         return Status.of(self.raft)
 
     def signs_of_life(self) -> list[Message]:
-        """What tells the others now that this member lives; nothing here changes.
+        """Build a leader's heartbeats, or a follower's heartbeat response, without side effects.
 
-        A leader's are its heartbeats, a follower's is an answer to one. They may be sent at any
-        later time and more than once, like messages that a network holds up: what they say of the
-        term, and of entries that are committed, stays true. They confirm no reads.
+        They may be sent later and repeatedly, like delayed duplicates: their term and commit index
+        stay valid. They confirm no reads.
         """
         raft = self.raft
         if raft.role is StateRole.LEADER:
@@ -263,7 +261,7 @@ class RawNode:
     # -- output ------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Whether there is anything to do. Cheap: builds nothing."""
+        """Return whether a Ready is pending. Cheap: it allocates nothing."""
         raft = self.raft
         log = raft.log
         return (
@@ -277,7 +275,7 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Take what there is to do. In classic mode `advance` must follow before the next."""
+        """Return the pending work. In classic mode, call `advance` before the next."""
         assert self._out is None, "advance() was not called for the Ready before"
         raft, log = self.raft, self.raft.log
         hard_state = self._next_hard_state()
@@ -306,7 +304,7 @@ class RawNode:
         return ready
 
     def advance(self, ready: Ready) -> None:
-        """Classic mode: what `ready` asked for is stored, sent and applied."""
+        """In classic mode, report that `ready` has been stored, sent and applied."""
         assert not self._async, "with asynchronous storage the two threads answer"
         assert self._out is ready, "not the Ready that was taken last"
         self._out = None
@@ -338,7 +336,7 @@ class RawNode:
         return self._soft_state
 
     def _ask_for_storage(self, ready: Ready, held: list[Message]) -> None:
-        """Add the messages to the two threads. What was `held` goes out as the first's answers."""
+        """Add the messages to the local threads. `held` become the append's responses."""
         append = ready.entries or ready.hard_state or ready.snapshot or held
         if append:
             hard_state = ready.hard_state or _NO_HARD_STATE
@@ -370,7 +368,7 @@ class RawNode:
             )
 
     def _hold_until_advance(self, ready: Ready, held: list[Message]) -> None:
-        """Send what was `held`; what this member says to itself waits until it is true."""
+        """Send `held`, except messages to this member, which wait for `advance`."""
         own = self._on_advance
         for message in held:
             (own if message.to == self.raft.id else ready.messages).append(message)
@@ -381,11 +379,11 @@ class RawNode:
             own.append(self._applied_answer(ready.committed_entries))
 
     def _stored_answer(self, snapshot: Snapshot | None) -> Message | None:
-        """What tells the core that its log, as far as it goes now, is stored; None: it is.
+        """Build the response that marks the current log as stable, or None if it already is.
 
-        Also a write without entries tells it again, when there are entries that are being stored:
-        with the term of now. Their own answer does not count any more if the term has changed since
-        (entries written in between may be about to overwrite them), and no later one might come.
+        A write without entries carries one too while entries are unstable, with the current term.
+        Their own response is ignored after a term change (they may be about to be overwritten), and
+        no later one might come.
         """
         raft = self.raft
         unstable = raft.log.unstable

@@ -1,8 +1,8 @@
-"""Reads that wait until a quorum has confirmed who leads.
+"""The leader's side of ReadIndex: reads that wait for a quorum to confirm leadership.
 
-A leader notes its commit index when a read asks, sends a heartbeat that carries the read's context,
-and answers when a quorum has echoed it: then no other leader can have committed anything before the
-read began. An echo confirms every read asked before it, too.
+The leader records its commit index, sends a heartbeat with the read's context, and responds once a
+quorum has echoed it. No other leader can then have committed anything before the read began. An
+echo also confirms all earlier reads.
 
 Source: Raft thesis 6.4.
 """
@@ -15,14 +15,15 @@ from typing import Final
 from kvorum.proto.raftpb import Message
 
 READS_MAX: Final = 4096
-"""Reads that may wait. A server asks once for a whole batch of clients and asks again when no
-answer comes, so a refused read is delayed, not lost; without a limit a leader that has lost its
-quorum would collect the reads of all others."""
+"""The limit of pending reads, which a leader without quorum would otherwise accumulate.
+
+A server batches its clients' reads and retries, so a dropped read is only delayed.
+"""
 
 
 @dataclass(slots=True)
 class PendingRead:
-    """A read, the commit index when it was asked, and who has confirmed the leader since."""
+    """A read, the commit index at its arrival, and the acknowledgments since."""
 
     request: Message
     index: int
@@ -30,7 +31,7 @@ class PendingRead:
 
 
 class ReadQueue:
-    """Reads by their context, in the order in which they were asked."""
+    """Pending reads by context, in arrival order."""
 
     __slots__ = ("_pending",)
 
@@ -45,12 +46,12 @@ class ReadQueue:
         return len(self._pending) >= READS_MAX
 
     def add(self, context: bytes, request: Message, index: int, self_id: int) -> None:
-        """Note a read. One that waits already keeps its place and its index."""
+        """Add a read. A duplicate keeps its position and index."""
         if context not in self._pending:
             self._pending[context] = PendingRead(request, index, {self_id: True})
 
     def acknowledge(self, member: int, context: bytes) -> dict[int, bool]:
-        """A member echoed `context`. Who has so far; nobody when no such read waits."""
+        """Record a member's echo of `context`. Returns the acknowledgments so far."""
         read = self._pending.get(context)
         if read is None:
             return {}
@@ -58,18 +59,18 @@ class ReadQueue:
         return read.acks
 
     def newest_context(self) -> bytes | None:
-        """What the next heartbeat should carry, so that a lost round is made up for."""
+        """Return the context for the next heartbeat, which makes up for a lost round."""
         return next(reversed(self._pending)) if self._pending else None
 
     def newest_acks(self) -> tuple[bytes, dict[int, bool]] | None:
-        """The read asked last and who has confirmed it."""
+        """Return the newest read's context and acknowledgments."""
         if not self._pending:
             return None
         context = next(reversed(self._pending))
         return context, self._pending[context].acks
 
     def take_to(self, context: bytes) -> list[PendingRead]:
-        """Remove and return the reads up to and with the one of `context`."""
+        """Remove and return the reads up to and including that of `context`."""
         taken = []
         for waiting in list(self._pending):
             taken.append(self._pending.pop(waiting))

@@ -1,47 +1,43 @@
-"""`Ready`: what the consensus core wants to have done, and the duties of the driver.
+"""`Ready`: the work that the Raft core needs done, and the driver's duties.
 
-The driver is the code around the core. It gives the core ticks, messages of other members and
-proposals. While `has_ready()` is true, it takes a `Ready` and does what the `Ready` says. The core
-does no I/O and never waits.
+The driver feeds the core ticks, peer messages and proposals. While `has_ready()` is true, it takes
+a `Ready` and processes it. The core does no I/O and never waits.
 
-**Classic mode** (`Config.async_storage_writes` is False). The duties for each Ready, in this order:
+**Classic mode** (`Config.async_storage_writes` is False). For each Ready, in this order:
 
- 1. If there is a `snapshot`, store it durably. It replaces the log up to its index.
- 2. Store `entries` in the log. An entry replaces the one at its index and all behind that. Store
-    `hard_state` if there is one. If `must_sync` is true, all of this must be durable before steps 4
-    and 6. If it is false, only the commit index moved, and the write may stay in a buffer.
- 3. Make the results of 1 and 2 visible in the `Storage` that the core reads.
- 4. Send `messages`; keep the order for each member. Only a leader's messages (MsgApp, MsgSnap,
-    MsgHeartbeat) may be sent before step 2. All others promise what step 2 stores. Call
-    `report_snapshot` when a MsgSnap has arrived or failed, and `report_unreachable` when a member
-    cannot be reached. A member ignores a snapshot whose configuration does not contain it. So
-    `Storage.snapshot` should return a recent one, or the server sends its newest applied state.
- 5. If there is a `snapshot`, load it into the state machine. Then apply `committed_entries` in
-    order. For an entry of one of the two configuration change types call
-    `RawNode.apply_conf_change`. If the server refuses the change, call it with node id 0; every
-    member must decide the same. A ConfChangeError means that no member can make this change:
-    continue with the next entry.
- 6. Call `advance(ready)`. Do not take another Ready before that. Ticks and messages may come in.
- 7. Answer each read of `read_states` when the state machine has applied the index of that read.
- 8. Never change a Ready or anything that was given to the core, also not after `advance`.
+ 1. Persist `snapshot`, if any. It replaces the log up to its index.
+ 2. Append `entries`, truncating the log at the first of them, and store `hard_state`, if any. With
+    `must_sync`, fsync before steps 4 and 6. Without it only the commit index changed, and the write
+    may stay buffered.
+ 3. Make the results of 1 and 2 visible in the core's `Storage`.
+ 4. Send `messages`, in order for each member. Only a leader's MsgApp, MsgSnap and MsgHeartbeat may
+    go before step 2; all others depend on it. Call `report_snapshot` when a MsgSnap has arrived or
+    failed, and `report_unreachable` when a send fails. A member ignores a snapshot whose
+    configuration lacks it, so send a recent one or the newest applied state.
+ 5. Load `snapshot`, if any, into the state machine. Then apply `committed_entries` in order, and
+    call `RawNode.apply_conf_change` for each configuration change. If the server rejects one, pass
+    node ID 0; every member must decide alike. After a ConfChangeError, go on to the next entry.
+ 6. Call `advance(ready)` before taking another Ready. Ticks and messages may arrive meanwhile.
+ 7. Serve each read of `read_states` once its index is applied.
+ 8. Never mutate a Ready or anything passed to the core, even after `advance`.
 
-**Asynchronous mode.** The driver does not call `advance`, and may take a Ready while it still works
-on earlier ones. Storing and applying come as messages to two local threads. Each thread must handle
-its messages in order:
+**Asynchronous mode.** The driver does not call `advance`, and may take a Ready while it works on
+earlier ones. Appends and applies are messages to two local threads, each of which handles its
+messages in order:
 
  a. MsgStorageAppend, to `APPEND_THREAD`: store `snapshot`, `entries` and, if `term` is not 0, the
-    hard state (`term`, `vote`, `commit`). Make it visible in the `Storage`. When it is durable,
-    deliver every message of `responses`: those to this member by `RawNode.step`, the others over
-    the network. A write without entries, snapshot, new term or new vote need not wait for the disk,
-    but its responses must not overtake those of earlier writes. One sync may serve several writes.
+    HardState (`term`, `vote`, `commit`), and make them visible in the `Storage`. Once they are
+    durable, deliver `responses`: local ones by `RawNode.step`, the others over the network. A write
+    without entries, snapshot, new term or new vote needs no fsync, but its responses must not
+    overtake earlier ones. One fsync may cover several writes.
  b. MsgStorageApply, to `APPLY_THREAD`: apply `entries` as in step 5, then deliver `responses`.
- c. Send all other messages at once. The core itself keeps back what has to wait for the disk.
- d. Load a snapshot into the state machine before you deliver its MsgStorageAppendResp. Until then
-    the core hands out no entries. Skip entries that were handed out earlier if the snapshot covers
-    them, also their configuration changes, but deliver their responses.
- e. `must_sync`, `entries`, `hard_state`, `snapshot` and `committed_entries` repeat what the
-    messages contain. They are there for metrics and tests.
- f. Steps 7 and 8 hold here too.
+ c. Send all other messages at once. The core holds back those that must wait for the disk.
+ d. Load a snapshot into the state machine before delivering its MsgStorageAppendResp; until then
+    the core delivers no entries. Skip earlier entries that the snapshot covers, configuration
+    changes included, but deliver their responses.
+ e. `must_sync`, `entries`, `hard_state`, `snapshot` and `committed_entries` repeat the contents of
+    the messages, for metrics and tests.
+ f. Steps 7 and 8 apply too.
 
 Source: etcd raft's Ready has the same order of duties; Raft thesis 10.2.1 explains why a leader may
 send before it has stored.
@@ -56,7 +52,7 @@ from kvorum.proto.raftpb import Entry, HardState, Message, Snapshot
 
 
 class StateRole(IntEnum):
-    """What a member is in its term."""
+    """A member's role in its term."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -66,7 +62,7 @@ class StateRole(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class SoftState:
-    """What a member may forget: who leads (0: nobody known) and what itself is."""
+    """The volatile state: the leader (0 if unknown) and this member's role."""
 
     lead: int
     role: StateRole
@@ -74,7 +70,7 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """A read may be served from the state machine once that has applied `index`."""
+    """A read that may be served once the state machine has applied `index`."""
 
     index: int
     context: bytes
@@ -82,17 +78,17 @@ class ReadState:
 
 @dataclass(slots=True, init=False)
 class Ready:
-    """Things to do, in one piece. See the module for the order.
+    """One batch of work for the driver. The module's docstring has the order.
 
     Attributes:
-        soft_state: the role or leader, when it changed.
-        hard_state: term, vote and commit index, when one of them changed.
-        read_states: reads that were confirmed.
+        soft_state: the role and leader, if either changed.
+        hard_state: the term, vote and commit index, if one changed.
+        read_states: confirmed reads.
         entries: to be stored.
-        snapshot: to be stored and to take the place of the state machine.
+        snapshot: to be stored and loaded into the state machine.
         committed_entries: to be applied.
         messages: to be sent.
-        must_sync: what is stored must be durable before messages that follow it are sent.
+        must_sync: fsync before sending the messages that depend on the write.
     """
 
     soft_state: SoftState | None

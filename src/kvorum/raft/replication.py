@@ -1,4 +1,4 @@
-"""What a leader sends: entries, snapshots, heartbeats; and how it reads the answers.
+"""Log replication: the leader's appends, snapshots and heartbeats, and their responses.
 
 Source: Raft paper 5.3, 7; Raft thesis 10.2.1 (pipelining).
 """
@@ -20,21 +20,21 @@ if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
 _Run: TypeAlias = tuple[int, list[Entry], int]
-"""Entries to send: the term of the entry before them, the entries, their payload bytes."""
+"""Entries to send: the previous entry's term, the entries, and their payload bytes."""
 
 
 def broadcast_append(raft: Raft) -> None:
-    """Send each member what it lacks, or at least the commit index, as far as it may be sent."""
-    # Most members are at the same place: what goes to them is read and weighed once.
+    """Send each unpaused member its missing entries, or at least the commit index."""
+    # Most members are at the same index, so their entries are read and sized once.
     shared: dict[int, _Run] = {}
     for member, progress in raft.tracker.peers:
         send_append(raft, member, progress, shared=shared)
 
 
 def broadcast_heartbeat(raft: Raft, context: bytes | None) -> None:
-    """Tell each member that this one leads; `context` is a read that waits to be confirmed."""
+    """Send heartbeats. `context` identifies a read that awaits confirmation."""
     for member, progress in raft.tracker.peers:
-        # A member must not commit what it was not seen to have: it may have lost what followed.
+        # Cap it at match: the member may have lost the entries after that.
         commit = min(progress.match, raft.log.committed)
         raft.send(Message(MessageType.HEARTBEAT, member, commit=commit, context=context))
         progress.sent_commit = commit
@@ -48,10 +48,10 @@ def send_append(
     if_empty: bool = True,
     shared: dict[int, _Run] | None = None,
 ) -> bool:
-    """Send the next entries, or a snapshot where the log does not reach back far enough.
+    """Send the next entries, or a snapshot if they are compacted. Returns whether it sent.
 
-    With `if_empty` the commit index is sent also when there are no entries to send. `shared` keeps
-    what was read for other members in the same broadcast. Returns whether a message was sent.
+    With `if_empty` it also sends an empty append, for the commit index. `shared` caches entries
+    within one broadcast.
     """
     if progress.paused:
         return False
@@ -76,7 +76,7 @@ def send_append(
 
 
 def _next_run(raft: Raft, progress: Progress, shared: dict[int, _Run] | None) -> _Run:
-    """What follows in the log for a member; nothing when its window is full."""
+    """Return a member's next entries, or none if its window is full."""
     log, first = raft.log, progress.next
     if progress.state is ProgressState.REPLICATE and progress.inflights.full:
         return log.term(first - 1), [], 0
@@ -91,7 +91,7 @@ def _next_run(raft: Raft, progress: Progress, shared: dict[int, _Run] | None) ->
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
     if not progress.recent_active:
-        # It would be made, and perhaps kept in memory, for a member that cannot take it.
+        # Do not build a snapshot for a member that cannot receive it.
         return False
     try:
         snapshot = raft.log.snapshot()
@@ -107,16 +107,16 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def send_timeout_now(raft: Raft, to: int) -> None:
-    """Ask the member to campaign at once."""
+    """Tell the member to campaign immediately."""
     raft.emit(TraceKind.TIMEOUT_NOW_SENT, to=to)
     raft.send(Message(MessageType.TIMEOUT_NOW, to))
 
 
 def handle_refusal(raft: Raft, message: Message, progress: Progress) -> None:
-    """A member's log parts from this one below `message.index`: probe further back.
+    """Handle a rejected append by probing further back.
 
-    The hint is the member's last entry that could agree, with its term. Entries here of a higher
-    term cannot be at or below it in the member's log, so they are skipped at once.
+    The hint is the member's last entry that could match, with its term. Local entries of a higher
+    term cannot match at or below it, and are skipped at once.
     """
     hint = message.reject_hint
     if message.log_term:
@@ -130,10 +130,10 @@ def handle_refusal(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def note_match(raft: Raft, message: Message, progress: Progress) -> bool:
-    """A member has the log up to `message.index`. False: nothing new."""
+    """Record a member's match up to `message.index`. Returns False if it was known."""
     index = message.index
     probing = progress.state is ProgressState.PROBE
-    # A probe of a member that has everything is answered with what was known; it ends the probing.
+    # A probe of an up-to-date member confirms the known match, and still ends probing.
     if not progress.acknowledge(index) and not (probing and progress.match == index):
         return False
     if probing:
@@ -141,15 +141,15 @@ def note_match(raft: Raft, message: Message, progress: Progress) -> bool:
     elif progress.state is ProgressState.REPLICATE:
         progress.inflights.free_to(index)
     elif progress.match + 1 >= raft.log.first_index():
-        # It may have got there by another snapshot than the one on its way. What counts is that
-        # the log here goes on where it is.
+        # It may have caught up through another snapshot. What matters is that this log continues
+        # where its log ends.
         raft.emit(TraceKind.SNAPSHOT_CAUGHT_UP, peer=message.from_, match=progress.match)
         progress.become_replicate()
     return True
 
 
 def send_rest(raft: Raft, to: int, progress: Progress) -> None:
-    """Use the room that an answer has made: the newer commit index, then entries while they fit."""
+    """Fill the freed window: a newer commit index first, then entries while they fit."""
     if progress.can_learn_commit(raft.log.committed):
         send_append(raft, to, progress)
     while send_append(raft, to, progress, if_empty=False):

@@ -1,12 +1,10 @@
-"""Bytes of entries, and cutting a run of entries to a size.
+"""Entry sizes, and limiting a list of entries by size.
 
-Two measures, both cheap enough for every entry (about 50 ns each):
+There are two measures, each about 50 ns per entry:
 
-- *payload*: the bytes of `data` alone; counts against the limits on uncommitted and in-flight
-  bytes.
-- *encoded*: payload plus an allowance for the fields around it; counts against the limits on one
-  message and on one Ready. The allowance is fixed because measuring the varints exactly would cost
-  four times as much and no limit is exact to a few bytes.
+- *payload*: the bytes of `data`. It counts against the uncommitted and in-flight limits.
+- *encoded*: the payload plus a fixed overhead. It counts against the limits of one message and one
+  Ready. Measuring the varints exactly would cost four times as much.
 """
 
 from __future__ import annotations
@@ -16,14 +14,14 @@ from typing import Final
 from kvorum.proto.raftpb import Entry
 
 NO_LIMIT: Final = 2**64 - 1
-"""A size that is never reached."""
+"""An unlimited size."""
 
 ENTRY_OVERHEAD_BYTES: Final = 24
 """Tag and length in the message, type, term, index, tag and length of the data."""
 
 
 def payload_bytes(entries: list[Entry]) -> int:
-    """Sum of the lengths of the data."""
+    """Return the total size of the entries' data."""
     total = 0
     for entry in entries:
         if entry.data is not None:
@@ -32,12 +30,12 @@ def payload_bytes(entries: list[Entry]) -> int:
 
 
 def encoded_bytes(entries: list[Entry]) -> int:
-    """About what the entries take in a message."""
+    """Estimate the size of the entries in a message."""
     return payload_bytes(entries) + ENTRY_OVERHEAD_BYTES * len(entries)
 
 
 def limit_bytes(entries: list[Entry], bytes_max: int) -> list[Entry]:
-    """The longest prefix within `bytes_max` encoded bytes, but at least one entry."""
+    """Return the longest prefix within `bytes_max` encoded bytes, but at least one entry."""
     if len(entries) <= 1 or bytes_max >= NO_LIMIT or encoded_bytes(entries) <= bytes_max:
         return entries
     total = count = 0

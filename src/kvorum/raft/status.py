@@ -1,4 +1,4 @@
-"""What a member tells about itself to those who watch it."""
+"""Immutable snapshots of a member's Raft state, for monitoring."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProgressStatus:
-    """A leader's view of one member. Fields as in `Progress`; `inflight_count` in messages."""
+    """A copy of one member's `Progress`. `inflight_count` counts messages."""
 
     state: ProgressState
     match: int
@@ -46,7 +46,7 @@ class ProgressStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """A copy: it does not change with the member. `progress` is empty but at a leader."""
+    """A copy of a member's state. `progress` is empty except on a leader."""
 
     id: int
     term: int

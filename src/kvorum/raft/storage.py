@@ -1,7 +1,7 @@
-"""What the core reads back from stable storage, and an implementation of it in memory.
+"""The core's read interface to stable storage, and an in-memory implementation.
 
-The core never writes: whoever drives it stores what a Ready holds (see `ready`) and answers reads.
-A member on disk keeps a `MemoryStorage` beside its write-ahead log, so that reads never wait.
+The core never writes: the driver stores what a Ready holds (see `ready`). A member keeps a
+`MemoryStorage` next to its WAL, so that reads never block.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from kvorum.raft.sizes import limit_bytes
 
 
 class Storage(Protocol):
-    """Read access to what has been stored. Called on the thread that drives the core."""
+    """Read access to the stable log. Called on the thread that drives the core."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What was saved before the start; called once."""
+        """Return the stored HardState and ConfState. Called once."""
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Entries of `[lo, hi)`, cut to `max_size` encoded bytes but at least one.
+        """Return the entries `[lo, hi)`, limited to `max_size` encoded bytes but at least one.
 
         Raises:
             CompactedLogError: `lo` is below the first index.
@@ -34,7 +34,7 @@ class Storage(Protocol):
         ...
 
     def term(self, index: int) -> int:
-        """Term of an entry in `[first_index - 1, last_index]`.
+        """Return the term of an entry in `[first_index - 1, last_index]`.
 
         Raises:
             CompactedLogError: `index` is below that range.
@@ -43,18 +43,18 @@ class Storage(Protocol):
         ...
 
     def first_index(self) -> int:
-        """Index of the oldest entry still there (it need not exist yet)."""
+        """Return the index of the oldest uncompacted entry, which need not exist yet."""
         ...
 
     def last_index(self) -> int:
-        """Index of the newest entry, or of the snapshot below when there is none."""
+        """Return the index of the newest entry, or else of the snapshot."""
         ...
 
     def snapshot(self) -> Snapshot:
-        """The newest snapshot.
+        """Return the newest snapshot.
 
         Raises:
-            SnapshotTemporarilyUnavailableError: it is being made; the core asks again.
+            SnapshotTemporarilyUnavailableError: it is being prepared; the core retries.
         """
         ...
 
@@ -71,16 +71,16 @@ class MemoryStorage:
     )
 
     def __init__(self, conf_state: ConfState | None = None) -> None:
-        """Start empty.
+        """Create an empty storage.
 
         Args:
-            conf_state: the configuration that a state machine without a snapshot has applied.
+            conf_state: the applied configuration of a state machine without a snapshot.
         """
         self._hard_state = HardState()
         self._snapshot = Snapshot()
         if conf_state is not None:
             self._snapshot.metadata.conf_state = conf_state
-        # The entry just below the first one: compacted, or the snapshot's last; its term is known.
+        # The entry just before the first one, whose term is still known.
         self._base_index = 0
         self._base_term = 0
         self._entries: list[Entry] = []
@@ -116,13 +116,13 @@ class MemoryStorage:
         return limit_bytes(self._entries[lo - first : hi - first], max_size)
 
     def set_hard_state(self, hard_state: HardState) -> None:
-        """Take over the newest hard state. Raises nothing."""
+        """Store the HardState."""
         self._hard_state = hard_state
 
     def append(self, entries: list[Entry]) -> None:
-        """Add entries, replacing what stands at and after the first of them.
+        """Append entries, truncating the log at the first of them.
 
-        Entries that are compacted already are skipped. `entries` is not kept.
+        Compacted entries are skipped. The list `entries` is not retained.
 
         Raises:
             UnavailableLogError: there would be a gap before the first entry.
@@ -140,10 +140,10 @@ class MemoryStorage:
             self._entries = entries[-position:]
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Take over a snapshot that came from the leader; every entry is dropped.
+        """Replace all entries with a leader's snapshot.
 
         Raises:
-            SnapshotOutOfDateError: the storage has one that is as new.
+            SnapshotOutOfDateError: the storage's snapshot is at least as new.
         """
         if snapshot.metadata.index <= self._snapshot.metadata.index:
             raise SnapshotOutOfDateError
@@ -155,15 +155,15 @@ class MemoryStorage:
     def create_snapshot(
         self, index: int, conf_state: ConfState | None, data: bytes | None
     ) -> Snapshot:
-        """Record a snapshot of the applied state at `index`; entries stay until `compact`.
+        """Record a snapshot of the applied state at `index`. Entries stay until `compact`.
 
         Args:
-            index: the newest entry that `data` covers.
-            conf_state: the configuration there; None keeps that of the snapshot before.
+            index: the last entry that `data` covers.
+            conf_state: the configuration at that index; None keeps the previous snapshot's.
             data: opaque to the core.
 
         Raises:
-            SnapshotOutOfDateError: the storage has one that is as new.
+            SnapshotOutOfDateError: the storage's snapshot is at least as new.
             UnavailableLogError: `index` is above the last index.
         """
         if index <= self._snapshot.metadata.index:
@@ -175,10 +175,10 @@ class MemoryStorage:
         return self._snapshot
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to and with `index`. Never compact above what is applied.
+        """Drop the entries up to and including `index`, which must be applied.
 
         Raises:
-            CompactedLogError: it was done already.
+            CompactedLogError: they are compacted already.
             UnavailableLogError: `index` is above the last index.
         """
         if index <= self._base_index:

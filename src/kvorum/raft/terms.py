@@ -1,4 +1,4 @@
-"""What a message means that comes from another term than this member's.
+"""Handles messages whose term differs from this member's.
 
 Source: Raft paper, figure 2 (rules for all servers); Raft thesis 4.2.3 and 9.6.
 """
@@ -16,7 +16,7 @@ from kvorum.raft.trace import TraceKind
 if TYPE_CHECKING:
     from kvorum.raft.core import Raft
 
-# A peer cannot say these without having reached a term.
+# These are invalid without a term.
 _TERM_REQUIRED: Final = FROM_LEADER | {
     MessageType.TIMEOUT_NOW,
     MessageType.VOTE,
@@ -28,9 +28,9 @@ _PRE_VOTE_RESP: Final[int] = MessageType.PRE_VOTE_RESP
 
 
 def settle(raft: Raft, message: Message) -> bool:
-    """Bring the terms together. False: the message is dealt with.
+    """Reconcile the terms. Returns False if the message needs no further handling.
 
-    Messages without a term are the driver's own, or are sent on to whoever leads.
+    Messages without a term are local, or are forwarded to the leader.
     """
     if not message.term:
         if message.type in _TERM_REQUIRED:
@@ -49,8 +49,8 @@ def _meet_higher(raft: Raft, message: Message) -> bool:
         raft.emit(TraceKind.VOTE_IGNORED, sender=message.from_, type=kind)
         return False
     if kind == _PRE_VOTE or (kind == _PRE_VOTE_RESP and not message.reject):
-        # Asked, or granted, for a term that nobody has reached yet. A refusal, though, carries the
-        # term of a member that is ahead.
+        # These name a future term, which no member has reached. A rejection, however, carries the
+        # real term of a member that is ahead.
         return True
     raft.emit(
         TraceKind.HIGHER_TERM_SEEN, sender=message.from_, type=kind, message_term=message.term
@@ -65,16 +65,16 @@ def _meet_lower(raft: Raft, message: Message) -> None:
     if kind in {MessageType.APP, MessageType.HEARTBEAT} and (
         config.check_quorum or config.pre_vote
     ):
-        # This member is in a higher term and cannot win an election there: those who hear the old
-        # leader ignore it, or refuse to vote. The answer makes the old leader step down, and the
-        # election that follows brings the terms together (Raft thesis 9.6).
+        # This member has a higher term but cannot win, since the others still hear the old leader.
+        # The response makes that leader step down, and the next election reconciles the terms (Raft
+        # thesis 9.6).
         raft.send(Message(MessageType.APP_RESP, message.from_))
     elif kind == _PRE_VOTE:
-        # A member with a lower term but a newer log would otherwise ask for ever, and one with the
-        # higher term never win: tell it the term.
+        # Report the term. Otherwise a member with a lower term but a newer log would retry forever,
+        # while the one with the higher term could never win.
         raft.send(Message(_PRE_VOTE_RESP, message.from_, term=raft.term, reject=True))
     elif kind == MessageType.STORAGE_APPEND_RESP and message.snapshot is not None:
-        # Entries may have been overwritten since by another term's, a snapshot cannot.
+        # Entries may have been overwritten in a later term, but a snapshot cannot be.
         raft.snapshot_stored(message.snapshot)
     else:
         raft.ignore(message, "lower term")

@@ -1,8 +1,7 @@
-"""Events of the core, for logs, metrics and tests.
+"""Trace events of the Raft core, for logs, metrics and tests.
 
-The core does not log. Whoever wants to know hands a callback to `Config.trace`; it is called on the
-driving thread, in the middle of a step, and must neither call back into the core nor raise.
-Nothing on the path of a proposal makes an event.
+The core does not log. `Config.trace` is called in the middle of a step, and must neither reenter
+the core nor raise. Proposals emit no events.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import Any
 
 
 class TraceKind(StrEnum):
-    """What happened. The details that come with each are named behind it."""
+    """The event types. Each comment names the event's details."""
 
     BECAME_FOLLOWER = "became-follower"  # lead
     BECAME_PRE_CANDIDATE = "became-pre-candidate"
@@ -24,7 +23,7 @@ class TraceKind(StrEnum):
     CAMPAIGN_REFUSED = "campaign-refused"  # reason
     VOTE_GRANTED = "vote-granted"  # to, type, log_term, index
     VOTE_REFUSED = "vote-refused"  # to, type, log_term, index
-    VOTE_IGNORED = "vote-ignored"  # from, type; the leader's lease has not run out
+    VOTE_IGNORED = "vote-ignored"  # from, type; the leader's lease has not expired
     VOTE_COUNTED = "vote-counted"  # from, granted, granted_count, refused_count
     HIGHER_TERM_SEEN = "higher-term-seen"  # from, type, message_term
     MESSAGE_IGNORED = "message-ignored"  # from, type, reason
@@ -52,7 +51,7 @@ class TraceKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TraceEvent:
-    """One event at member `id`, whose term was `term` when it happened."""
+    """One event on member `id`, in `term`."""
 
     kind: TraceKind
     id: int

@@ -1,8 +1,8 @@
-"""The members as this one sees them: configuration, a leader's progress of each, votes.
+"""The progress tracker: the configuration, each member's progress, and the votes.
 
 Invariants
-    T1  there is a progress for each member of the configuration, and no other
-    T2  `peers` are the progresses of the others, by ascending id
+    T1  exactly the members of the configuration have a progress
+    T2  `peers` are the progresses of the others, by ascending ID
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from kvorum.raft.quorum import VoteResult
 
 
 class Tracker:
-    """Configuration and progress. Votes are those of the election under way."""
+    """Tracks the configuration, replication progress and the current election's votes."""
 
     __slots__ = (
         "_inflight_bytes_max",
@@ -42,14 +42,14 @@ class Tracker:
         self.is_singleton = False
         """Whether this member alone is a quorum.
 
-        A leader that was removed, and left one voter behind, is not: it must ask that one.
+        A removed leader with one remaining voter is not: it needs that voter.
         """
 
     def install(self, config: Configuration, last_index: int) -> None:
-        """Take over a configuration; progress of members that stay is kept.
+        """Switch to a configuration, keeping the progress of members that stay.
 
-        A new member is probed from `last_index`, the end of the leader's log: going back by its
-        hints is cheaper than starting with a log that it may have.
+        A new member is probed from `last_index`, the end of the leader's log: backing up by its
+        hints is cheaper than sending entries that it may have.
         """
         progress = {}
         for member in sorted(config.members):
@@ -59,7 +59,7 @@ class Tracker:
                     max(last_index, 1),
                     Inflights(self._inflight_count_max, self._inflight_bytes_max),
                     is_learner=False,
-                    # It cannot have been heard yet; that must not depose the leader.
+                    # It cannot have responded yet, which must not depose the leader.
                     recent_active=True,
                 )
             known.is_learner = member in config.learners
@@ -73,7 +73,7 @@ class Tracker:
         self.is_singleton = self._only_voter is not None and self._only_voter is self._own
 
     def restart(self, last_index: int) -> None:
-        """Forget progress and votes: a new term begins."""
+        """Reset progress and votes for a new term."""
         self.votes = {}
         for member, progress in self.progress.items():
             progress.restart(last_index)
@@ -81,13 +81,13 @@ class Tracker:
                 progress.match = last_index
 
     def committed_index(self) -> int:
-        """The highest index that a quorum has."""
+        """Return the highest index that a quorum has."""
         if self._only_voter is not None:
             return self._only_voter.match
         return self.config.committed({id_: known.match for id_, known in self.progress.items()})
 
     def quorum_active(self) -> bool:
-        """Whether a quorum was heard since it was asked last, the asking member counted in."""
+        """Return whether a quorum, this member included, was active since the last call."""
         active = {id_: known.recent_active for id_, known in self.progress.items()}
         if self._self_id in active:
             active[self._self_id] = True
@@ -96,11 +96,11 @@ class Tracker:
         return self.config.vote_result(active) is VoteResult.WON
 
     def record_vote(self, voter: int, granted: bool) -> None:
-        """Count a vote; the first of a voter stands."""
+        """Record a vote. A voter's first one counts."""
         self.votes.setdefault(voter, granted)
 
     def tally(self) -> tuple[int, int, VoteResult]:
-        """Votes granted and refused by voters, and what that means."""
+        """Return the votes granted, the votes rejected, and the result."""
         counted = [self.votes[voter] for voter in self.config.all_voters if voter in self.votes]
         granted = sum(counted)
         return granted, len(counted) - granted, self.config.vote_result(self.votes)

@@ -1,9 +1,7 @@
-"""The tail of the log that stable storage does not hold yet.
+"""The unstable tail of the Raft log: entries that stable storage does not hold yet.
 
-Entries go through two marks: first a Ready hands them out to be stored (in progress), later the
-storage says that they are stored, and they leave this tail. Between the two they can be replaced by
-those of another leader; what was handed out before then is overwritten in storage by what is
-handed out after.
+A Ready first marks entries as in progress; they leave the tail once the storage reports them
+stable. In between another leader may replace them, and the later write overwrites the earlier one.
 
 Invariants
     U1  entries[i].index == offset + i
@@ -17,14 +15,14 @@ from kvorum.proto.raftpb import Entry, Snapshot
 
 
 class Unstable:
-    """Entries from `offset` on, and a snapshot below them that is to be stored first.
+    """The entries from `offset` on, and a snapshot before them that is stored first.
 
     Attributes:
-        offset: index of the first entry here, or of the next one when there is none.
-        offset_in_progress: entries below it were handed out.
-        entries: never handed out itself, only slices of it.
-        snapshot: came from the leader and is not stored yet.
-        snapshot_in_progress: it was handed out.
+        offset: the index of the first unstable entry, or of the next one if there is none.
+        offset_in_progress: entries below it are being stored.
+        entries: only slices of this list are returned.
+        snapshot: a leader's snapshot that is not stable yet.
+        snapshot_in_progress: it is being stored.
     """
 
     __slots__ = ("entries", "offset", "offset_in_progress", "snapshot", "snapshot_in_progress")
@@ -37,7 +35,7 @@ class Unstable:
         self.snapshot_in_progress = False
 
     def term(self, index: int) -> int | None:
-        """Term of an entry here, or of the snapshot's end; None for what is not here."""
+        """Return the term of an unstable entry or of the snapshot, or None."""
         position = index - self.offset
         if position >= 0:
             return self.entries[position].term if position < len(self.entries) else None
@@ -46,33 +44,33 @@ class Unstable:
         return None
 
     def slice(self, lo: int, hi: int) -> list[Entry]:
-        """Entries of `[lo, hi)`, all of which are here."""
+        """Return the entries `[lo, hi)`, which must all be unstable."""
         assert self.offset <= lo <= hi <= self.offset + len(self.entries), (lo, hi)
         return self.entries[lo - self.offset : hi - self.offset]
 
     @property
     def has_next(self) -> bool:
-        """Whether there are entries that were not handed out."""
+        """Whether some entries are not in progress yet."""
         return self.offset_in_progress < self.offset + len(self.entries)
 
     def next_entries(self) -> list[Entry]:
-        """The entries that were not handed out."""
+        """Return the entries that are not in progress yet."""
         return self.entries[self.offset_in_progress - self.offset :]
 
     def next_snapshot(self) -> Snapshot | None:
-        """The snapshot, if it was not handed out."""
+        """Return the snapshot, unless it is in progress."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def hand_out(self) -> None:
-        """Everything here is being stored now."""
+        """Mark everything as in progress."""
         self.offset_in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None
 
     def stored_to(self, index: int, term: int) -> bool:
-        """Entries up to `index`, of `term`, are stored. False: that says nothing of what is here.
+        """Mark the entries up to (`index`, `term`) as stable. Returns False if that is stale.
 
-        An entry that was replaced since by one of another term is stored indeed, but not the one
-        that counts; forgetting ours would show readers the other (the ABA case: etcd-io/raft).
+        If the entry has since been replaced by one of another term, dropping it here would expose
+        the old one from storage (the ABA problem; see etcd-io/raft).
         """
         position = index - self.offset
         if position < 0 or position >= len(self.entries) or self.entries[position].term != term:
@@ -83,30 +81,30 @@ class Unstable:
         return True
 
     def snapshot_stored(self, index: int) -> None:
-        """The snapshot that ends at `index` is stored."""
+        """Mark the snapshot at `index` as stable."""
         if self.snapshot is not None and self.snapshot.metadata.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Start again behind a snapshot."""
+        """Reset the tail to a snapshot."""
         self.offset = self.offset_in_progress = snapshot.metadata.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def append(self, entries: list[Entry]) -> None:
-        """Add entries that follow the last one here, or replace what stands in their place."""
+        """Append entries, truncating the tail at the first of them."""
         first = entries[0].index
         position = first - self.offset
         if position == len(self.entries):
             self.entries.extend(entries)
         elif position <= 0:
-            # Also what is stored already is replaced, from further back than this tail reaches.
+            # This also replaces stable entries before the tail.
             self.entries = list(entries)
             self.offset = self.offset_in_progress = first
         else:
             assert position < len(self.entries), (first, self.offset)
             self.entries[position:] = entries
-            # What is replaced must be handed out again.
+            # Replaced entries must be stored again.
             self.offset_in_progress = min(self.offset_in_progress, first)

@@ -1,6 +1,6 @@
-"""The database file: buckets of rows in LMDB, with batched commits.
+"""The backend: buckets of rows in LMDB, with batched commits.
 
-`Backend` is the way in; `buckets` has the names of the tables and how their keys are written.
+Start at `Backend`. `buckets` has the bucket names and key encodings.
 """
 
 from kvorum.storage.backend import Backend

@@ -1,15 +1,14 @@
-"""The database of a member: buckets of rows, with batched commits.
+"""The backend database: buckets of rows, with batched commits.
 
-Threads. One owner, the thread of the event loop, calls everything here. Sealed batches are written
-by one committer thread (`committer`).
+The owner, which is the event loop's thread, calls everything here. One committer thread
+(`committer`) writes the sealed batches.
 
-A read looks into the batch that is being filled, then into the batch that is being written, then
-into the file. A batch is dropped, and the file's reader moved on, in one step on the owner's
-thread (`_settle`), so a row is always found in exactly one of the places.
+A read checks the open batch, then the sealed one, then the file. Dropping a committed batch and
+advancing the read transaction are one step on the owner's thread (`_settle`), so no row is ever
+missed.
 
-Batches are sealed by `maybe_commit_nowait` and `commit` only, never inside `put`: the changes of
-one log entry and the consistent index that covers them must stay in one transaction, and only the
-owner knows where an entry ends.
+Only `maybe_commit_nowait` and `commit` seal a batch, never `put`: an entry's changes and its
+consistent index must share a transaction, and only the owner knows where an entry ends.
 """
 
 from __future__ import annotations
@@ -43,35 +42,31 @@ from kvorum.storage.online_defrag import Rewrite
 
 BATCH_INTERVAL_S: Final = 0.1
 BATCH_LIMIT: Final = 10_000
-# A batch is sealed early at this many bytes of values: it is memory, and must not be ruled by the
-# count of rows alone when values have a megabyte each.
+# A batch is sealed early at this size, because a row limit alone does not bound memory.
 BATCH_BYTES: Final = 64 * MIB
-# While one batch is written the next may grow to so many times the limits; then the owner waits.
+# While one batch is written, the next may grow to this multiple of the limits; then writes block.
 BACKLOG_FACTOR: Final = 4
 LOCK_WAIT_S: Final = 10.0
 SCAN_CHUNK_ROWS: Final = 4096
 
 
 class CommitFigures:
-    """How long commits took since the file was opened, for the metrics."""
+    """Commit latency metrics since the file was opened."""
 
     __slots__ = ("commits_s", "rebalances_s", "spills_s", "writes_s")
 
     def __init__(self) -> None:
         self.commits_s = Histogram(SECONDS)
         self.spills_s = Histogram(SECONDS)
-        """Of it, putting rows into pages."""
+        """The phase that puts rows into pages."""
         self.writes_s = Histogram(SECONDS)
-        """Of it, writing and flushing pages."""
+        """The phase that writes and fsyncs pages."""
         self.rebalances_s = Histogram(SECONDS)
-        """Stays empty: pages that have become too small are merged while rows are put."""
+        """Always empty: LMDB merges pages while rows are put."""
 
 
 class Backend:
-    """The database of a member: buckets of rows, with batched commits.
-
-    Made by `open`.
-    """
+    """A member's backend database. Create it with `open`."""
 
     def __init__(
         self,
@@ -93,20 +88,20 @@ class Backend:
         self._limit_bytes = batch_bytes
         self._rewrite: Rewrite | None = None
         self._held = False
-        self._flushes = False  # set before a batch is handed over, taken back when it is settled
+        self._flushes = False  # set before a batch is submitted, cleared when it is settled
         self._refusal: Refusal | None = None
         self.is_closed = False
-        # Called on the owner's thread just before a batch is sealed: what it puts goes into the
-        # same transaction. The consistent index is written by it.
+        # Called on the owner's thread just before a batch is sealed. It writes the consistent index
+        # into the same transaction.
         self.before_commit: Callable[[Backend], None] | None = None
-        # Batches that were sealed, and those of them that are known to be committed. A caller who
-        # waits for what it put into batch N (`sealed_count` in `before_commit` is N - 1) waits for
-        # `settled_count` to reach N.
+        # Batches sealed, and batches committed. Batch N (`sealed_count` is N - 1 in its
+        # `before_commit`) is committed once `settled_count` reaches N.
         self.figures = CommitFigures()
         self.sealed_count = 0
         self.settled_count = 0
         self._sealed = EMPTY
-        self._rows: Sequence[Rows]  # compiled code reads a `list` without asking a `Refusal`
+        # Compiled code would index a `list` directly, bypassing `Refusal`
+        self._rows: Sequence[Rows]
         self._start_batch()
         self._committer = Committer(self._write, name=f"commit {self.path.name}")
 
@@ -122,20 +117,20 @@ class Backend:
         lock_wait_s: float = LOCK_WAIT_S,
         map_bytes: int = MAP_BYTES_DEFAULT,
     ) -> Backend:
-        """Open or create the database file `path` (`member/snap/db`); its directory exists.
+        """Open or create the database file (`member/snap/db`) in an existing directory.
 
         Args:
-            path: the file; LMDB puts its lock table beside it (`db-lock`).
-            batch_interval_s: a batch with changes is committed when it is this old.
-            batch_limit: ... or has this many changed rows.
-            batch_bytes: ... or this many bytes of values.
-            fsync: False: commits are not flushed; power loss may damage the file.
-            lock_wait_s: how long to wait for another process to let go of the file.
-            map_bytes: address space to start with; it grows by itself.
+            path: the file. LMDB puts its lock table next to it (`db-lock`).
+            batch_interval_s: commit a batch at this age.
+            batch_limit: commit a batch at this many changed rows.
+            batch_bytes: commit a batch at this many bytes of values.
+            fsync: if False, a power loss may corrupt the file.
+            lock_wait_s: how long to wait for another process to release the file.
+            map_bytes: the initial map size; it grows as needed.
 
         Raises:
             ConfigError: another process has the file open, or it is a bbolt file.
-            CorruptionError: the file is damaged.
+            CorruptionError: the file is corrupt.
             OSError: the file cannot be opened or created.
         """
         lock = FileLock(path, wait_s=lock_wait_s)
@@ -157,16 +152,16 @@ class Backend:
     # Rows.
 
     def put(self, bucket: Bucket, key: bytes, value: bytes) -> None:
-        """Add or replace a row. The key is not empty."""
+        """Add or replace a row. The key must not be empty."""
         self._rows[bucket.index][key] = value
         self._bytes += len(value)
 
     def delete(self, bucket: Bucket, key: bytes) -> None:
-        """Remove a row, if it is there."""
+        """Delete a row, if it exists."""
         self._rows[bucket.index][key] = None
 
     def get(self, bucket: Bucket, key: bytes) -> bytes | None:
-        """The newest value of a row, committed or not."""
+        """Return a row's newest value, committed or not."""
         index = bucket.index
         rows = self._rows[index]
         if key not in rows:
@@ -176,7 +171,7 @@ class Backend:
         return rows[key]
 
     def get_many(self, bucket: Bucket, keys: Sequence[bytes]) -> list[bytes | None]:
-        """As `get` for each of `keys`, in their order."""
+        """Return the newest value of each of `keys`, in order."""
         index = bucket.index
         pending, sealed = self._rows[index], self._sealed.rows[index]
         values = self._environment.get_many(bucket, keys)
@@ -188,7 +183,7 @@ class Backend:
         return values
 
     def revisions_within(self, keys: Sequence[bytes], room_bytes: int) -> list[bytes]:
-        """Values of the bucket `key`, until they have `room_bytes` or a row is missing."""
+        """Return values of the bucket `key`, until they reach `room_bytes` or one is missing."""
         batches = self._rows[KEY.index], self._sealed.rows[KEY.index]
         is_written = all(not rows or rows.keys().isdisjoint(keys) for rows in batches)
         found = (
@@ -208,13 +203,13 @@ class Backend:
         return values
 
     def range(self, bucket: Bucket, start: bytes, end: bytes | None, limit: int = 0) -> list[Row]:
-        """Rows with `start <= key < end`, in order of their keys.
+        """Return the rows in `[start, end)`, in key order.
 
         Args:
-            bucket: where to look.
-            start: first key.
-            end: first key no longer wanted; None: to the end of the bucket.
-            limit: at most so many rows; 0: all.
+            bucket: the bucket.
+            start: the first key.
+            end: the exclusive end; None is unbounded.
+            limit: the most rows; 0 is unlimited.
         """
         found: list[Row] = []
         chunk_rows = min(limit, SCAN_CHUNK_ROWS) if limit else SCAN_CHUNK_ROWS
@@ -233,10 +228,10 @@ class Backend:
         *,
         chunk_rows: int = SCAN_CHUNK_ROWS,
     ) -> Iterator[list[Row]]:
-        """Rows with `start <= key < end` in order, in lists of about `chunk_rows`.
+        """Yield the rows in `[start, end)` in key order, in chunks of about `chunk_rows`.
 
-        Each list is as of the moment it is made: changes in between are seen behind the place
-        that has been reached. Memory is bounded by a few MiB a list.
+        Each chunk is current when it is read, so later chunks see concurrent changes. A chunk takes
+        at most a few MiB.
         """
         assert chunk_rows > 0
         while True:
@@ -252,7 +247,7 @@ class Backend:
             start = stop
 
     def _overlaid(self, index: int, start: bytes, stop: bytes | None, rows: list[Row]) -> list[Row]:
-        """`rows` of the file in `[start, stop)` with the changes of both batches put on top."""
+        """Overlay both batches on the file's `rows` in `[start, stop)`."""
         merged: dict[bytes, bytes] | None = None
         for batch in (self._sealed, self._pending):
             keys = batch.keys_between(index, start, stop)
@@ -270,13 +265,13 @@ class Backend:
         return rows if merged is None else sorted(merged.items())
 
     def count(self, bucket: Bucket) -> int:
-        """Number of rows in the file, without what is not committed yet. Costs some 2 µs."""
+        """Return the number of committed rows. Costs about 2 µs."""
         return self._environment.count(bucket)
 
     # Commits.
 
     def due(self) -> bool:
-        """Whether the batch should be handed over: it is old enough or large enough."""
+        """Return whether the batch is old or large enough to commit."""
         count = len(self._pending)
         return count > 0 and (
             count >= self._limit
@@ -285,11 +280,10 @@ class Backend:
         )
 
     def maybe_commit_nowait(self) -> None:
-        """Hand the batch to the committer when it is due. Called between two log entries.
+        """Submit the batch to the committer if it is due. Call it between Raft entries.
 
-        It does not wait for the disk, with one exception: when the batch has grown to
-        `BACKLOG_FACTOR` times its limits while the one before is still being written, the owner
-        is held until that one is done. Memory stays bounded, and writers feel the disk.
+        It blocks only for backpressure: when the batch has grown to `BACKLOG_FACTOR` times its
+        limits while the previous one is still being written.
 
         Raises:
             CommitFailedError: a batch could not be written.
@@ -306,11 +300,11 @@ class Backend:
             self._seal()
 
     def expedite(self) -> int:
-        """Make the batch due now, whatever its age and size.
+        """Make the batch due now.
 
         Returns:
-            What `settled_count` must reach: then everything put so far is committed. It does so
-            only if `maybe_commit_nowait` goes on being called.
+            The `settled_count` at which everything put so far is committed. It is only reached if
+                `maybe_commit_nowait` keeps being called.
         """
         if len(self._pending) == 0:
             return self.sealed_count
@@ -318,17 +312,17 @@ class Backend:
         return self.sealed_count + 1
 
     def flush_batch(self) -> None:
-        """Let the batch that is being sealed be durable once it is settled; see `commit`.
+        """Have the committer fully fsync the batch being sealed; see `commit`.
 
-        To be called by `before_commit`. The flush is the committer's work, as the writing is.
+        Call it from `before_commit`.
         """
         self._flushes = True
 
     def commit(self) -> None:
-        """Write everything put so far, and return when it is durable.
+        """Commit everything put so far, and wait until it is durable.
 
-        Other commits flush their rows, and the page that makes these valid is flushed by the next:
-        power loss may take back the last batch.
+        Other commits fsync their rows but leave the meta page to the next one, so a power loss may
+        undo the last batch.
 
         Raises:
             CommitFailedError: it could not be written.
@@ -342,7 +336,7 @@ class Backend:
         try:
             self._environment.sync()
         except lmdb.Error as error:
-            # What a failed flush left behind is unknown, so it is not tried again.
+            # The disk's state after a failed fsync is unknown, so it is not retried.
             self._refuse(error)
             self._raise_refusal()
 
@@ -375,13 +369,13 @@ class Backend:
         self._committer.submit(self._sealed)
 
     def _drain(self) -> None:
-        """Wait until no batch is under way."""
+        """Wait until no batch is in flight."""
         while self._sealed is not EMPTY:
             self._committer.wait_finished()
             self._settle()
 
     def _settle(self) -> None:
-        """Take note of how the batch under way ended, which it has."""
+        """Handle the result of the finished batch."""
         assert self._committer.finished
         error = self._committer.error
         if error is None:
@@ -404,7 +398,7 @@ class Backend:
             raise AssertionError("a failed batch was not refused") from error
 
     def _write(self, batch: Batch) -> None:
-        """On the committer's thread."""
+        """Write a batch. Runs on the committer's thread."""
         begun_s = time.monotonic()
         try:
             self._environment.write(batch)
@@ -422,12 +416,12 @@ class Backend:
         figures.commits_s.observe(ended_s - begun_s)
 
     def fail(self, cause: BaseException) -> None:
-        """Take nothing more: what is on the disk is not known any more."""
+        """Reject all further use, because the disk's state is unknown."""
         self._refuse(cause)
 
     def _refuse(self, cause: BaseException) -> None:
-        # The owner does not replace `_rows` while a batch is under way, so that a failed one cannot
-        # be missed.
+        # The owner never replaces `_rows` while a batch is in flight, so this cannot be
+        # overwritten.
         self._refusal = Refusal(cause, self._environment.path)
         self._rows = self._refusal
 
@@ -435,7 +429,7 @@ class Backend:
         if self._refusal is not None:
             raise self._refusal.error()
 
-    # Figures and end.
+    # Statistics and lifecycle.
 
     @property
     def path(self) -> Path:
@@ -443,30 +437,29 @@ class Backend:
         return self._environment.path
 
     def forget_dead_readers(self) -> None:
-        """Let go of what processes still hold that were killed while they read the file."""
+        """Release the read transactions of killed processes."""
         self._environment.forget_dead_readers()
 
     def size(self) -> int:
-        """Bytes of the file's pages, free ones too, as of the last commit (etcd's dbSize)."""
+        """Return the file's size at the last commit, free pages included (etcd's dbSize)."""
         return self._environment.size_bytes
 
     def size_in_use(self) -> int:
-        """Bytes of the pages that hold something (etcd's dbSizeInUse). Costs some 15 µs."""
+        """Return the size of the pages in use (etcd's dbSizeInUse). Costs about 15 µs."""
         return self._environment.size_in_use_bytes()
 
     def open_readers(self) -> int:
-        """Read transactions under way on the file. Costs some 10 µs."""
+        """Return the number of open read transactions. Costs about 10 µs."""
         return self._environment.open_readers()
 
     def replace(self, path: Path) -> None:
-        """Let the database file `path` take the place of this one, for good.
+        """Replace the database with the file `path`, by an atomic rename.
 
-        What was put and not committed is dropped with the rest. The file moves by one rename, so a
-        crash leaves one of the two whole.
+        Uncommitted changes are dropped.
 
         Raises:
-            CommitFailedError: a batch could not be written before.
-            CorruptionError: the new file is damaged.
+            CommitFailedError: an earlier batch could not be written.
+            CorruptionError: the new file is corrupt.
         """
         self._raise_refusal()
         self._drain()
@@ -476,21 +469,21 @@ class Backend:
         lock = FileLock(path, wait_s=0)
         os.replace(path, used)
         fsync_directory(used.parent)
-        # Readers of other processes keep the old file and its table of readers.
+        # Readers in other processes keep the old file and its lock table.
         lock_table(used).unlink(missing_ok=True)
         self._lock.release()
         self._lock = lock
         self._environment = self._open_environment(used)
         if len(self._pending):
-            # Who waits for it to be committed: what has taken its place is.
+            # Release those who wait for this batch: its replacement is committed.
             self.sealed_count += 1
             self.settled_count += 1
         self._start_batch()
 
-    # Another file of the same content; see `rewriting`.
+    # Online defragmentation; see `online_defrag`.
 
     def begin_rewrite(self, path: Path) -> Rewrite:
-        """Note from now on what has to be brought into a copy that is made at `path`.
+        """Start tracking the changes to replay onto a copy at `path`.
 
         Raises:
             CommitFailedError: a batch could not be written.
@@ -502,14 +495,14 @@ class Backend:
         return self._rewrite
 
     def pieces(self, rewrite: Rewrite) -> Iterator[Batch]:
-        """What is to be brought over now; see `Rewrite.pieces`."""
+        """Yield the changes to replay now; see `Rewrite.pieces`."""
         return rewrite.pieces(self._environment)
 
     def hold(self, rewrite: Rewrite) -> None:
-        """Seal no batch until `take_over`. What is put goes into the batch in memory.
+        """Pause commits until `take_over`. Writes accumulate in memory.
 
-        A batch that has grown to its limits ends that; see `is_held`. Nothing is held for a copy
-        that was given up.
+        A batch that outgrows its limits ends the pause; see `is_held`. It does nothing for a
+        cancelled copy.
         """
         self._held = self._rewrite is rewrite
 
@@ -519,7 +512,7 @@ class Backend:
 
     @property
     def is_held(self) -> bool:
-        """Whether no batch is sealed, nor under way."""
+        """Whether commits are paused and none is in flight."""
         return self._held and self._sealed is EMPTY
 
     def _give_way(self) -> None:
@@ -528,9 +521,9 @@ class Backend:
             self._held = False
 
     def take_over(self, rewrite: Rewrite) -> None:
-        """Use the copy, which has been installed, from now on. `rewrite` is to be closed then."""
+        """Switch to the installed copy. Close `rewrite` afterwards."""
         if self._rewrite is not rewrite:
-            return  # `replace` or `close` has done it
+            return  # `replace` or `close` did it
         assert self.is_held
         old = self._environment
         self._environment, lock = rewrite.take()
@@ -541,13 +534,13 @@ class Backend:
         self.forget_rewrite(rewrite)
 
     def forget_rewrite(self, rewrite: Rewrite) -> None:
-        """Nothing is noted and nothing is held any more."""
+        """Stop tracking changes, and resume commits."""
         if self._rewrite is rewrite:
             self._rewrite = None
             self._held = False
 
     def _end_rewrite(self) -> None:
-        """Give up the copy that is being made, unless it has the file's name already."""
+        """Cancel a defragmentation, or finish it if its copy is already installed."""
         rewrite = self._rewrite
         if rewrite is None:
             return
@@ -558,11 +551,10 @@ class Backend:
             rewrite.close()
 
     def close(self) -> None:
-        """Commit what is there, and let go of the file. A second call does nothing.
+        """Commit pending changes and close the file. Idempotent.
 
         Raises:
-            CommitFailedError: the last changes could not be written; the file is closed all the
-                same.
+            CommitFailedError: the last changes could not be written. The file is still closed.
         """
         if self.is_closed:
             return

@@ -1,4 +1,4 @@
-"""Changes that have not been written to disk yet, one dictionary for each bucket."""
+"""A batch of uncommitted changes, with one dict per bucket."""
 
 from __future__ import annotations
 
@@ -7,15 +7,14 @@ from typing import Final
 
 from kvorum.storage.buckets import TABLES
 
-# What a key was changed to; None: it was deleted.
+# The new value of each key; None if it was deleted.
 Rows = dict[bytes, bytes | None]
 
 
 class Batch:
-    """The changes that will go into one transaction of the disk.
+    """The changes of one backend transaction.
 
-    The newest change of a key replaces the one before; a deletion stays as None, because a reader
-    must not find the old row below. So the set of keys of a batch only grows, which is what
+    A delete is kept as None, to hide the committed row. So a batch's key set only grows, which
     `keys_between` relies on.
     """
 
@@ -26,14 +25,14 @@ class Batch:
         self._sorted_keys: list[list[bytes]] = [[] for _ in TABLES]
 
     def __len__(self) -> int:
-        """Number of changed rows."""
+        """Return the number of changed rows."""
         return sum(map(len, self.rows))
 
     def keys_between(self, index: int, start: bytes, stop: bytes | None) -> list[bytes]:
-        """Changed keys of bucket number `index` in `[start, stop)`, in order; None: no bound.
+        """Return the changed keys of bucket `index` in `[start, stop)`, sorted.
 
-        Cost: O(log n) while no key was added since the last call, else one sort of keys that are
-        nearly in order (0.2 ms for 10,000).
+        Cost: O(log n) if no key was added since the last call, else one sort of nearly sorted keys
+        (0.2 ms for 10,000).
         """
         rows = self.rows[index]
         if not rows:

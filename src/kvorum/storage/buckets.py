@@ -1,7 +1,7 @@
-"""The buckets of a member's database, and how their keys are written.
+"""The buckets of a member's database, and their key encodings.
 
-Names, keys and values are etcd's own, byte for byte: the hash of a whole database covers bucket
-names, keys and values, and must be the one that a stock member computes.
+Names, keys and values are etcd's, byte for byte: the database hash covers all three, and must equal
+a stock member's.
 
 Source: etcd server/storage/schema; docs/facts/disk.md, "Buckets".
 """
@@ -16,7 +16,7 @@ from kvorum.errors import DecodeError
 
 @final
 class Bucket:
-    """One named table. `index` is its place in `BUCKETS`; compared by identity."""
+    """A named table. `index` is its position in `BUCKETS`; compared by identity."""
 
     __slots__ = ("index", "name")
 
@@ -28,7 +28,7 @@ class Bucket:
         return f"Bucket({self.name.decode()})"
 
 
-# In the order of their names, which is the order in which a hash of everything visits them.
+# Ordered by name, as the database hash visits them.
 ALARM: Final = Bucket(0, b"alarm")
 AUTH: Final = Bucket(1, b"auth")
 AUTH_ROLES: Final = Bucket(2, b"authRoles")
@@ -56,11 +56,13 @@ assert [bucket.index for bucket in BUCKETS] == list(range(len(BUCKETS)))
 assert [bucket.name for bucket in BUCKETS] == sorted(bucket.name for bucket in BUCKETS)
 
 MARKS: Final = Bucket(len(BUCKETS), b"kvorum.marks")
-"""Our own: names the saved indexes that belong to the database (`mvcc.saved_index`). It is no part
-of etcd's data: no hash covers it, and no copy in another format has it."""
+"""Kvorum only: the marks of the saved indexes that belong to this database (`mvcc.saved_index`).
+
+No hash covers it, and conversions to bbolt omit it.
+"""
 
 TABLES: Final = (*BUCKETS, MARKS)
-"""What our file has."""
+"""All tables of the LMDB file."""
 
 # Keys of `meta`.
 CONSISTENT_INDEX: Final = b"consistent_index"  # u64
@@ -86,15 +88,15 @@ _U64 = struct.Struct(">Q")
 
 
 def revision_key(main: int, sub: int) -> bytes:
-    """Key in `key` of the change `sub` of the transaction that made revision `main`."""
+    """Encode a revision as a key of the bucket `key`."""
     return _REVISION.pack(main, b"_", sub)
 
 
 def parse_revision_key(key: bytes) -> tuple[int, int, bool]:
-    """`(main, sub, is a tombstone)` of a key of the bucket `key`.
+    """Decode a key of the bucket `key` into `(main, sub, is_tombstone)`.
 
     Raises:
-        DecodeError: the key has another length or form.
+        DecodeError: the key is malformed.
     """
     if len(key) == REVISION_BYTES:
         main, mark, sub = _REVISION.unpack(key)
@@ -110,12 +112,12 @@ def parse_revision_key(key: bytes) -> tuple[int, int, bool]:
 
 
 def lease_key(lease_id: int) -> bytes:
-    """Key in `lease`; ids are signed in the API and in the file."""
+    """Encode a lease ID, which is signed, as a key of the bucket `lease`."""
     return _I64.pack(lease_id)
 
 
 def parse_lease_key(key: bytes) -> int:
-    """The lease id that a key of `lease` stands for.
+    """Decode a key of the bucket `lease`.
 
     Raises:
         DecodeError: the key is not 8 bytes long.
@@ -126,17 +128,17 @@ def parse_lease_key(key: bytes) -> int:
 
 
 def member_key(member_id: int) -> bytes:
-    """Key in `members` and `members_removed`: lower-case hex without leading zeros."""
+    """Encode a member ID as a key: lowercase hex without leading zeros."""
     return b"%x" % member_id
 
 
 def encode_u64(value: int) -> bytes:
-    """Consistent index, term and auth revision as they stand in the file."""
+    """Encode a consistent index, term or auth revision."""
     return _U64.pack(value)
 
 
 def decode_u64(value: bytes) -> int:
-    """The number that `encode_u64` wrote.
+    """Decode the result of `encode_u64`.
 
     Raises:
         DecodeError: the value is not 8 bytes long.

@@ -1,10 +1,10 @@
-"""Makes a whole database file of ours in one go: for restore, adoption and defragmentation.
+"""Bulk-loads a new LMDB file, for restore, import and defragmentation.
 
-Rows come in order, so that they are appended (no search, full pages), in transactions of a bounded
-size, and nothing is flushed before the end: until `finish`, the file is worth nothing anyway.
+Rows arrive sorted and are appended (no search, full pages), in transactions of bounded size. There
+is no fsync before `finish`, since the file is useless until then.
 
-LMDB forgets a page that a later transaction does not need any more one transaction late, so the
-file has a few pages more than needed for each commit; `COMMIT_BYTES` keeps that below a percent.
+LMDB frees a page one transaction late, so each commit wastes a few pages; `COMMIT_BYTES` keeps that
+below one percent.
 """
 
 from __future__ import annotations
@@ -37,27 +37,25 @@ from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
 COMMIT_BYTES: Final = 32 * MIB
 COMMIT_ROWS: Final = 200_000
 ROW_BYTES: Final = 64
-"""What a row costs beside its key and value, roughly: a node's head and its part of the page."""
+"""The approximate overhead of a row: its node header and share of the page."""
 PROGRESS_BYTES: Final = 4 * MIB
 _MODE: Final = 0o600
 
 
 MAP_BYTES_MIN: Final = 32 * MIB
-"""Room for the tables, and for what `_make_room` keeps free."""
+"""Enough for the tables and for the headroom of `_make_room`."""
 
 
 class BulkWriter:
-    """A new database file at `path`, which must not exist. See the module.
-
-    Without `finish` the file is removed when the context ends.
+    """Writes a new database file. Without `finish`, it is deleted when the context ends.
 
     Args:
-        path: where to.
-        map_bytes: address space to begin with; more is taken when it is needed.
+        path: the file, which must not exist.
+        map_bytes: the initial map size; it grows as needed.
 
     Raises:
         ConfigError: the file exists.
-        OSError: the disk is full, there is not enough address space, or the like.
+        OSError: disk or address space ran out, or another system error.
     """
 
     def __init__(self, path: Path, *, map_bytes: int = MAP_BYTES_DEFAULT) -> None:
@@ -66,7 +64,7 @@ class BulkWriter:
         try:
             os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, _MODE))
         except FileExistsError:
-            raise ConfigError(f"{path} exists already; it is not overwritten") from None
+            raise ConfigError(f"{path} already exists; it is not overwritten") from None
         self._finished = False
         self._env: lmdb.Environment | None = None
         try:
@@ -74,7 +72,7 @@ class BulkWriter:
                 path,
                 map_bytes,
                 max_dbs=len(TABLES) + 1,
-                lock=False,  # nobody else knows the file yet
+                lock=False,  # no other process knows the file yet
                 sync=False,
                 metasync=False,
             )
@@ -90,11 +88,11 @@ class BulkWriter:
             raise
 
     def add(self, bucket: Bucket, rows: Sequence[Row]) -> None:
-        """Write `rows`, which are in order, behind those that the bucket already has."""
+        """Append sorted `rows` after the bucket's existing ones."""
         if not rows:
             return
         size = sum([len(key) + len(value) for key, value in rows]) + ROW_BYTES * len(rows)
-        # Before the transaction could meet the end of the map: then all of it would be lost.
+        # Grow first: a full map would lose the whole transaction.
         self._make_room(size)
         try:
             self._put(bucket, rows)
@@ -117,7 +115,7 @@ class BulkWriter:
         assert count == len(rows), f"rows of {bucket} are not in order"
 
     def finish(self) -> None:
-        """Make everything durable, file and name."""
+        """Fsync the file and its directory."""
         assert self._env is not None
         self._commit()
         try:
@@ -148,11 +146,11 @@ class BulkWriter:
             raise self._failed(error) from error
 
     def _make_room(self, size_bytes: int) -> None:
-        """Enlarge the map if what is under way and `size_bytes` more might not fit."""
+        """Grow the map if the open transaction plus `size_bytes` might not fit."""
         assert self._env is not None
         page_bytes = self._env.stat()["psize"]
         used = (self._env.info()["last_pgno"] + 1) * page_bytes
-        # A value of half a page or more has pages of its own: at worst twice its bytes.
+        # A value of half a page or more gets overflow pages: at worst twice its size.
         wanted = used + 4 * (self._size + size_bytes) + 16 * MIB
         mapped = self._env.info()["map_size"]
         if wanted <= mapped:
@@ -173,11 +171,11 @@ class BulkWriter:
 
 
 class ProgressMeter:
-    """Tells of bytes copied, every few MiB and at the end.
+    """Reports the bytes copied, every few MiB and at the end.
 
     Args:
-        total_bytes: size of the source. The rows are fewer bytes, or more where pages are packed.
-        progress: told; None: nobody is.
+        total_bytes: the size of the source file, which only approximates that of its rows.
+        progress: the callback, or None.
     """
 
     def __init__(self, total_bytes: int, progress: Progress | None) -> None:
@@ -186,7 +184,7 @@ class ProgressMeter:
         self._done = self._told = 0
 
     def note(self, rows: Sequence[Row]) -> None:
-        """These rows have been copied."""
+        """Count copied rows."""
         if self._progress is None:
             return
         self._done += sum([len(key) + len(value) for key, value in rows])
@@ -195,7 +193,7 @@ class ProgressMeter:
             self._progress(min(self._done, self._total), self._total)
 
     def end(self) -> None:
-        """Everything has been copied."""
+        """Report completion."""
         if self._progress is not None:
             self._progress(self._total, self._total)
 
@@ -208,19 +206,19 @@ def copy_database(
     map_bytes: int = MAP_BYTES_DEFAULT,
     takes_place: bool = False,
 ) -> None:
-    """Write all rows of `source` into a new database file of ours.
+    """Copy all rows of `source` into a new LMDB file.
 
     Args:
-        source: what to copy; of either kind.
-        path: where to; must not exist.
-        progress: told how much of the source's size has been done.
-        map_bytes: as for BulkWriter.
-        takes_place: the copy is to be used in place of `source`: what belongs to that stays valid.
+        source: an LMDB or bbolt database.
+        path: the target, which must not exist.
+        progress: called with the bytes of the source that are done.
+        map_bytes: see `BulkWriter`.
+        takes_place: the copy will replace `source`, so keep its saved index valid.
 
     Raises:
-        ConfigError: `source` has a bucket that etcd does not have, or `path` exists.
-        CorruptionError: `source` is damaged.
-        OSError: the disk is full, or the like.
+        ConfigError: `source` has a bucket unknown to etcd, or `path` exists.
+        CorruptionError: `source` is corrupt.
+        OSError: the disk is full, or another system error.
     """
     buckets = {bucket.name: bucket for bucket in BUCKETS}
     foreign = [name for name in source.bucket_names() if name not in buckets]
@@ -245,8 +243,7 @@ def copy_database(
 def make_database(path: Path, lock: FileLock) -> FileLock:
     """Replace `path`, which is empty or in LMDB data format 3, with a database in format 1.
 
-    It is made beside, and renamed when it is durable: power loss leaves the old file or a whole
-    database. Returns the lock of the new file, and releases `lock`.
+    The replacement is atomic and durable. Returns the new file's lock, and releases `lock`.
     """
     beside = path.with_name(f"{path.name}.tmp.new")
     beside.unlink(missing_ok=True)

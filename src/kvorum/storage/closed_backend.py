@@ -1,7 +1,6 @@
-"""What stands in the place of a backend's rows when it must not be used any more.
+"""Stand-ins for the rows of a failed or closed backend.
 
-`put` runs for every change and asks nothing (0.11 µs); so a backend that failed, or was closed, is
-given rows that raise.
+`put` runs for every change and checks no flag (0.11 µs), so such a backend gets rows that raise.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from kvorum.storage.committer import CommitFailedError
 
 
 class Refusal(list[Rows]):
-    """Takes the place of the rows of a backend that failed, so that `put` need not ask."""
+    """The rows of a failed backend: every access raises."""
 
     def __init__(self, cause: BaseException, path: Path) -> None:
         super().__init__()
@@ -28,15 +27,15 @@ class Refusal(list[Rows]):
     def error(self) -> CommitFailedError:
         error = CommitFailedError(
             f"{self._path}: a batch could not be written ({self._cause}; {self._room});"
-            " make room or repair the disk, then start the member again: it applies from its log"
-            " what is missing"
+            " free disk space or repair the disk, then restart the member: it replays what is"
+            " missing from the WAL"
         )
         error.__cause__ = self._cause
         return error
 
 
 def _room_beside(path: Path) -> str:
-    """LMDB calls a disk that took half of a page an "Input/output error", also when it is full."""
+    """Describe the free disk space, since LMDB may report a full disk as an I/O error."""
     try:
         return f"the disk has {format_size(shutil.disk_usage(path.parent).free)} left"
     except OSError as error:
@@ -44,7 +43,7 @@ def _room_beside(path: Path) -> str:
 
 
 class Closed(list[Rows]):
-    """Takes the place of the rows of a backend that was closed."""
+    """The rows of a closed backend: every access raises."""
 
     def __getitem__(self, index: object) -> Rows:  # type: ignore[override]
         raise AssertionError("the backend is closed")

@@ -1,4 +1,4 @@
-"""The thread that writes sealed batches, one after the other."""
+"""The thread that commits sealed batches, one at a time."""
 
 from __future__ import annotations
 
@@ -9,23 +9,21 @@ from threading import Event, Thread
 from kvorum.errors import KvorumError
 from kvorum.storage.batch import Batch
 
-LIVENESS_S = 1.0  # how often a waiting owner looks whether the thread still lives
+LIVENESS_S = 1.0  # how often a waiting owner checks that the thread is alive
 
 
 class CommitFailedError(KvorumError):
-    """A batch could not be written; nothing after it will be. Restart the member.
+    """A backend commit failed, and no further one is attempted. Restart the member.
 
-    What was acknowledged is safe: it is in the log, and a restart applies it again from the
-    consistent index that the file has.
+    Acknowledged writes are safe: a restart replays the WAL from the file's consistent index.
     """
 
 
 class Committer:
     """Runs `write` for one batch at a time on its own thread.
 
-    `error` is set by the thread and read by the owner, who sees it once the batch has finished.
-    That is one flag: with a second one to wait for, set a moment later, the wait for the next batch
-    could be over before that has begun.
+    The thread sets `error`, and the owner reads it once the batch has finished. A single event
+    signals that: with two, a wait for the next batch could return before it has started.
     """
 
     def __init__(self, write: Callable[[Batch], None], *, name: str) -> None:
@@ -34,34 +32,33 @@ class Committer:
         self._idle = Event()
         self._idle.set()
         self.error: BaseException | None = None
-        # Daemon: a program that forgets to close a backend must still be able to end. The file
-        # takes no harm from a thread that stops anywhere.
+        # A daemon, so that an unclosed backend cannot block exit. Stopping it anywhere leaves the
+        # file intact.
         self._thread = Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     @property
     def finished(self) -> bool:
-        """Whether no batch is under way."""
+        """Whether no batch is in flight."""
         return self._idle.is_set()
 
     def submit(self, batch: Batch) -> None:
-        """Hand over a batch. The one before must have finished."""
+        """Submit a batch. The previous one must have finished."""
         assert self.finished
         self.error = None
         self._idle.clear()
         self._jobs.put(batch)
 
     def wait_finished(self) -> None:
-        """Block until the batch under way is written or has failed.
+        """Block until the batch in flight is written or has failed.
 
-        There is no deadline: a disk that does not answer is a reason to stand still, and no
-        reason to take more writes. The thread itself cannot vanish unseen.
+        There is no timeout: a stalled disk must stop further writes.
         """
         while not self._idle.wait(LIVENESS_S):
             assert self._thread.is_alive()
 
     def stop(self) -> None:
-        """Finish the batch under way and end the thread."""
+        """Finish the batch in flight and stop the thread."""
         self._jobs.put(None)
         self._thread.join()
 

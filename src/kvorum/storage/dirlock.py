@@ -1,4 +1,4 @@
-"""The lock that keeps a second process off a database."""
+"""The lock that keeps a second process out of a database."""
 
 from __future__ import annotations
 
@@ -15,23 +15,22 @@ POLL_S = 0.05
 class FileLock:
     """An exclusive flock on the database file itself.
 
-    The lock stands on the file, not beside it, because stock etcd locks the same path: neither of
-    the two starts in a directory that the other has open. The kernel lets go of it when the
-    process ends, however it ends.
+    Stock etcd locks the same path, so neither starts in a directory that the other has open. The
+    kernel releases it when the process exits.
 
-    The holder may give the name to another file, whose lock it has taken before. So who waited is
-    looked at once more: the lock on a file that has lost its name keeps nobody off.
+    The holder may rename another locked file over the path. So after waiting, the lock is checked
+    to be on the file that has the name now.
     """
 
     __slots__ = ("_fd", "path")
 
     def __init__(self, path: Path, *, wait_s: float, create: bool = True) -> None:
-        """Take the lock on `path`.
+        """Lock `path`.
 
         Args:
-            path: the file to lock.
-            wait_s: how long to wait for another holder, such as one that is just stopping.
-            create: make the file when it is missing.
+            path: the file.
+            wait_s: how long to wait for another holder, such as one that is shutting down.
+            create: create the file if it is missing.
 
         Raises:
             ConfigError: another process still holds the lock after `wait_s` seconds.
@@ -67,7 +66,7 @@ class FileLock:
                 return
 
     def has_name(self) -> bool:
-        """Whether the locked file is still the one at `path`."""
+        """Return whether the locked file is still the one at `path`."""
         try:
             return os.path.samestat(os.fstat(self._fd), self.path.stat())
         except FileNotFoundError:

@@ -1,31 +1,29 @@
-"""The LMDB environment of a member: named tables, one reader, one writer.
+"""A member's LMDB environment: named tables, one reader, one writer.
 
 **Threads.** The owner's thread opens, reads, grows and closes. The committer's thread calls `write`
-and `sync`; the owner calls them only when that thread is idle. py-lmdb makes every open transaction
-invalid when the map changes its size, so only the owner may change it: `write` raises
-`lmdb.MapFullError`, the owner calls `grow` and hands in the batch again.
+and `sync`; the owner calls them only while that thread is idle. Resizing the map invalidates all
+open transactions, so only the owner may do it: `write` raises `lmdb.MapFullError`, and the owner
+calls `grow` and resubmits the batch.
 
-**Durability.** The option `metasync=False` means: a commit flushes the data pages, then writes the
-meta page, and the next commit flushes that meta page. So a power cut can undo the last commit. It
-cannot mix two commits, because commit N+1 writes only to pages that were free before commit N. The
-member then replays its log from the consistent index that it finds. Code that needs the last commit
-on the disk calls `sync`.
+**Durability.** With `metasync=False` a commit fsyncs its data pages and writes the meta page, which
+the next commit fsyncs. So a power loss can undo the last commit, but cannot mix two: commit N+1
+writes only to pages that were free before commit N. The member then replays its WAL from the
+consistent index. Call `sync` to make the last commit durable.
 
-**After a failed flush** the kernel believes that the pages are on the disk, though they are not.
-The next start reads them from the kernel's memory. An example, where the flush of commit N failed:
+**After a failed fsync** the kernel marks the pages clean although they are not on disk, and the
+next start reads them from the page cache. If the fsync of commit N failed:
 
-1. The pages of N are lost. That is no harm: no meta page refers to them.
-2. But the same flush was to write the meta page of N-1. So the disk may still show N-2.
-3. Commits that continue from N-1 soon overwrite pages that N-2 needs. A power cut then would leave
-   a damaged database.
+1. The pages of N are lost. That is harmless: no meta page refers to them.
+2. But the same fsync covered the meta page of N-1, so the disk may still be at N-2.
+3. Commits that continue from N-1 soon overwrite pages that N-2 needs. A power loss would then
+   corrupt the database.
 
-To prevent this, each opening writes the newest meta page again.
+So opening the file always rewrites the newest meta page.
 
-**Long keys.** An LMDB key has at most 511 bytes, but the names of etcd's users and roles have no
-limit. A row with a longer key is kept in a table of its own. There its key is the bucket number and
-the SHA-256 of the real key; the real key stands in front of the value. All long keys are also held
-in memory, in order, so that a scan can merge them. Nothing is cut off and the order is the same as
-in etcd. In nearly every cluster this table is empty.
+**Long keys.** An LMDB key has at most 511 bytes, but etcd's user and role names can be longer. Such
+a row is stored in a separate table, keyed by the bucket number and the SHA-256 of the real key,
+which precedes the value. Long keys are also kept sorted in memory, so that scans merge them in
+etcd's order. In nearly every cluster this table is empty.
 
 Source: LMDB lmdb.h (MDB_NOMETASYNC, mdb_env_set_mapsize).
 """
@@ -54,9 +52,8 @@ from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30
 
-# Address space, not memory and not disk: twice the largest quota that etcd advises (8 GiB), so
-# that a usual member never remaps. A map that does get full is doubled. Under `ulimit -v` a map
-# starts smaller and grows by less.
+# Address space only: twice etcd's largest recommended quota (8 GiB), so that a typical member never
+# remaps. A full map is doubled. Under `ulimit -v` it starts smaller and grows by less.
 MAP_BYTES_DEFAULT: Final = 16 * GIB
 MAP_GROWTH_FACTOR: Final = 2
 
@@ -64,8 +61,8 @@ KEY_BYTES_MAX: Final = 511
 LONG_KEYS_TABLE: Final = b"kvorum.longKeys"
 READERS_MAX: Final = 126
 
-CHUNK_BYTES_MAX: Final = 8 * MIB  # a chunk of a scan ends once it has this much, and ...
-SLICE_ROWS: Final = 32  # ... is looked at every so many rows
+CHUNK_BYTES_MAX: Final = 8 * MIB  # a scan's chunk ends at this size
+SLICE_ROWS: Final = 32  # rows read between two checks of that size
 
 META_PAGES: Final = 2
 _BBOLT_MAGIC: Final = b"\xed\xda\x0c\xed"
@@ -77,7 +74,7 @@ Row = tuple[bytes, bytes]
 
 
 def refuse_bbolt(path: Path) -> None:
-    """Raise a ConfigError when `path` is a database written by stock etcd."""
+    """Raise ConfigError if `path` is a bbolt database."""
     with path.open("rb") as file:
         head = file.read(_MAGIC_OFFSET + len(_BBOLT_MAGIC))
     if head[_MAGIC_OFFSET:] == _BBOLT_MAGIC:
@@ -90,28 +87,28 @@ def refuse_bbolt(path: Path) -> None:
 class Environment:
     """Named LMDB tables with one reader and one writer.
 
-    A `Batch` goes in by `write`; rows come out of the reader's snapshot.
+    `write` commits a `Batch`; reads see the read transaction's snapshot.
     """
 
     def __init__(
         self, path: Path, *, fsync: bool = True, map_bytes: int = MAP_BYTES_DEFAULT
     ) -> None:
-        """Open or create the database file `path`; the caller holds its lock.
+        """Open or create the database file. The caller holds its lock.
 
         Args:
             path: the file.
-            fsync: whether commits and `sync` flush.
-            map_bytes: address space to start with.
+            fsync: whether commits and `sync` fsync.
+            map_bytes: the initial map size.
 
         Raises:
             ConfigError: the file is a bbolt database.
-            CorruptionError: the file is no LMDB database, or is damaged.
-            OSError: the system refused.
+            CorruptionError: the file is not an LMDB database, or is corrupt.
+            OSError: a system call failed.
         """
         self.path = path
         self._fsync = fsync
         self.commit_begun_s = 0.0
-        """When the rows of the newest `write` were in their pages, by the monotonic clock."""
+        """The monotonic time at which the last `write` had put its rows and began to commit."""
         if path.exists():
             refuse_bbolt(path)
         self._env = open_lmdb(
@@ -135,7 +132,7 @@ class Environment:
             raise
 
     def _flush_meta(self) -> None:
-        """Make the newest commit durable, whatever the kernel believes; see the module."""
+        """Rewrite and fsync the newest meta page, which the page cache may wrongly consider clean."""
         page_bytes = self._env.stat()["psize"]
         place = self._env.info()["last_txnid"] % META_PAGES * page_bytes
         fd = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)
@@ -159,12 +156,11 @@ class Environment:
         self._load_long_keys()
 
     def _extend_short_file(self) -> None:
-        """Make the file as long as its meta page says.
+        """Extend the file to the length that its meta page states.
 
-        A read of the map behind the end of the file is a SIGBUS, which no code can catch. Pages of
-        zeros instead are refused by LMDB's own checks, so a truncated file becomes an error. A
-        sound file may be shorter too: the last pages of a transaction may have been given back
-        before they were ever written.
+        Reading the map beyond the end of the file is a SIGBUS, while LMDB rejects zeroed pages with
+        an error. A valid file may be shorter too, if a transaction's last pages were freed before
+        they were written.
         """
         length = (self._env.info()["last_pgno"] + 1) * self._page_bytes
         if self.path.stat().st_size < length:
@@ -178,18 +174,18 @@ class Environment:
         self.size_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
 
     def refresh(self) -> None:
-        """Move the reader to the newest commit, so that older pages can be used again."""
+        """Advance the read transaction to the newest commit, so that older pages can be reused."""
         self._cursors = []
         self._txn.abort()
         self._begin()
 
     def end_reading(self) -> None:
-        """Let go of the reader's snapshot, for good."""
+        """End the read transaction permanently."""
         self._cursors = []
         self._txn.abort()
 
     def get(self, bucket: Bucket, key: bytes) -> bytes | None:
-        """The row's value in the reader's snapshot."""
+        """Return a row's value in the read transaction."""
         try:
             if not 0 < len(key) <= KEY_BYTES_MAX:
                 return self._get_long(bucket, key)
@@ -198,9 +194,9 @@ class Environment:
             raise translate_error(self.path, error) from error
 
     def get_many(self, bucket: Bucket, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The rows' values, None where there is none. Keys have at most `KEY_BYTES_MAX` bytes.
+        """Return each row's value, or None. Keys have at most `KEY_BYTES_MAX` bytes.
 
-        Cost: 0.25 to 0.35 µs a row; `cursor.getmulti` takes 0.45 (it copies the keys too).
+        Cost: 0.25 to 0.35 µs a row; `cursor.getmulti` takes 0.45, since it copies the keys too.
         """
         try:
             if bucket is KEY:
@@ -210,16 +206,16 @@ class Environment:
             raise translate_error(self.path, error) from error
 
     def revisions(self, keys: Sequence[bytes]) -> Iterator[bytes | None]:
-        """As `get_many` of the bucket `key`, each read when it is taken. Raises `lmdb.Error`."""
+        """Read values of the bucket `key` lazily. Raises `lmdb.Error`."""
         return map(self._txn.get, keys)
 
     def chunk(
         self, bucket: Bucket, start: bytes, end: bytes | None, rows_max: int
     ) -> tuple[list[Row], bool]:
-        """Rows from `start` on, in order, and whether the range ends with them.
+        """Return the next rows from `start`, and whether they end the range.
 
-        About `rows_max` rows and `CHUNK_BYTES_MAX` bytes: never empty while there is more, and
-        longer than asked for only by rows with long keys.
+        A chunk has about `rows_max` rows and `CHUNK_BYTES_MAX` bytes. It is only empty at the end,
+        and only longer by rows with long keys.
         """
         try:
             rows, done = self._chunk(bucket, start, end, rows_max)
@@ -255,19 +251,18 @@ class Environment:
         return rows, done
 
     def count(self, bucket: Bucket) -> int:
-        """Number of rows of a bucket that has no long keys."""
+        """Return the number of rows in a bucket without long keys."""
         return int(self._txn.stat(self._tables[bucket.index])["entries"])
 
     def last_key(self, bucket: Bucket) -> bytes:
-        """The highest key of a bucket that has no long ones; empty: it has no rows."""
+        """Return the highest key of a bucket without long keys, or b"" if it is empty."""
         with self._txn.cursor(self._tables[bucket.index]) as cursor:
             return cursor.key() if cursor.last() else b""
 
     def size_in_use_bytes(self) -> int:
-        """Bytes of the pages that hold rows; the rest of the file is free for new ones.
+        """Return the size of the pages that hold rows.
 
-        The pages that hold the list of free pages are not counted: LMDB does not tell them, and
-        they are few.
+        The few pages of the freelist are not counted, since LMDB does not report them.
         """
         txn = self._txn
         stats = [txn.stat(table) for table in (*self._tables, self._long_table)]
@@ -284,7 +279,7 @@ class Environment:
 
         Raises:
             lmdb.MapFullError: the map must grow first; nothing was written.
-            lmdb.Error: the disk refused; nothing was written.
+            lmdb.Error: the write failed; nothing was written.
         """
         with self._env.begin(write=True) as txn:
             for bucket, rows in zip(TABLES, batch.rows, strict=True):
@@ -309,7 +304,7 @@ class Environment:
                     txn.delete(key, db=table)
                 else:
                     txn.put(key, value, db=table)
-            # Rows behind all others, as new revisions are, need no search and fill their pages.
+            # Appended rows, such as new revisions, need no search and fill their pages.
             added = [(key, value) for key in keys[split:] if (value := rows[key]) is not None]
             if added:
                 _, count = cursor.putmulti(added, append=True)
@@ -321,10 +316,10 @@ class Environment:
             self._env.sync(True)
 
     def grow(self) -> None:
-        """Enlarge the map. No batch may be under way; the reader starts anew.
+        """Grow the map and restart the read transaction. No batch may be in flight.
 
         Raises:
-            OSError: there is no address space left; the map is as it was.
+            OSError: the address space is exhausted; the map is unchanged.
         """
         mapped = self._env.info()["map_size"]
         map_bytes = fit_map(
@@ -336,22 +331,22 @@ class Environment:
         self._begin()
 
     def forget_dead_readers(self) -> None:
-        """Let go of the transactions that killed processes held as readers."""
+        """Release the read transactions of killed processes."""
         self._env.reader_check()
 
     def open_readers(self) -> int:
-        """Read transactions under way on the file, those of other processes included."""
+        """Return the number of open read transactions, in all processes."""
         slots = self._env.readers().splitlines()[1:]  # the first line is the heading
         return sum(not slot.endswith("-") for slot in slots)
 
     def close(self) -> None:
-        """Let go of the file. Any thread may do that once nobody uses it."""
+        """Close the file. Any thread may do that once it is unused."""
         self._env.close()
 
     def move_table(self, path: Path) -> None:
-        """The file was given the name `path`: give the table of its readers the name beside it.
+        """Rename the lock table to match the file's new `path`.
 
-        Nobody may be opening a file of that name meanwhile: it would get the table of another.
+        No process may be opening that path meanwhile: it would get the wrong lock table.
         """
         os.replace(lock_table(self.path), lock_table(path))
         self.path = path
@@ -371,7 +366,7 @@ class Environment:
             keys.sort()
 
     def note_committed(self, batch: Batch) -> None:
-        """Bring the list of long keys up to what the reader now sees."""
+        """Update the list of long keys after a commit."""
         for bucket, rows in zip(TABLES, batch.rows, strict=True):
             if bucket is KEY:
                 continue
@@ -414,12 +409,12 @@ class Environment:
 
 
 def _move_to(cursor: lmdb.Cursor[bytes], start: bytes) -> bool:
-    """Place `cursor` on the first row at or behind `start`; False: there is none."""
+    """Move `cursor` to the first row at or after `start`. Returns False if there is none."""
     if not start:
         return cursor.first()
     if len(start) <= KEY_BYTES_MAX:
         return cursor.set_range(start)
-    # Of the rows at or behind the part that fits, only one equal to it is before `start`.
+    # Of the rows from the truncated key on, only one equal to it precedes `start`.
     head = start[:KEY_BYTES_MAX]
     return cursor.set_range(head) and (cursor.key() != head or cursor.next())
 
@@ -429,12 +424,12 @@ def _long_name(bucket: Bucket, key: bytes) -> bytes:
 
 
 def long_row(bucket: Bucket, key: bytes, value: bytes) -> Row:
-    """The row of the table of long keys that stands for a row of `bucket`."""
+    """Encode a row of `bucket` for the table of long keys."""
     return _long_name(bucket, key), _KEY_LENGTH.pack(len(key)) + key + value
 
 
 def split_long_row(value: bytes) -> Row:
-    """Key and value of a row of the long keys; an empty key if the row is broken."""
+    """Decode a long-key row into key and value. The key is empty if it is malformed."""
     if len(value) < _KEY_LENGTH.size:
         return b"", b""
     (length,) = _KEY_LENGTH.unpack_from(value)
@@ -443,5 +438,5 @@ def split_long_row(value: bytes) -> Row:
 
 
 def lock_table(path: Path) -> Path:
-    """LMDB's table of readers of the database file `path`."""
+    """Return the path of LMDB's lock table for the database file `path`."""
     return path.with_name(f"{path.name}-lock")

@@ -1,7 +1,7 @@
-"""A database file opened for reading, whoever wrote it: ours (LMDB) or stock etcd's (bbolt).
+"""Read-only access to a database file of either format: Kvorum's LMDB or stock etcd's bbolt.
 
-What reads a file that somebody hands us, such as a backup or a copy of a member's directory, goes
-by `open_database`: it tells the kind by the content, and trusts nothing it finds.
+Files from users, such as backups or copied data directories, are opened with `open_database`. It
+detects the format and validates everything that it reads.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvorum.errors import ConfigError
 
 Row = tuple[bytes, bytes]
 Progress = Callable[[int, int], None]
-"""Told of `(bytes done, bytes in all)`, at most once every few MiB."""
+"""Called with `(bytes done, total bytes)`, at most once every few MiB."""
 
 _HEAD_BYTES: Final = 64 * 1024 + 64
 """Enough for the second meta page of a file with the largest pages."""
@@ -33,41 +33,41 @@ _LOOKS_LIKE: Final = (
 
 
 class NotADatabaseError(ConfigError):
-    """The file could be read, and its content is no database."""
+    """The file is readable, but is not a database."""
 
 
 class DatabaseFile(Protocol):
-    """A database file opened for reading. A context manager: it closes itself."""
+    """A database file opened for reading. It is a context manager."""
 
     path: Path
     size_bytes: int
-    """bbolt: pages up to the high-water mark; LMDB: pages up to the last one. Free ones too."""
+    """Up to bbolt's high-water mark or LMDB's last page, free pages included."""
 
     @property
     def kind(self) -> Literal["lmdb", "bbolt"]: ...
 
     def bucket_names(self) -> list[bytes]:
-        """Names of the buckets, ascending."""
+        """Return the bucket names, sorted."""
         ...
 
     def rows(self, bucket: bytes, start: bytes = b"") -> Iterator[list[Row]]:
-        """Rows from `start` on, ascending, in lists of a few MiB at most (or one row).
+        """Yield the rows from `start` in key order, in chunks of a few MiB or one row.
 
-        A bucket that is not there has no rows.
+        A missing bucket has no rows.
 
         Raises:
-            CorruptionError: the file is damaged at a place that had to be read.
+            CorruptionError: a page that had to be read is corrupt.
         """
         ...
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None: ...
 
     def last(self, bucket: bytes) -> Row | None:
-        """The row with the highest key."""
+        """Return the row with the highest key."""
         ...
 
     def check(self) -> list[str]:
-        """Problems found by walking everything; none: the file is sound."""
+        """Verify the whole file and return its problems."""
         ...
 
     def close(self) -> None: ...
@@ -81,11 +81,11 @@ class DatabaseFile(Protocol):
 
 
 def open_database(path: Path) -> DatabaseFile:
-    """Open the database file `path` for reading; the file is never written.
+    """Open a database file read-only.
 
     Raises:
-        ConfigError: there is no such file, it cannot be read, or it is no database.
-        CorruptionError: it is a database, and damaged.
+        ConfigError: the file is missing, unreadable, or not a database.
+        CorruptionError: the database is corrupt.
     """
     from kvorum.storage import bbolt, lmdb_file, lmdb_open  # noqa: PLC0415 - they know this module
 
@@ -96,7 +96,7 @@ def open_database(path: Path) -> DatabaseFile:
         return bbolt.BoltFile.open(path)
     lmdb_open.refuse_format_3(path)
     raise NotADatabaseError(
-        f"{path} is no etcd database: expected a snapshot, or a copy of member/snap/db written by"
+        f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db written by"
         f" Kvorum or stock etcd; it looks like {_looks_like(head)}"
     )
 

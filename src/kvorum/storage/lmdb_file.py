@@ -1,12 +1,11 @@
-"""An LMDB database file of ours, opened for reading: `files.DatabaseFile`.
+"""Reads an LMDB database file; implements `files.DatabaseFile`.
 
-Two ways in. A bare file (a copy, a stopped member's database) is read as it lies there: no lock
-table, nothing written beside it. A live one is open in a running member, which goes on writing: a
-reader is entered in its lock table, so that the pages of one transaction stay as they are, and
-exactly these are read.
+A bare file (a copy, or a stopped member's database) is read without a lock table, and nothing is
+written next to it. For a live file, a read transaction pins one snapshot while the member keeps
+writing.
 
-LMDB has no checksums. What can be checked without them is: the structure of every page that is
-read (`lmdb_pages`) and, by `check`, that rows are what their bucket should hold.
+LMDB has no checksums. So this validates the structure of every page that it reads (`lmdb_pages`),
+and `check` also validates the rows of each bucket.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ from kvorum.storage.lmdb_open import open_lmdb
 from kvorum.storage.lmdb_pages import Pages, Table
 
 LIST_BYTES: Final = MIB
-"""A list of rows ends with the page that makes it so long."""
+"""A chunk of rows ends with the page that reaches this size."""
 PROBLEMS_MAX: Final = 100
 _LIST_ROWS: Final = 8192
-"""... or so many rows: small ones cost more memory than their bytes."""
+"""A chunk also ends at this many rows: small ones take more memory than their bytes."""
 _PIN_TRIES: Final = 100
 _META_BYTES: Final = {
     b"consistent_index": 8,
@@ -50,9 +49,9 @@ _INDEXES: Final = {bucket.name: bucket.index for bucket in BUCKETS}
 
 
 def is_lmdb(head: bytes) -> bool:
-    """Whether a file that begins with `head` (64 KiB, or all of it) is an LMDB database.
+    """Return whether a file that starts with `head` (64 KiB, or all of it) is LMDB.
 
-    One of the two meta pages may be damaged: then it is still a database, and not a sound one.
+    One valid meta page is enough, although the database is then corrupt.
     """
     offset = lmdb_pages.MAGIC_OFFSET
     page_bytes = 0
@@ -65,10 +64,7 @@ def is_lmdb(head: bytes) -> bool:
 
 
 class LmdbFile:
-    """An LMDB database file, opened for reading.
-
-    Made by `open`.
-    """
+    """An LMDB database file, opened read-only with `open`."""
 
     kind: Literal["lmdb", "bbolt"] = "lmdb"
 
@@ -89,8 +85,8 @@ class LmdbFile:
             live: a running member has it open.
 
         Raises:
-            ConfigError: the file cannot be read, or is none of ours.
-            CorruptionError: it is damaged.
+            ConfigError: the file is unreadable, or not a Kvorum database.
+            CorruptionError: it is corrupt.
         """
         pages, let_go = _pinned(path) if live else (_bare(path), _nothing)
         try:
@@ -173,7 +169,7 @@ class LmdbFile:
         self.close()
 
     def _read_tables(self) -> dict[bytes, Table]:
-        """Root of each bucket's table, in the order of names; the long keys' one under its own."""
+        """Return each bucket's table, ordered by name, and record that of the long keys."""
         pages, tables, previous = self._pages, {}, b""
         for number in pages.leaves(pages.main):
             rows = pages.leaf(number, previous, lmdb_pages.SUB_TABLE)
@@ -184,7 +180,7 @@ class LmdbFile:
         return tables
 
     def _read_long_keys(self) -> dict[int, list[Row]]:
-        """The rows with keys that LMDB cannot hold, by number of the bucket, in order."""
+        """Return the sorted long-key rows, by bucket number."""
         found: dict[int, list[Row]] = {}
         if self._long_table is None:
             return found
@@ -199,7 +195,7 @@ class LmdbFile:
 
 
 def _nothing() -> None:
-    """What a bare file has to let go of."""
+    """Release nothing, for a bare file."""
 
 
 def _bare(path: Path) -> Pages:
@@ -210,10 +206,10 @@ def _bare(path: Path) -> Pages:
 
 
 def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
-    """The pages of the newest transaction, and what ends the reader that keeps them as they are.
+    """Pin the newest transaction. Returns its pages, and a function that unpins it.
 
-    The reader is entered first. The meta page of its transaction is overwritten by the second
-    commit after it, so that it may be gone or half gone before it has been read: then again.
+    The read transaction starts first. The second commit after it overwrites its meta page, so
+    reading that may have to be retried.
     """
     environment: lmdb.Environment | None = None
     try:
@@ -243,7 +239,7 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
     except (lmdb.Error, OSError, LookupError) as error:
         if environment is not None:
             environment.close()
-        raise ConfigError(f"{path} cannot be read beside its member: {error}") from error
+        raise ConfigError(f"{path} cannot be read while its member runs: {error}") from error
     except CorruptionError:
         if environment is not None:
             environment.close()
@@ -251,13 +247,13 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
 
 
 def _end_reader(environment: lmdb.Environment, reader: lmdb.Transaction[bytes]) -> None:
-    """End both. (A transaction that nobody holds on to is ended by py-lmdb at once)."""
+    """End the transaction and close the environment."""
     reader.abort()
     environment.close()
 
 
 def _merged(found: Iterator[list[Row]], extra: list[Row], start: bytes) -> Iterator[list[Row]]:
-    """`found` with the rows of `extra`, both in order."""
+    """Merge the sorted rows of `extra` into `found`."""
     at = bisect_left(extra, (start,))
     for rows in found:
         stop = bisect_right(extra, (rows[-1][0],), at)
@@ -270,7 +266,7 @@ def _merged(found: Iterator[list[Row]], extra: list[Row], start: bytes) -> Itera
         yield extra[at:]
 
 
-# What rows should be.
+# Row validation.
 
 
 def _problems_of(bucket: bytes, rows: list[Row]) -> list[str]:
@@ -301,7 +297,7 @@ def _problems_of_keys(rows: list[Row]) -> list[str]:
         except (DecodeError, ProtobufError) as error:
             problems.append(f"bucket key: row {key.hex()}: {error}")
             continue
-        # A row without a value is what a restore with a bumped revision leaves.
+        # `restore --bump-revision` leaves a row without a value.
         if value and not is_tombstone and found.mod_revision != main:
             problems.append(
                 f"bucket key: row {key.hex()} holds a value of revision {found.mod_revision}"

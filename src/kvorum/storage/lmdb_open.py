@@ -1,4 +1,4 @@
-"""The one way to open an LMDB environment: its file format, map size and errors.
+"""Opens LMDB environments: the file format, the map size, and error translation.
 
 Source: LMDB lmdb.h (Caveats, mdb_env_set_mapsize, return codes); py-lmdb 3 (`lib_version`).
 """
@@ -20,8 +20,10 @@ HAS_TWO_ENGINES: Final = int(lmdb.__version__.partition(".")[0]) >= 3
 """py-lmdb 3 bundles LMDB 0.9 (data format 1) and LMDB 1.0 (data format 3)."""
 _FORMAT_3_MAGIC_OFFSET: Final = 24
 _SPARE_SHARE: Final = 8
-"""Under a limit, a map's unused part takes 1/8 of the free address space at most: the heap and the
-copy that a defragmentation makes need the rest."""
+"""Under a limit, a map's unused part takes at most 1/8 of the free address space.
+
+The heap and a defragmentation's copy need the rest.
+"""
 _HEAP_RESERVE_BYTES: Final = 64 << 20
 _DAMAGE: Final = (
     lmdb.CorruptedError,
@@ -38,8 +40,8 @@ def open_lmdb(path: Path, map_bytes: int, **options: Any) -> lmdb.Environment:
 
     Raises:
         ConfigError: the file has another format.
-        CorruptionError: the file is damaged.
-        OSError: the system refused: permissions, address space, descriptors, disk space, locks.
+        CorruptionError: the file is corrupt.
+        OSError: a system error: permissions, address space, descriptors, disk space, locks.
     """
     size_bytes = path.stat().st_size if path.exists() else 0
     if size_bytes:
@@ -78,16 +80,16 @@ def fit_map(path: Path, needed_bytes: int, wanted_bytes: int, mapped_bytes: int 
 
 
 def translate_error(path: Path, error: lmdb.Error) -> CorruptionError | OSError:
-    """Return what to raise for an error of LMDB. Only damage advises replacing the member."""
+    """Translate an LMDB error. Only corruption advises replacing the member."""
     if isinstance(error, _DAMAGE):
         return CorruptionError(
             path,
             None,
             f"the database cannot be read ({error})",
-            "remove this member and add it anew, or restore the data directory from a snapshot",
+            "remove this member and add it again, or restore the data directory from a snapshot",
         )
     return OSError(
-        f"{path} cannot be used ({error}); this does not mean that it is damaged: check the"
+        f"{path} cannot be used ({error}); this does not mean that it is corrupt: check the"
         f" permissions of {path.name} and {path.name}-lock, the disk and the limits of the process"
     )
 

@@ -1,10 +1,9 @@
-"""The pages of an LMDB file, read without trust.
+"""A validating reader of LMDB pages.
 
-liblmdb believes what a page says: a page with a wrong length in it makes it read outside the map,
-and that ends the process (SIGSEGV, SIGBUS). That is right for the file that a member itself keeps
-and locks, and wrong for a file that somebody copied. So files are read here by the page: ids,
-flags, counts, offsets, lengths and the order of keys are checked, and whatever is wrong is a
-CorruptionError with its offset. The file is mapped and never written.
+liblmdb trusts its pages: a wrong length makes it read outside the map and crash (SIGSEGV, SIGBUS).
+That is acceptable for a member's own locked file, but not for a copy. So this reader checks IDs,
+flags, counts, offsets, lengths and key order, and raises a CorruptionError with the offset. The
+file is mapped read-only.
 
     file      pages 0 and 1 are meta pages; the one with the higher transaction id is valid
     page      id u64, pad u16, flags u16, lower u16, upper u16 (overflow: count u32); 16 bytes
@@ -43,7 +42,7 @@ LEAF: Final = 0x02
 OVERFLOW: Final = 0x04
 META: Final = 0x08
 KIND_BITS: Final = 0x6F
-"""Branch, leaf, overflow, meta, and two kinds that tables like ours never have."""
+"""Branch, leaf, overflow, meta, and two page types that Kvorum's tables never have."""
 BIG_VALUE: Final = 0x01
 SUB_TABLE: Final = 0x02
 EMPTY_ROOT: Final = (1 << 64) - 1
@@ -62,13 +61,13 @@ TABLE_BYTES: Final = _TABLE.size
 assert HEAD_BYTES == _OVERFLOW_HEAD.size == 16
 assert TABLE_BYTES == 48
 
-ADVICE: Final = "the file is damaged or was cut off; take another copy or another backup"
+ADVICE: Final = "the file is corrupt or truncated; use another copy or backup"
 
 _pointers_of = lru_cache(maxsize=4096)(lambda count: Struct(f"<{count}H").unpack_from)
 
 
 class Table(NamedTuple):
-    """Where a table is, and what it says of itself."""
+    """A table's root page, depth and row count."""
 
     root: int
     depth: int
@@ -80,12 +79,11 @@ class Pages:
 
     Args:
         path: the file.
-        transaction: the id of the transaction to see; None: the newest. A caller that names one
-            holds a reader of it, so that its pages stay as they are.
+        transaction: the transaction ID, which the caller has pinned; None for the newest.
 
     Raises:
-        CorruptionError: no valid meta page.
-        LookupError: the file has no meta page of `transaction` any more.
+        CorruptionError: there is no valid meta page.
+        LookupError: the meta page of `transaction` has been overwritten.
         OSError: the file cannot be opened.
     """
 
@@ -137,7 +135,7 @@ class Pages:
         self.main = self.table(table, 0, META_PAGES)
 
     def is_intact(self) -> bool:
-        """Whether the meta page still says what it said, so that it was read as a whole."""
+        """Return whether the meta page is unchanged, so that it was read consistently."""
         at = self.transaction % META_PAGES
         try:
             size, raw, count, transaction = self._meta(at, at * self.page_bytes)
@@ -151,7 +149,7 @@ class Pages:
             return False
 
     def _meta(self, number: int, offset: int) -> tuple[int, bytes, int, int]:
-        """Page size, main table, number of pages, transaction."""
+        """Return a meta page's page size, main table, page count and transaction ID."""
         if offset + HEAD_BYTES + _META.size > self._length:
             self.damaged(offset, f"meta page {number} is missing")
         page_id, _, flags, _, _ = _HEAD.unpack_from(self._map, offset)
@@ -159,13 +157,13 @@ class Pages:
             self._map, offset + HEAD_BYTES
         )
         if page_id != number or flags & KIND_BITS != META or magic.to_bytes(4, "little") != MAGIC:
-            self.damaged(offset, f"page {number} is no meta page")
+            self.damaged(offset, f"page {number} is not a meta page")
         if version != DATA_VERSION:
             self.damaged(offset, f"version {version} of the format; this program knows 1")
         return int.from_bytes(free[:4], "little"), main, last + 1, transaction
 
     def table(self, raw: bytes, page: int, offset: int) -> Table:
-        """The table that `raw`, found at `offset` of page number `page`, describes."""
+        """Parse the table descriptor `raw`, found at `offset` of page `page`."""
         if len(raw) != TABLE_BYTES:
             self.damaged(page * self.page_bytes + offset, f"a table's root of {len(raw)} bytes")
         _, flags, depth, _, _, _, entries, root = _TABLE.unpack(raw)
@@ -178,7 +176,7 @@ class Pages:
     # Pages.
 
     def page(self, number: int, kind: int) -> tuple[bytes, tuple[int, ...]]:
-        """The page and the offsets of its nodes; `kind` is BRANCH or LEAF."""
+        """Return a page and the offsets of its nodes. `kind` is BRANCH or LEAF."""
         size = self.page_bytes
         base = number * size
         if not META_PAGES <= number < self._present:
@@ -216,7 +214,7 @@ class Pages:
         return self._map[base + HEAD_BYTES : base + HEAD_BYTES + length]
 
     def children(self, number: int) -> tuple[list[bytes], list[int]]:
-        """Keys (the first is empty) and pages of a branch page's nodes."""
+        """Return a branch page's keys (the first is empty) and child pages."""
         page, pointers = self.page(number, BRANCH)
         keys, pages = [], []
         for pointer in pointers:
@@ -232,10 +230,10 @@ class Pages:
         return keys, pages
 
     def leaf(self, number: int, previous: bytes, node_flag: int = 0) -> list[tuple[bytes, bytes]]:
-        """Keys and values of a leaf page. `node_flag` is what nodes must have, besides BIG_VALUE.
+        """Return a leaf page's rows. Nodes must have `node_flag`, or BIG_VALUE.
 
         Raises:
-            CorruptionError: the page is damaged, or its first key is not behind `previous`.
+            CorruptionError: the page is corrupt, or its first key does not follow `previous`.
         """
         page, pointers = self.page(number, LEAF)
         size = len(page)
@@ -263,7 +261,7 @@ class Pages:
     # Trees.
 
     def leaves(self, table: Table, start: bytes = b"") -> Iterator[int]:
-        """Numbers of the leaf pages in order, from the one that could hold `start` on."""
+        """Yield the leaf page numbers in order, from the one that could hold `start`."""
         if table.depth:
             yield from self._leaves(table.root, table.depth, start)
 
@@ -279,7 +277,7 @@ class Pages:
             yield from self._leaves(pages[at], depth - 1, start if at == first else b"")
 
     def last_leaf(self, table: Table) -> int | None:
-        """Number of the last leaf page."""
+        """Return the number of the last leaf page."""
         if not table.depth:
             return None
         number = table.root

@@ -1,20 +1,18 @@
-"""A database written anew while it is in use: the copy that catches up and takes its place.
+"""The storage side of online defragmentation: a copy that catches up and replaces the file.
 
-Another process copies the rows of one snapshot of the file, and of what was added behind it
-meanwhile, into a new file. Here is what makes the copy equal to the file in use:
+Another process copies one snapshot of the file, plus the rows appended meanwhile. This module then
+makes the copy equal to the live file:
 
-- what the copy cannot know is noted from before its snapshot was taken: rows of the bucket `key`
-  are added behind all others, and are found by looking what is behind the copy's last one; every
-  other change (rows that a compaction removes, leases, …) is noted by its key, without its value
-- a round brings the noted keys and the added rows over as they are in the file now; what changes
-  during a round is noted for the next
-- the last round runs while commits are held back: writes go on into the batch in memory
+- Changes are tracked from before that snapshot. Rows appended to the bucket `key` are found after
+  the copy's last row; every other change (compaction, leases, …) is tracked by its key.
+- Each round replays the tracked keys and appended rows with their current values. Changes during a
+  round are tracked for the next.
+- The last round runs while commits are paused and writes accumulate in memory.
 
-Then the copy is flushed and gets the name of the file (`install`), and the backend uses it.
+The copy is then fsynced and renamed over the file (`install`), and the backend switches to it.
 
-Threads: `Backend` and whoever drives the rewrite call everything on the owner's thread but for
-`open_copy`, `write`, `flush`, `install` and `close`, which may block: they are for a thread that is
-waited for.
+`open_copy`, `write`, `flush`, `install` and `close` may block, and are meant for an awaited thread.
+Everything else runs on the backend's owner thread.
 """
 
 from __future__ import annotations
@@ -34,21 +32,19 @@ from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import Environment, lock_table
 
 PIECE_ROWS: Final = 2048
-"""Rows that are brought over at a time: 1 to 2 ms of the owner's thread."""
+"""Rows replayed at a time: 1 to 2 ms on the owner's thread."""
 
 
 class RewriteCancelledError(Exception):
-    """The file in use was replaced by another, or is being closed."""
+    """The live file was replaced, or is being closed."""
 
 
 class Rewrite:
-    """A copy of the database that catches up and takes its place.
-
-    Made by `Backend.begin_rewrite`.
+    """A copy of the database that catches up and replaces it. See `Backend.begin_rewrite`.
 
     Args:
-        path: where the copy is made.
-        newest: the last row of the bucket `key` that is committed.
+        path: the copy's path.
+        newest: the last committed row of the bucket `key`.
         open_environment: opens a database file.
     """
 
@@ -57,11 +53,11 @@ class Rewrite:
     ) -> None:
         self.path = path
         self.is_final = False
-        """The copy is equal, and stays so: commits must be held until it is taken over."""
+        """The copy is complete, so commits must stay paused until the backend switches to it."""
         self.cancelled = False
         self.installed = False
         self.replaced: Environment | None = None
-        """What was used before; set when the copy has taken its place."""
+        """The previous environment, once the copy has replaced it."""
         self._newest = newest
         self._open_environment = open_environment
         self._changed: list[set[bytes]] = [set() for _ in TABLES]
@@ -70,10 +66,10 @@ class Rewrite:
         self._tail_from = b""
         self._installing = Lock()
 
-    # What has changed.
+    # Change tracking.
 
     def note(self, batch: Batch) -> None:
-        """A batch has been committed. Costs 0.1 µs a row."""
+        """Track the keys of a committed batch. Costs 0.1 µs a row."""
         for bucket, rows in zip(TABLES, batch.rows, strict=True):
             if not rows:
                 continue
@@ -87,10 +83,10 @@ class Rewrite:
             self._newest = max(newest, last)
 
     def pieces(self, used: Environment) -> Iterator[Batch]:
-        """One round: what has to be written into the copy, a piece at a time.
+        """Yield one round of changes to replay, in batches.
 
         Args:
-            used: the file in use, which is read as it is when a piece is asked for.
+            used: the live file, which is read as each batch is requested.
         """
         changed, self._changed = self._changed, [set() for _ in TABLES]
         for bucket in TABLES:
@@ -104,7 +100,7 @@ class Rewrite:
         yield from self._added(used, KEY)
 
     def _added(self, used: Environment, bucket: Bucket) -> Iterator[Batch]:
-        """Rows behind the last one that the copy had when it was opened, or got since."""
+        """Yield the rows appended after the copy's last one."""
         end = self._newest + b"\0"
         done = False
         while not done:
@@ -118,32 +114,32 @@ class Rewrite:
     # The copy.
 
     def open_copy(self) -> None:
-        """Open what the other process has written."""
+        """Open the file that the worker has written."""
         self._lock = FileLock(self.path, wait_s=0)
         self._copy = self._open_environment(self.path)
         self._tail_from = self._copy.last_key(KEY)
 
     def write(self, piece: Batch) -> None:
-        """Bring a piece over."""
+        """Replay a batch onto the copy."""
         assert self._copy is not None
         try:
             self._copy.write(piece)
         except lmdb.MapFullError:
             self._copy.grow()
             self.write(piece)
-        self._copy.refresh()  # or no page could be used again
+        self._copy.refresh()  # so that freed pages can be reused
 
     def flush(self) -> None:
-        """Make durable what has been brought over."""
+        """Fsync the copy."""
         assert self._copy is not None
         self._copy.sync()
 
     def install(self, path: Path) -> None:
-        """Give the copy, which has been flushed, the name `path`, for good.
+        """Rename the fsynced copy to `path`.
 
         Raises:
-            RewriteCancelledError: it was cancelled before.
-            OSError: the disk refused. `installed` tells whether before or after.
+            RewriteCancelledError: it was cancelled.
+            OSError: it failed. `installed` tells whether the rename happened.
         """
         assert self._copy is not None
         assert self.is_final
@@ -156,13 +152,13 @@ class Rewrite:
             self._copy.refresh()
 
     def cancel(self) -> bool:
-        """Let it not be installed any more. False: it has been; take it over."""
+        """Prevent the install. Returns False if it has happened: then switch to the copy."""
         with self._installing:
             self.cancelled = not self.installed
             return self.cancelled
 
     def take(self) -> tuple[Environment, FileLock]:
-        """The copy, and the lock on it; they are the caller's from now on."""
+        """Return the copy and its lock, which the caller now owns."""
         assert self.installed
         assert self._copy is not None
         assert self._lock is not None
@@ -171,7 +167,7 @@ class Rewrite:
         return taken
 
     def close(self) -> None:
-        """Let go of what is left: the copy if it was not taken, or the file that it replaced."""
+        """Close what remains: an unused copy, or the file that it replaced."""
         if self.replaced is not None:
             self.replaced.close()
             self.replaced = None
@@ -185,7 +181,7 @@ class Rewrite:
             self.remove()
 
     def remove(self) -> None:
-        """Remove the files of the copy."""
+        """Delete the copy's files."""
         for path in (self.path, lock_table(self.path)):
             with contextlib.suppress(FileNotFoundError):
                 path.unlink()

@@ -1,7 +1,7 @@
-"""The bytes of a snapshot, from any database file: bbolt format, SHA-256 behind it.
+"""Streams any database file as an etcd snapshot: bbolt format, followed by its SHA-256.
 
-The rows are read twice: once to plan all pages, so that the size is known before the first byte,
-and once to write them. Memory is the plan and one list of rows.
+The rows are read twice: to plan the pages, so that the size is known up front, and to write them.
+Only the plan and one chunk of rows are in memory.
 
 Source: docs/facts/disk.md, "Files of bbolt" and "Backup files".
 """
@@ -17,18 +17,18 @@ from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.files import DatabaseFile, Row
 
 TRAILER_BYTES: Final = 32
-"""A snapshot file is a database, which is whole pages, and this: size % 512 == 32."""
+"""A snapshot file is whole pages plus this trailer, so size % 512 == 32."""
 
 
 class SnapshotStream:
-    """The snapshot of `source`, which must stay open and the same. The constructor plans it.
+    """The snapshot of `source`, which must stay open and unchanged. The constructor plans it.
 
     Args:
-        source: what to take the rows from.
-        tick: called every few MiB of rows, in both passes; what it raises ends the work.
+        source: the database.
+        tick: called every few MiB in both passes; it may raise to abort.
 
     Raises:
-        CorruptionError: `source` is damaged.
+        CorruptionError: `source` is corrupt.
     """
 
     def __init__(self, source: DatabaseFile, *, tick: Callable[[], None] | None = None) -> None:
@@ -40,22 +40,22 @@ class SnapshotStream:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the database, without the trailer."""
+        """The size of the database, without the trailer."""
         return self._layout.size_bytes
 
     def database(self) -> Iterator[bytes]:
-        """The database in pieces of about 1 MiB. Once."""
+        """Yield the database in chunks of about 1 MiB. Call it once."""
         for piece in self._layout.chunks():
             self._hash.update(piece)
             yield piece
 
     @property
     def trailer(self) -> bytes:
-        """The SHA-256 of the pieces that `database` has given."""
+        """The SHA-256 of the chunks yielded so far."""
         return self._hash.digest()
 
     def pieces(self) -> Iterator[bytes]:
-        """The whole file: database and trailer."""
+        """Yield the whole file: database and trailer."""
         yield from self.database()
         yield self.trailer
 

@@ -1,4 +1,4 @@
-"""The write-ahead log and the raft snapshot files of a member, in etcd's formats."""
+"""The write-ahead log (WAL) and the Raft snapshot files, in etcd's formats."""
 
 from kvorum.wal.reader import WalContents, read_wal, valid_snapshot_entries
 from kvorum.wal.records import WalSnapshot

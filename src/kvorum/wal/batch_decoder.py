@@ -1,10 +1,10 @@
-"""Reads hundreds of records at once: a start reads up to a segment more than it needs.
+"""The fast path of WAL replay: decodes hundreds of records per call.
 
-Encoded messages, one behind the other, are one message whose fields repeat. So the protobuf library
-reads a run of records in one call, and their entries in another. Every checksum is compared.
+Concatenated protobuf messages parse as one message with repeated fields. So one call decodes a run
+of records and another their entries. Every CRC is still checked.
 
-This is only a short cut. It knows good entries and states. `reader` takes all else record by
-record, and tells what is wrong.
+It only accepts valid entry and state records. `reader` handles everything else record by record,
+and reports errors.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvorum.wal.records import ENTRY, LENGTH_BYTES, PADDING_FLAG, STATE, extend_
 from kvorum.wal.torn_write import Data
 
 RUN_BYTES: Final = 64 * 1024
-"""The records of a run begin within so many bytes. Its copies fit into a processor's cache."""
+"""The records of a run start within this many bytes, so that its copies fit the CPU cache."""
 
 _HALVES: Final = Struct("<II")
 _HIGH_HALF: Final = [flag >> 32 for flag in PADDING_FLAG]
@@ -32,18 +32,18 @@ _IS_ENTRY: Final = bytes([kind == ENTRY for kind in range(256)])
 
 @dataclass(slots=True)
 class Run:
-    """Entries with data whose indexes follow each other, and the states between them."""
+    """Consecutive entries with data, and the state records between them."""
 
     columns: EntryColumns
     last_entry: bytes
     last_state: bytes | None
     crc: int
-    """The running checksum behind the run."""
+    """The running CRC after the run."""
     end: int
     entries_end: int
-    """Where the last entry ends."""
+    """The offset after the last entry."""
     flushed: int
-    """As `LogEnd.flushed`; 0: the run does not tell."""
+    """See `LogEnd.flushed`; 0 if the run does not determine it."""
 
     def entries(self) -> list[Entry]:
         columns = self.columns
@@ -51,7 +51,7 @@ class Run:
 
 
 def read_run(data: Data, offset: int, crc: int) -> Run | None:
-    """The run that begins at `offset`, behind the running checksum `crc`. None: look closer."""
+    """Decode the run at `offset`, given the running `crc`. Returns None for the slow path."""
     records, ends = _records(data, offset)
     try:
         found = RecordColumns.FromString(b"".join(records))
@@ -83,7 +83,7 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
 
 
 def _records(data: Data, offset: int) -> tuple[list[bytes], list[int]]:
-    """The records of a run, and where each frame ends. Nothing, if the log ends before the run."""
+    """Return a run's records and frame ends, or nothing if the WAL ends within it."""
     unpack: Callable[[Data, int], tuple[int, int]] = _HALVES.unpack_from
     records: list[bytes] = []
     ends: list[int] = []

@@ -1,4 +1,4 @@
-"""Makes the next segment ready ahead of time, so that a cut does not wait for its blocks."""
+"""Preallocates the next WAL segment in the background, so that a cut does not block."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from kvorum.wal.segments import open_locked, reserve
 
 
 class SegmentPipeline:
-    """Holds one prepared file, `0.tmp` or `1.tmp`, made by a thread that ends when it is done.
+    """Holds one preallocated file, `0.tmp` or `1.tmp`, created by a short-lived thread.
 
-    `start` and `take` are called by the thread that writes the log.
+    The WAL's writer calls `start` and `take`.
     """
 
     def __init__(self, directory: Path, segment_bytes: int) -> None:
@@ -23,27 +23,27 @@ class SegmentPipeline:
         self._ready: tuple[int, Path] | None = None
 
     def start(self) -> None:
-        """Begin to prepare a file."""
+        """Start preallocating a file."""
         assert self._thread is None
         self._thread = Thread(target=self._prepare_quietly, name="wal prepare", daemon=True)
         self._thread.start()
 
     def take(self) -> tuple[int, Path]:
-        """The prepared file, locked and all zeros; its descriptor is the caller's now.
+        """Return the preallocated file, locked and zeroed. The caller owns the descriptor.
 
         Raises:
-            OSError: it cannot be made.
+            OSError: it cannot be created.
         """
         self._join()
         if self._ready is None:
-            # The thread failed, for lack of room perhaps; there may be some again.
+            # The thread failed, perhaps on a full disk that has space again.
             self._prepare()
         assert self._ready is not None
         ready, self._ready = self._ready, None
         return ready
 
     def close(self) -> None:
-        """Remove what was prepared."""
+        """Delete the preallocated file."""
         self._join()
         if self._ready is not None:
             fd, path = self._ready
@@ -60,7 +60,7 @@ class SegmentPipeline:
         try:
             self._prepare()
         except OSError:
-            self._ready = None  # `take` tries again and reports
+            self._ready = None  # `take` retries and raises
 
     def _prepare(self) -> None:
         path = self._directory / f"{self._count % 2}.tmp"

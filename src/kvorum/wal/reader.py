@@ -1,4 +1,4 @@
-"""Reads the records of a log, and stops at everything that should not be there.
+"""Reads and validates the records of a WAL.
 
 Source: docs/facts/disk.md, "Reading the log".
 """
@@ -33,25 +33,25 @@ from kvorum.wal.records import (
 from kvorum.wal.segments import Segment, all_segments, segments_from, written_bytes
 
 ADVICE: Final = (
-    "the log is damaged and cannot be repaired without losing entries: remove this member from the"
-    " cluster and add it anew with an empty data directory, or restore a snapshot"
+    "the WAL is corrupt and cannot be repaired without losing entries: remove this member from the"
+    " cluster and add it again with an empty data directory, or restore a snapshot"
 )
 UNEXPECTED_EOF: Final = "unexpected EOF"
 
-# Called with the type and the data of each record; raises DecodeError to refuse it.
+# Called with each record's type and data; raises DecodeError to reject it.
 Take = Callable[[int, bytes], None]
-# Called with many records at once. False: it wants them one by one.
+# Called with a run of records. Returns False to receive them one by one.
 TakeRun = Callable[[Run], bool]
 
 
 @dataclass(frozen=True, slots=True)
 class LogEnd:
-    """Where a log ends: behind its last good record.
+    """The end of a WAL: the position after its last valid record.
 
-    `torn` says what was wrong with what follows, None when nothing does; it may be cut off.
-    `flushed`: a flush of the segment up to here is known to have succeeded, as entries were written
-    behind it in another batch. (A batch is entries and perhaps a state; one that has entries is
-    flushed before the next is written.)
+    `torn` describes a torn write after it, which may be truncated; None if there is none. `flushed`
+    is the offset up to which an fsync is known to have succeeded, because a later batch follows. (A
+    batch is entries and optionally a state; one with entries is fsynced before the next is
+    written.)
     """
 
     segment: Segment
@@ -63,11 +63,10 @@ class LogEnd:
 
 @dataclass(slots=True)
 class WalContents:
-    """What a log says, from a snapshot on.
+    """The contents of a WAL after a snapshot.
 
-    `entries` are the ones behind `start`, without gaps; of entries with one index the one that was
-    written last. `repaired` is the copy of the last segment as it was before a torn write was cut
-    off.
+    `entries` follow `start` without gaps; for a repeated index the last write wins. `repaired` is
+    the backup of the last segment, if a torn write was truncated.
     """
 
     start: WalSnapshot
@@ -78,7 +77,7 @@ class WalContents:
 
     @property
     def last_index(self) -> int:
-        """Index of the newest entry; that of the snapshot when there is none."""
+        """The index of the newest entry, or else of the snapshot."""
         return self.entries[-1].index if self.entries else self.start.index
 
 
@@ -97,12 +96,12 @@ class ContentsCollector:
 
     def __init__(self, start: WalSnapshot) -> None:
         self.contents = WalContents(start)
-        self.written_index = start.index  # of the last entry in the order of the file
+        self.written_index = start.index  # of the last entry in file order
         self.state: bytes | None = None
         self._index_base = start.index + 1
         self._metadata: bytes | None = None
         self._snapshot_found = False
-        self._start_term = 0  # of the entry at `start`, as far as it has been written
+        self._start_term = 0  # of the entry at `start`, as written so far
 
     def take(self, kind: int, data: bytes) -> None:
         if kind == ENTRY:
@@ -117,8 +116,8 @@ class ContentsCollector:
                     f" {self.contents.last_index}"
                 )
             else:
-                # A new leader replaced what was never committed, from this entry on: also where
-                # the entry itself is part of the snapshot.
+                # A new leader overwrote the uncommitted entries from here on, even if this entry
+                # itself is covered by the snapshot.
                 del entries[max(place, 0) :]
                 if place >= 0:
                     entries.append(entry)
@@ -138,7 +137,7 @@ class ContentsCollector:
     def take_run(self, run: Run) -> bool:
         indexes = run.columns.indexes
         if indexes[-1] < self._index_base:
-            self.take(ENTRY, run.last_entry)  # the snapshot has them: only the last leaves a trace
+            self.take(ENTRY, run.last_entry)  # the snapshot covers them, so only the last matters
         elif indexes[0] == self._index_base + len(self.contents.entries):
             self.contents.entries += run.entries()
             self.written_index = indexes[-1]
@@ -159,34 +158,33 @@ class ContentsCollector:
             if snapshot.term != start.term:
                 raise DecodeError(
                     f"wal: snapshot mismatch: index {start.index} has term {snapshot.term} in the"
-                    f" log and term {start.term} in the snapshot"
+                    f" WAL and term {start.term} in the snapshot"
                 )
             self._snapshot_found = True
             if self._start_term != start.term:
-                # A leader's, and not made of this log: what follows its place in the log so far
-                # belongs to entries that the snapshot has replaced.
+                # A leader's snapshot, not taken from this WAL: it replaces the entries so far.
                 self.contents.entries.clear()
         self.written_index = max(self.written_index, snapshot.index)
 
     def check(self, directory: Path) -> None:
-        """Raise a CorruptionError when something is missing that every log has."""
+        """Raise CorruptionError if a required record is missing."""
         contents = self.contents
         if self._metadata is None:
-            raise CorruptionError(directory, None, "the log has no metadata record", ADVICE)
+            raise CorruptionError(directory, None, "the WAL has no metadata record", ADVICE)
         if not self._snapshot_found:
             start = contents.start
             reason = f"wal: snapshot not found (index {start.index}, term {start.term})"
             raise CorruptionError(directory, None, reason, ADVICE)
         if contents.hard_state.commit > contents.last_index:
             reason = (
-                f"the log ends at entry {contents.last_index}, but entries up to"
+                f"the WAL ends at entry {contents.last_index}, but entries up to"
                 f" {contents.hard_state.commit} are known to be committed"
             )
             raise CorruptionError(directory, None, reason, ADVICE)
 
 
 class _SnapshotCollector:
-    """Collects the snapshot records alone."""
+    """Collects only the snapshot records."""
 
     __slots__ = ("commit", "snapshots")
 
@@ -202,23 +200,22 @@ class _SnapshotCollector:
 
 
 def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
-    """What the log says from `start` on, without changing or locking anything.
+    """Read the WAL from `start`, without modifying or locking it.
 
-    A torn write at the end is left out. The log may be in use; then the newest records may be
-    missing.
+    A torn write at the end is ignored. If the WAL is in use, the newest records may be missing.
 
     Raises:
-        CorruptionError: the log is damaged, or `start` is not in it.
+        CorruptionError: the WAL is corrupt, or lacks `start`.
     """
     return read_to_end(directory, start)[0].contents
 
 
 Reading = tuple[ContentsCollector, LogEnd]
-"""What a log says, and all that a writer must know to go on with it."""
+"""A WAL's contents, and the state that a writer needs to append to it."""
 
 
 def read_to_end(directory: Path, start: WalSnapshot) -> Reading:
-    """As `read_wal`, for `Wal.open`."""
+    """Read the WAL from `start`, for `Wal.open`."""
     collector = ContentsCollector(start)
     segments = segments_from(directory, start.index, ADVICE)
     end = read_segments(segments, collector.take, collector.take_run)
@@ -227,18 +224,18 @@ def read_to_end(directory: Path, start: WalSnapshot) -> Reading:
 
 
 def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) -> list[WalSnapshot]:
-    """The snapshot records of a log that stand at or below what is committed, oldest first.
+    """Return the WAL's snapshot records at or below the commit index, oldest first.
 
-    A `.snap` file that no such record speaks of must not be loaded: its entry may never have been
-    committed, or the log behind it is not there.
+    A `.snap` file without such a record must not be loaded: its entry may never have been
+    committed, or the WAL after it may be missing.
 
     Args:
-        directory: where the segments are.
-        from_index: leave out segments that cannot have the record of a snapshot at this index or
-            above, which saves 0.7 s for each. None: read them all.
+        directory: the WAL directory.
+        from_index: skip segments that cannot have a snapshot at or above this index, which saves
+            0.7 s each. None reads all.
 
     Raises:
-        CorruptionError: the log is damaged.
+        CorruptionError: the WAL is corrupt.
     """
     collector = _SnapshotCollector()
     segments = all_segments(directory, ADVICE)
@@ -251,10 +248,10 @@ def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) ->
 def read_segments(
     segments: Sequence[Segment], take: Take, take_run: TakeRun | None = None
 ) -> LogEnd:
-    """Hand every record of `segments` to `take`, or with its neighbours to `take_run`.
+    """Pass every record of `segments` to `take`, or in runs to `take_run`.
 
     Raises:
-        CorruptionError: a record is damaged, or `take` refused it.
+        CorruptionError: a record is corrupt, or `take` rejected it.
     """
     crc = 0
     for segment in segments:
@@ -267,11 +264,11 @@ def read_segments(
 
 @contextmanager
 def mapped(path: Path) -> Iterator[torn_write.Data]:
-    """The bytes of a segment up to the last written block, read as they are used."""
+    """Memory-map a segment up to its last written block."""
     with path.open("rb") as file:
         size = written_bytes(file.fileno())
         if size == 0:
-            yield b""  # which cannot be mapped
+            yield b""  # an empty file cannot be mapped
             return
         with mmap(file.fileno(), size, access=ACCESS_READ) as data:
             yield data
@@ -286,13 +283,13 @@ def _read_segment(
     *,
     is_last: bool,
 ) -> LogEnd:
-    """Hand over the records of a segment; where it ends.
+    """Pass on the records of a segment and return its end.
 
-    Flat because it runs for every record of a log: 2.2 µs each with `take`.
+    It is one flat loop because it runs for every record: 2.2 µs each with `take`.
     """
     size, offset, torn = len(data), 0, None
     flushed = entries_end = 0
-    runs_from = RUN_BYTES  # a segment begins with other records
+    runs_from = RUN_BYTES  # a segment starts with other record types
     try:
         while size - offset >= LENGTH_BYTES:
             if offset >= runs_from and take_run is not None:
@@ -318,7 +315,7 @@ def _read_segment(
                 break
             kind, body, crc = found
             if offset == 0 and kind != CRC:
-                raise DecodeError("the first record of the segment is no checksum")
+                raise DecodeError("the segment does not start with a CRC record")
             take(kind, body)
             if kind == ENTRY:
                 if offset != entries_end:
@@ -334,13 +331,13 @@ def _read_segment(
 
 
 def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
-    """`(type, data, running crc)` of a record, or what is wrong with it."""
+    """Return a record's type, data and running CRC, or an error message."""
     try:
         kind, stored, body = parse_record(record)
     except DecodeError as error:
         return f"the record cannot be read ({error})"
     if kind == CRC:
-        # 0: nothing was read before this segment.
+        # 0: this is the first segment read.
         return (kind, body, stored) if crc in {0, stored} else "wal: crc mismatch"
     if extend_crc(crc, body) != stored:
         return "wal: crc mismatch"
@@ -350,7 +347,7 @@ def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
 def _judge_end(
     data: torn_write.Data, offset: int, torn: str | None, *, is_last: bool
 ) -> tuple[str | None, str | None]:
-    """`(what is damaged, what is torn)` behind the last record that could be read."""
+    """Classify what follows the last readable record. Returns (corruption, torn write)."""
     left = len(data) - offset
     if torn is None and 0 < left < LENGTH_BYTES:
         torn = UNEXPECTED_EOF
@@ -364,5 +361,5 @@ def _judge_end(
         return torn_write.damage_of_record(data, offset, torn), torn
     damage = torn_write.damage_of_end(data, offset)
     if damage is None and torn_write.first_written(data, offset) is not None:
-        torn = "sectors in front of the last ones were not written"
+        torn = "sectors before the last ones were not written"
     return damage, torn

@@ -1,13 +1,12 @@
-"""Records of the write-ahead log: framing, checksums, encoding and decoding.
+"""WAL records: framing, CRCs, encoding and decoding.
 
-A frame is an 8-byte little-endian length field, a record, and zeros up to a multiple of 8:
+A frame is an 8-byte little-endian length field, a record, and zero padding to a multiple of 8:
 
     length field: low 56 bits length of the record; high byte 0x80 | padding (1..7), or 0 for none
     record:       08 type  10 crc  [1a length data]
 
-`crc` is CRC-32C over the data of every record since the log was created, this one included. So
-records cannot be exchanged, dropped or repeated without notice. A segment begins with a record of
-type CRC that holds the sum of all before it.
+`crc` is a running CRC-32C over the data of every record since the WAL was created, so reordered,
+dropped or repeated records are detected. A segment starts with a CRC record that carries it over.
 
 Source: etcd server/storage/wal, walpb/record.proto; docs/facts/disk.md, "Log records".
 """
@@ -24,6 +23,7 @@ import google_crc32c
 from kvorum.errors import DecodeError
 from kvorum.proto import wire
 from kvorum.proto.raftpb import ConfState, Entry
+from kvorum.proto.wire import varint
 
 METADATA: Final = 1
 ENTRY: Final = 2
@@ -36,30 +36,19 @@ LENGTH_MASK: Final = (1 << 56) - 1
 LENGTH: Final = Struct("<Q")
 
 _PADDING: Final = [bytes(n) for n in range(8)]
-# What is added to the length field for so many bytes of padding.
+# The length field's flag bits, by padding size.
 PADDING_FLAG: Final = [0] + [(0x80 | n) << 56 for n in range(1, 8)]
 
 extend_crc: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
-# Base-128 digits, two at a time: with both continuation bits set, and as the end of a number.
+# Two varint bytes at a time: with both continuation bits set, and at the end of a number.
 _INNER: Final = wire.CONTINUED
 _LAST: Final = wire.LAST
 
 
-def varint(value: int) -> bytes:
-    """As `wire.varint`, from tables: 0.2 µs instead of 0.7 for a checksum or a large index."""
-    if value < 0x4000:
-        return _LAST[value]
-    if value < 0x1000_0000:
-        return _INNER[value & 0x3FFF] + _LAST[value >> 14]
-    if value < 0x400_0000_0000:
-        return _INNER[value & 0x3FFF] + _INNER[value >> 14 & 0x3FFF] + _LAST[value >> 28]
-    return wire.varint(value)
-
-
 @dataclass(frozen=True, slots=True)
 class WalSnapshot:
-    """Says that a `.snap` file for this index and term was written, and can be started from."""
+    """A record that the `.snap` file for this index and term exists and is valid to start from."""
 
     index: int = 0
     term: int = 0
@@ -89,12 +78,12 @@ class WalSnapshot:
         return cls(index, term, conf_state)
 
     def matches(self, other: WalSnapshot) -> bool:
-        """Whether both stand at the same place of the log."""
+        """Return whether both have the same index and term."""
         return self.index == other.index and self.term == other.term
 
 
 class Encoder:
-    """Turns what is to be logged into frames, carrying the running checksum."""
+    """Encodes frames, and carries the running CRC."""
 
     __slots__ = ("crc",)
 
@@ -102,15 +91,15 @@ class Encoder:
         self.crc = crc
 
     def record(self, kind: int, data: bytes) -> bytes:
-        """The frame of a record of any type but CRC."""
+        """Encode the frame of a record of any type but CRC."""
         self.crc = crc = extend_crc(self.crc, data)
         return frame(b"\x08%b\x10%b\x1a%b%b" % (varint(kind), varint(crc), varint(len(data)), data))
 
     def entries(self, entries: Iterable[Entry]) -> list[bytes]:
-        """Pieces of the frames of `entries`, to be joined.
+        """Encode the frames of `entries`, as parts to be joined.
 
-        Hot: 1.1 µs an entry of 200 bytes. That is why it writes the entry's own encoding here too,
-        and reuses the part that entries of one term share.
+        Hot: 1.1 µs per entry of 200 bytes. So it inlines `Entry.encode`, and reuses the prefix that
+        entries of one term share.
         """
         pieces: list[bytes] = []
         crc = self.crc
@@ -144,21 +133,21 @@ class Encoder:
 
 
 def frame(record: bytes) -> bytes:
-    """A record with its length field and padding."""
+    """Add the length field and padding to a record."""
     padding = -len(record) & 7
     return LENGTH.pack(len(record) | PADDING_FLAG[padding]) + record + _PADDING[padding]
 
 
 def crc_frame(crc: int) -> bytes:
-    """The frame that begins a segment: the checksum of all segments before it."""
+    """Encode a segment's first frame, with the CRC of all earlier segments."""
     return frame(b"\x08\x04\x10%b" % varint(crc))
 
 
 def frame_sizes(field: int) -> tuple[int, int]:
-    """Length of the record and of its padding, from the number in the length field.
+    """Decode a length field into the record's length and padding.
 
     Raises:
-        DecodeError: the padding is not what it must be for this length.
+        DecodeError: the padding does not match the length.
     """
     length = field & LENGTH_MASK
     padding = -length & 7
@@ -168,10 +157,10 @@ def frame_sizes(field: int) -> tuple[int, int]:
 
 
 def parse_record(record: bytes) -> tuple[int, int, bytes]:
-    """`(type, crc, data)` of a record, whatever the order of its fields.
+    """Parse a record into `(type, crc, data)`, with fields in any order.
 
     Raises:
-        DecodeError: the bytes are no record.
+        DecodeError: it is malformed.
     """
     kind = crc = offset = 0
     data = b""
@@ -189,15 +178,14 @@ def parse_record(record: bytes) -> tuple[int, int, bytes]:
 
 
 def read_canonical(record: bytes, crc: int) -> tuple[int, bytes, int] | None:
-    """`(type, data, new running crc)` of a record written as etcd writes it, or None.
+    """Return the type, data and running CRC of a canonical record, or None for the slow path.
 
-    None means nothing but: look closer. Fast, because the stored checksum is not decoded; the one
-    it should be is encoded and compared.
+    It is fast because it encodes the expected CRC instead of decoding the stored one.
     """
     size = len(record)
     if size < 12 or record[0] != 8 or record[1] > 7 or record[2] != 0x10:
         return None
-    # A checksum has five base-128 digits, one time in sixteen four.
+    # A CRC has five varint bytes, or one time in sixteen four.
     place = 9 if record[8] == 0x1A else 8
     if record[place - 1] != 0x1A:
         return None

@@ -1,4 +1,4 @@
-"""Segment files of a log: names, locks, and room that is there before it is needed.
+"""WAL segment files: names, locks and preallocation.
 
 Source: docs/facts/disk.md, "Data directory" and "Log segments".
 """
@@ -16,7 +16,7 @@ from typing import Final
 
 from kvorum.errors import ConfigError, CorruptionError
 
-# 64 * 1000 * 1000, as etcd has it.
+# 64 * 1000 * 1000, as in etcd.
 SEGMENT_BYTES: Final = 64_000_000
 SEGMENT_MODE: Final = 0o600
 DIRECTORY_MODE: Final = 0o700
@@ -28,7 +28,7 @@ _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 
 @dataclass(frozen=True, slots=True, order=True)
 class Segment:
-    """One file of the log. It holds no entry below `first_index`."""
+    """One WAL file. It holds no entry below `first_index`."""
 
     sequence: int
     first_index: int
@@ -41,7 +41,7 @@ class Segment:
 
 
 def list_segments(directory: Path) -> list[Segment]:
-    """The segments of `directory`, oldest first; other files are left alone."""
+    """Return the segments in `directory`, oldest first, ignoring other files."""
     segments = []
     for path in directory.iterdir():
         match = _NAME.fullmatch(path.name)
@@ -51,15 +51,15 @@ def list_segments(directory: Path) -> list[Segment]:
 
 
 def exists(directory: Path) -> bool:
-    """Whether `directory` has a log in it."""
+    """Return whether `directory` holds a WAL."""
     return directory.is_dir() and bool(list_segments(directory))
 
 
 def all_segments(directory: Path, advice: str) -> list[Segment]:
-    """Every segment of a log.
+    """Return all segments of a WAL.
 
     Raises:
-        CorruptionError: there is none, or one is missing in between.
+        CorruptionError: there is none, or the sequence has a gap.
     """
     segments = list_segments(directory) if directory.is_dir() else []
     if not segments:
@@ -69,10 +69,10 @@ def all_segments(directory: Path, advice: str) -> list[Segment]:
 
 
 def segments_from(directory: Path, index: int, advice: str) -> list[Segment]:
-    """The segments that are needed to read everything behind log position `index`.
+    """Return the segments needed to read everything after `index`.
 
     Raises:
-        CorruptionError: there is no such segment, or one is missing in between.
+        CorruptionError: none covers it, or the sequence has a gap.
     """
     segments = list_segments(directory) if directory.is_dir() else []
     starts = [n for n, segment in enumerate(segments) if segment.first_index <= index]
@@ -95,10 +95,10 @@ def _check_contiguous(directory: Path, segments: list[Segment], advice: str) -> 
 
 
 def open_locked(path: Path, *, create: bool = False) -> int:
-    """A descriptor of `path` with an exclusive flock on it, which ends when it is closed.
+    """Open `path` with an exclusive flock, held until the descriptor is closed.
 
     Raises:
-        ConfigError: another process has the lock.
+        ConfigError: another process holds the lock.
     """
     flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_TRUNC if create else 0)
     fd = os.open(path, flags, SEGMENT_MODE)
@@ -117,17 +117,17 @@ def open_locked(path: Path, *, create: bool = False) -> int:
 
 
 def lock_newest(directory: Path, *, wait_s: float = LOCK_WAIT_S) -> int | None:
-    """A descriptor of the newest segment with the flock on it; None: there is no log.
+    """Lock the newest segment and return its descriptor, or None without a WAL.
 
-    Whoever writes a log has that lock all the time. So the caller is alone with the log, and with
-    the member's directory, until the descriptor and all its copies are closed.
+    A WAL's writer always holds that lock. So the caller has the WAL and the data directory to
+    itself until the descriptor and its duplicates are closed.
 
     Args:
-        directory: where the segments are.
-        wait_s: how long to wait for another process, such as one that is just stopping.
+        directory: the WAL directory.
+        wait_s: how long to wait for another process, such as one that is shutting down.
 
     Raises:
-        ConfigError: another process has the log open.
+        ConfigError: another process has the WAL open.
     """
     deadline_s = time.monotonic() + wait_s
     while directory.is_dir() and (segments := list_segments(directory)):
@@ -141,12 +141,12 @@ def lock_newest(directory: Path, *, wait_s: float = LOCK_WAIT_S) -> int | None:
             continue
         if list_segments(directory)[-1] == newest:
             return fd
-        os.close(fd)  # its writer has begun another meanwhile
+        os.close(fd)  # its writer has cut a new segment meanwhile
     return None
 
 
 def is_locked(path: Path) -> bool:
-    """Whether somebody, this process included, holds the flock of `path`."""
+    """Return whether any process, this one included, holds the flock of `path`."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -158,10 +158,10 @@ def is_locked(path: Path) -> bool:
 
 
 def reserve(fd: int, start: int, stop: int) -> None:
-    """Get the blocks of `[start, stop)`, which read as zeros; the file has `stop` bytes then.
+    """Preallocate `[start, stop)` as zeros, extending the file to `stop` bytes.
 
     Raises:
-        OSError: the disk has no room.
+        OSError: the disk is full.
     """
     if stop <= start:
         return
@@ -174,7 +174,7 @@ def reserve(fd: int, start: int, stop: int) -> None:
 
 
 def write_all(fd: int, data: bytes | memoryview, offset: int) -> None:
-    """`pwrite` until everything is written."""
+    """Call `pwrite` until everything is written."""
     written = os.pwrite(fd, data, offset)
     while written < len(data):
         data = memoryview(data)[written:]
@@ -183,9 +183,9 @@ def write_all(fd: int, data: bytes | memoryview, offset: int) -> None:
 
 
 def written_bytes(fd: int) -> int:
-    """Length of the file without the blocks at its end that are only reserved.
+    """Return the file's length without its preallocated, unwritten tail.
 
-    They read as zeros. Leaving them out saves reading 64 MB of nothing whenever a log is opened.
+    Skipping that saves reading 64 MB of zeros whenever a WAL is opened.
     """
     size, offset = os.fstat(fd).st_size, 0
     try:
@@ -193,6 +193,6 @@ def written_bytes(fd: int) -> int:
             data = os.lseek(fd, offset, os.SEEK_DATA)
             offset = os.lseek(fd, data, os.SEEK_HOLE)
     except OSError as error:
-        if error.errno != errno.ENXIO:  # no data behind `offset`
+        if error.errno != errno.ENXIO:  # no data after `offset`
             return size
     return offset

@@ -1,8 +1,8 @@
 """Raft snapshot files (`*.snap`).
 
-A file holds crc=1 and data=2; data is a raft Snapshot, crc is CRC-32C over data. The order on disk
-is: the file, durable; then the log's record of it. So a file without a record may stand there after
-a crash, and is not to be used.
+A file has the fields crc (1) and data (2): a Raft Snapshot and its CRC-32C. The file is fsynced
+before its WAL record is written, so after a crash a file without a record may exist, and must not
+be used.
 
 Source: etcd server/etcdserver/api/snap; docs/facts/disk.md, "Raft snapshots".
 """
@@ -22,19 +22,20 @@ from kvorum.errors import DecodeError
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto import wire
 from kvorum.proto.raftpb import Snapshot
-from kvorum.wal.records import WalSnapshot, extend_crc, varint
+from kvorum.proto.wire import varint
+from kvorum.wal.records import WalSnapshot, extend_crc
 
 MAX_SNAPSHOTS: Final = 5
-SNAPSHOT_MODE: Final = 0o666  # less the umask, as etcd writes them
+SNAPSHOT_MODE: Final = 0o666  # minus the umask, as in etcd
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.snap")
-# etcd removes what begins so from the directory when it starts, and so do we.
+# Files with this prefix are deleted at startup, as in etcd.
 TEMPORARY_PREFIX: Final = "tmp"
 
 log = logging.getLogger(__name__)
 
 
 class SnapshotFigures:
-    """How long saving snapshots took, for the metrics: encoding, flushing, and all of it."""
+    """The latency metrics of saving snapshots: encoding, fsync and total."""
 
     __slots__ = ("encodings_s", "fsyncs_s", "saves_s")
 
@@ -45,7 +46,7 @@ class SnapshotFigures:
 
 
 class SnapshotFiles:
-    """The `.snap` files of a directory, which exists."""
+    """The `.snap` files of an existing directory."""
 
     def __init__(self, directory: Path, *, fsync: bool = True) -> None:
         self._directory = directory
@@ -55,10 +56,10 @@ class SnapshotFiles:
             path.unlink(missing_ok=True)
 
     def save(self, snapshot: Snapshot) -> Path:
-        """Write a snapshot; durable on return. The log's record of it comes after.
+        """Write and fsync a snapshot. Write its WAL record afterwards.
 
         Raises:
-            OSError: it could not be written; nothing of it is left.
+            OSError: it could not be written; no partial file remains.
         """
         metadata = snapshot.metadata
         assert metadata.index > 0, metadata
@@ -87,15 +88,15 @@ class SnapshotFiles:
         return path
 
     def load_newest(self, valid: Collection[WalSnapshot]) -> Snapshot | None:
-        """The newest snapshot that the log has a record of, or None.
+        """Return the newest snapshot that has a WAL record, or None.
 
-        A damaged file is renamed to `*.broken` and the next one tried.
+        A corrupt file is renamed to `*.broken`, and the next one is tried.
 
         Args:
-            valid: from `valid_snapshot_entries`.
+            valid: the result of `valid_snapshot_entries`.
 
         Raises:
-            OSError: a file cannot be read. It may be sound and needed, so it keeps its name.
+            OSError: a file is unreadable. It may be valid and needed, so it is not renamed.
         """
         for path in reversed(self._names()):
             try:
@@ -111,37 +112,37 @@ class SnapshotFiles:
         return None
 
     def read_newest(self) -> Snapshot | None:
-        """The newest file, whether the log has a record of it or not. Raises as `read_snapshot`."""
+        """Read the newest file, with or without a WAL record. Raises like `read_snapshot`."""
         names = self._names()
         return read_snapshot(names[-1]) if names else None
 
     def oldest_index(self) -> int | None:
-        """Index of the oldest file by its name, for `valid_snapshot_entries`; None: no files."""
+        """Return the index in the oldest file's name, or None."""
         return min((int(path.stem[17:], 16) for path in self._names()), default=None)
 
     def newest_index(self) -> int | None:
-        """As `oldest_index`, of the newest file."""
+        """Return the index in the newest file's name, or None."""
         return max((int(path.stem[17:], 16) for path in self._names()), default=None)
 
     def purge(self, max_snapshots: int = MAX_SNAPSHOTS) -> list[Path]:
-        """Remove all but the newest `max_snapshots` files, none for 0; what was removed."""
+        """Delete all but the newest `max_snapshots` files (0 keeps all), and return them."""
         removed = self._names()[:-max_snapshots]
         for path in removed:
             path.unlink()
         return removed
 
     def _names(self) -> list[Path]:
-        """The files, oldest first: their names are made so that their order is that of age."""
+        """Return the files, oldest first. Their names sort by age."""
         paths = self._directory.iterdir()
         return sorted(path for path in paths if _NAME.fullmatch(path.name))
 
 
 def read_snapshot(path: Path) -> Snapshot:
-    """The snapshot in a `.snap` file.
+    """Read a `.snap` file.
 
     Raises:
-        DecodeError: the file is empty or damaged.
-        OSError: it cannot be read.
+        DecodeError: the file is empty or corrupt.
+        OSError: it is unreadable.
     """
     content = path.read_bytes()
     crc, data = 0, b""

@@ -1,20 +1,20 @@
-"""Judges what stands behind the last readable record of a log: a torn write, or damage.
+"""Distinguishes a torn write at the end of the WAL from corruption.
 
-Why it matters. A write that was under way when the power failed was never acknowledged and may be
-cut off. The same bytes in the middle of the log mean that acknowledged entries follow, and cutting
-there would lose them without a word. So only what a torn write can look like is let pass.
+A write that a power loss interrupted was never acknowledged, and may be truncated. The same bytes
+in the middle of the WAL are followed by acknowledged entries, which truncation would silently lose.
+So only what a torn write can look like is accepted.
 
-What a torn write looks like. Disks write sectors of 512 bytes whole or not at all, segments are
-full of zeros before use, and frames begin at multiples of 8. So
+Disks write 512-byte sectors atomically, segments are preallocated as zeros, and frames are 8-byte
+aligned. So for a torn record:
 
-    T1  a sector that was not written is zero, all of the record's part of it;
-    T2  a length field is right or zero, and it is right when the record's first bytes are there;
-    T3  the record is part of the last batch. A batch is entries and perhaps a state, and is
-        flushed before the next is written; only states alone are not flushed. Hence an entry, a
-        state and something more, in this order, never stand behind a torn write.
+    T1  an unwritten sector is zero throughout the record's part of it;
+    T2  the length field is correct or zero, and correct if the record's first bytes exist;
+    T3  it belongs to the last batch. A batch is entries and optionally a state, and is fsynced
+        before the next is written, unless it has only a state. So the sequence entry, state,
+        anything else never follows a torn write.
 
-T1 is stock etcd's rule; it takes a record with 1 KB of zeros in its value for torn wherever it
-stands, and a length field that was damaged as well. T2 and T3 refuse these.
+T1 is stock etcd's rule. Alone it misreads a corrupt record with 1 KB of zeros in its value, or a
+corrupt length field, as torn. T2 and T3 reject those.
 
 Source: docs/facts/disk.md, "Torn writes".
 """
@@ -53,12 +53,12 @@ _HEAD_BYTES_MAX: Final = 2 + 6 + 1 + 8
 
 
 def damage_of_record(data: Data, offset: int, reason: str) -> str | None:
-    """Why the frame at `offset`, which cannot be read, is no torn write; None: it can be one.
+    """Return why the unreadable frame at `offset` cannot be a torn write, or None.
 
     Args:
         data: the last segment.
-        offset: where the frame begins; its length field is not zero.
-        reason: what is wrong with the record.
+        offset: the frame's start; its length field is not zero.
+        reason: the record's error.
     """
     length, padding = frame_sizes(LENGTH.unpack_from(data, offset)[0])
     start = offset + LENGTH_BYTES
@@ -77,7 +77,7 @@ def damage_of_record(data: Data, offset: int, reason: str) -> str | None:
 
 
 def damage_of_end(data: Data, offset: int) -> str | None:
-    """Why the zero length field at `offset` is not the end of the log; None: it can be."""
+    """Return why the zero length field at `offset` cannot be the WAL's end, or None."""
     found = first_written(data, offset)
     if found is None:
         return None
@@ -89,10 +89,9 @@ def damage_of_end(data: Data, offset: int) -> str | None:
 
 
 def first_written(data: Data, offset: int) -> int | None:
-    """Place of the first byte at or behind `offset` that is not zero; None: there is none.
+    """Return the offset of the first nonzero byte from `offset` on, or None.
 
-    Cost: 0.3 ms a MiB. (A regular expression takes ten times as long, and this runs over 64 MB
-    whenever a log is opened.)
+    Cost: 0.3 ms per MiB. A regular expression takes ten times as long.
     """
     for place in range(offset, len(data), _PIECE_BYTES):
         piece = data[place : place + _PIECE_BYTES]
@@ -102,14 +101,14 @@ def first_written(data: Data, offset: int) -> int | None:
 
 
 def _sector_end(offset: int) -> int:
-    """Where the sector ends that `offset` lies in."""
+    """Return the end of the sector that contains `offset`."""
     return (offset // SECTOR_BYTES + 1) * SECTOR_BYTES
 
 
 def _told_length(data: Data, start: int) -> int | None:
-    """Length of a record by its own fields, when its first bytes are those of a record.
+    """Return a record's length according to its own fields, if its header is valid.
 
-    None when these bytes lie in two sectors, for then they may be torn apart.
+    Returns None if the header spans two sectors, since it may then be torn.
     """
     match = _HEAD.match(data, start, min(len(data), start + _HEAD_BYTES_MAX))
     if match is None or match.end() > _sector_end(start):
@@ -130,11 +129,10 @@ def _has_empty_sector(data: Data, start: int, stop: int) -> bool:
 
 
 def _kinds_behind(data: Data, offset: int) -> list[int]:
-    """Types of records that stand behind `offset`; some may be missed, none is made up.
+    """Return the types of the records after `offset`. Some may be missed, but none invented.
 
-    Where the chain of records breaks off, a later one is looked for that leads to the end of the
-    log. Only such a one counts: a value that somebody stored may look like a piece of a log, but
-    it cannot have the checksums of what follows it here.
+    After a break in the chain, only a chain that reaches the WAL's end counts: a stored value may
+    look like WAL records, but cannot have the CRCs of what follows it here.
     """
     kinds, offset = _chain(data, offset)
     written = first_written(data, offset)
@@ -150,7 +148,7 @@ def _kinds_behind(data: Data, offset: int) -> list[int]:
 
 
 def _chain(data: Data, offset: int) -> tuple[list[int], int]:
-    """Types of the records at `offset` that hang together by their checksums, and their end."""
+    """Return the types and the end of the CRC-chained records at `offset`."""
     kinds: list[int] = []
     crc: int | None = None
     for kind, stored, body, stop in _frames(data, offset):
@@ -165,7 +163,7 @@ def _chain(data: Data, offset: int) -> tuple[list[int], int]:
 
 
 def _frames(data: Data, offset: int) -> Iterator[tuple[int, int, bytes, int]]:
-    """`(type, crc, data, offset behind)` of each frame from `offset` on that can be parsed."""
+    """Yield `(type, crc, data, end offset)` of each parsable frame from `offset` on."""
     while offset + LENGTH_BYTES <= len(data):
         try:
             length, padding = frame_sizes(LENGTH.unpack_from(data, offset)[0])
@@ -180,9 +178,9 @@ def _frames(data: Data, offset: int) -> Iterator[tuple[int, int, bytes, int]]:
 
 
 def _is_followed_by_later_batch(kinds: list[int], *, is_entry: bool) -> bool:
-    """T3. `is_entry`: the record in question is one, so its batch is known to be flushed.
+    """Check T3. If the record in question `is_entry`, its batch is known to be fsynced.
 
-    A snapshot record is flushed by itself, so it is a batch too.
+    A snapshot record is fsynced on its own, so it counts as a batch.
     """
     entry_seen, batch_over = is_entry, False
     for kind in kinds:

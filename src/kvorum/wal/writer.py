@@ -1,11 +1,10 @@
-"""The write-ahead log: what a member must have on disk before it answers.
+"""The WAL writer: appends and fsyncs what a member must persist before it responds.
 
-Threads. `save` and `save_snapshot` are called by one thread at a time, the log writer; encoding
-holds the GIL, writing and flushing do not. `release_to` and `purge` may be called by another.
+`save` and `save_snapshot` are called by one thread at a time; encoding holds the GIL, while write
+and fsync release it. Another thread may call `release_to` and `purge`.
 
-After a write or a flush that failed nothing is known about what the disk holds (the kernel may
-have dropped the dirty pages), so it is not tried again: the log is poisoned, every later call
-raises, and the member has to be started anew, which reads what is really there.
+After a failed write or fsync the disk's state is unknown (the kernel may have dropped the dirty
+pages), so nothing is retried. Every later call raises, and a restart reads what is really there.
 
 Source: etcd server/storage/wal/wal.go; docs/facts/disk.md, "Log segments".
 """
@@ -33,20 +32,19 @@ from kvorum.wal.torn_write import first_written
 
 MAX_WALS: Final = 5
 
-# Zeros are written this far ahead of the records. A flush into blocks that are only reserved also
-# has to write down that they are in use now. Measured on ext4, batches of 4.6 kB: mean of
-# fdatasync 97 µs (99.9 %: 0.5 ms) instead of 156; with 4 MiB the rare flush that has the zeros to
-# write takes 6 ms.
+# Zeros are written this far ahead of the records, because an fsync into merely preallocated blocks
+# must also update metadata. On ext4 with batches of 4.6 kB, the mean fdatasync takes 97 µs (p99.9:
+# 0.5 ms) instead of 156. With 4 MiB, the fsync that writes the zeros takes 6 ms.
 FILL_BYTES: Final = 256 << 10
 _ZEROS: Final = bytes(FILL_BYTES)
 
 
 class WalFailedError(KvorumError):
-    """The log could not be written or flushed; nothing more will be. Restart the member."""
+    """A WAL write or fsync failed, and no further one is attempted. Restart the member."""
 
 
 class LogFigures:
-    """What a log has written since it was opened, for the metrics."""
+    """A WAL's metrics since it was opened."""
 
     __slots__ = ("bytes_written", "fsyncs_s", "writes_s")
 
@@ -54,11 +52,11 @@ class LogFigures:
         self.fsyncs_s = Histogram(SECONDS)
         self.writes_s = Histogram(SECONDS)
         self.bytes_written = 0
-        """Of records; zeros written ahead of them do not count."""
+        """Bytes of records, without the zeros written ahead."""
 
 
 class Wal:
-    """An open log. Made by `create` or `open`; closed by `close`."""
+    """An open WAL, from `create` or `open`."""
 
     def __init__(
         self,
@@ -74,11 +72,11 @@ class Wal:
         fsync: bool,
     ) -> None:
         self.directory = directory
-        self._locked = locked  # descriptors of the segments still needed; the last is written to
+        self._locked = locked  # the segments still needed; the last is the current one
         self._locked_guard = Lock()
         self._fd = locked[-1][1]
         self._offset = offset
-        self._filled = offset  # up to here the blocks of the segment have been written
+        self._filled = offset  # the end of the segment's written blocks
         self._encoder = Encoder(crc)
         self._metadata = metadata
         self._state = state
@@ -100,14 +98,13 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         fsync: bool = True,
     ) -> Wal:
-        """Make a log whose first segment holds `metadata` and the snapshot (0, 0).
+        """Create a WAL whose first segment holds `metadata` and the snapshot (0, 0).
 
-        The segment is written under another name and renamed, so that a log is there whole or not
-        at all. The directory is never replaced: it may be a link or a mount point, and hold files
-        of others, such as `lost+found`.
+        The segment is renamed into place, so creation is atomic. The directory is never replaced:
+        it may be a symlink or a mount point, and hold other files such as `lost+found`.
 
         Raises:
-            ConfigError: `directory` has a log already, or is no directory.
+            ConfigError: `directory` already has a WAL, or is not a directory.
             OSError: it cannot be written.
         """
         if os.path.lexists(directory) and not directory.is_dir():
@@ -118,11 +115,11 @@ class Wal:
         head += encoder.record(SNAPSHOT, WalSnapshot().encode())
         building = directory / "first.tmp"
         building.touch(files.SEGMENT_MODE)
-        fd = files.open_locked(building)  # truncated only with the lock: a rival may be writing it
+        fd = files.open_locked(building)  # truncate only under the lock: another process may use it
         try:
             if files.exists(directory):
                 building.unlink(missing_ok=True)
-                raise ConfigError(f"{directory} is not empty: it holds the log of a member")
+                raise ConfigError(f"{directory} is not empty: it holds a member's WAL")
             os.ftruncate(fd, 0)
             files.reserve(fd, 0, segment_bytes)
             files.write_all(fd, head, 0)
@@ -159,22 +156,20 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         fsync: bool = True,
     ) -> tuple[Wal, WalContents]:
-        """Read the log from `start` on, and make it ready to be written.
+        """Read the WAL from `start` and open it for appending.
 
         Args:
-            directory: where the segments are.
-            start: the snapshot that was loaded; (0, 0) when there is none.
-            lock: what `lock_newest` has returned, if the caller has the lock. It may be closed
-                when this returns.
-            reading: the log from `start` on, if the caller has read it while it had `lock`.
-            repair: cut off a torn write at the end. The segment as it was is kept as `*.broken`.
-            segment_bytes: where a segment ends.
-            fsync: whether to flush.
+            directory: the WAL directory.
+            start: the loaded snapshot; (0, 0) if there is none.
+            lock: the result of `lock_newest`, if the caller holds it. It may be closed afterwards.
+            reading: the WAL from `start`, if the caller has read it under `lock`.
+            repair: truncate a torn write at the end, keeping the segment as `*.broken`.
+            segment_bytes: the segment size.
+            fsync: whether to fsync.
 
         Raises:
-            CorruptionError: the log is damaged, `start` is not in it, or it is torn and `repair`
-                is off.
-            ConfigError: another process has the log open.
+            CorruptionError: the WAL is corrupt, lacks `start`, or is torn and `repair` is off.
+            ConfigError: another process has the WAL open.
             OSError: it cannot be read.
         """
         needed = files.segments_from(directory, start.index, ADVICE)
@@ -210,10 +205,10 @@ class Wal:
     def save(
         self, hard_state: HardState | None, entries: Sequence[Entry], *, must_sync: bool
     ) -> None:
-        """Append entries, then the hard state; with `must_sync` they are durable on return.
+        """Append entries and then the HardState. With `must_sync`, fsync before returning.
 
         Raises:
-            WalFailedError: they could not be written, now or at an earlier call.
+            WalFailedError: this or an earlier write failed.
         """
         pieces = self._encoder.entries(entries) if entries else []
         if hard_state is not None and (hard_state.term or hard_state.vote or hard_state.commit):
@@ -226,10 +221,10 @@ class Wal:
         self._append(b"".join(pieces), sync=must_sync)
 
     def save_snapshot(self, snapshot: WalSnapshot) -> None:
-        """Note that the `.snap` file of `snapshot` is on disk. Durable on return.
+        """Append and fsync the record of a saved `.snap` file.
 
         Raises:
-            WalFailedError: as for `save`.
+            WalFailedError: this or an earlier write failed.
         """
         self._written_index = max(self._written_index, snapshot.index)
         self._append(self._encoder.record(SNAPSHOT, snapshot.encode()), sync=True)
@@ -261,12 +256,12 @@ class Wal:
 
     def _failed(self) -> WalFailedError:
         return WalFailedError(
-            f"{self._locked[-1][0].path}: the log could not be written ({self._failure}); make"
-            " room or repair the disk, then start the member again"
+            f"{self._locked[-1][0].path}: the WAL could not be written ({self._failure}); free"
+            " disk space or repair the disk, then restart the member"
         )
 
     def _cut(self) -> None:
-        """Begin the next segment. It gets its name only when everything in it is on disk."""
+        """Cut to the next segment. It is renamed into place only after its fsync."""
         os.ftruncate(self._fd, self._offset)
         if self._fsync:
             os.fsync(self._fd)
@@ -293,27 +288,20 @@ class Wal:
         self._pipeline.start()
 
     def release_to(self, index: int) -> None:
-        """Let go of the segments that are not needed to start from a snapshot at `index`."""
+        """Unlock the segments that a restart from a snapshot at `index` does not need."""
         with self._locked_guard:
             while len(self._locked) > 1 and self._locked[1][0].first_index < index:
                 os.close(self._locked.pop(0)[1])
 
     def purge(self, max_wals: int = MAX_WALS) -> list[Path]:
-        """Remove the oldest segments beyond `max_wals`, as far as nobody has them locked.
-
-        Args:
-            max_wals: how many to keep; 0: all.
-
-        Returns:
-            What was removed.
-        """
+        """Delete the oldest unlocked segments beyond `max_wals` (0 keeps all), and return them."""
         return purge_segments(self.directory, max_wals)
 
     def close(self) -> None:
-        """Flush, and let go of all files. A second call does nothing.
+        """Fsync and close all files. Idempotent.
 
         Raises:
-            WalFailedError: the flush failed.
+            WalFailedError: the fsync failed.
         """
         if self._closed:
             return
@@ -337,7 +325,7 @@ class Wal:
 
 
 def purge_segments(directory: Path, max_wals: int) -> list[Path]:
-    """See `Wal.purge`. Stops at the first segment that is locked, so that no gap comes to be."""
+    """Delete old segments, stopping at the first locked one so that no gap appears."""
     removed = []
     for segment in files.list_segments(directory)[:-max_wals]:  # none for 0
         if files.is_locked(segment.path):
@@ -348,7 +336,7 @@ def purge_segments(directory: Path, max_wals: int) -> list[Path]:
 
 
 def _keep_broken(path: Path, *, fsync: bool) -> Path:
-    """Copy a torn segment before it is repaired."""
+    """Back up a torn segment before it is repaired."""
     broken = path.with_name(path.name + ".broken")
     shutil.copyfile(path, broken)
     if fsync:
@@ -359,13 +347,12 @@ def _keep_broken(path: Path, *, fsync: bool) -> Path:
 
 
 def _secure_end(fd: int, end: LogEnd, segment_bytes: int, *, fsync: bool) -> None:
-    """Make everything behind the last record zero, as the reader will expect, and all durable.
+    """Zero everything after the last record, and make the whole segment durable.
 
-    What was read is about to be relied on, and need not be on the disk. A killed process may not
-    have flushed it. And after a flush that failed the kernel takes the pages for written: the next
-    one succeeds, and does nothing. So what the last flush may have been about is written again,
-    with the same bytes, in place: a crash meanwhile leaves each sector as it was or as it was read.
-    That is the last batch, mostly some kilobytes, and at most the segment.
+    What was just read may not be on disk: a killed process may not have fsynced it, and after a
+    failed fsync the kernel marks the pages clean, so the next fsync does nothing. The last batch is
+    therefore rewritten in place with the same bytes, which a crash cannot harm. That is usually a
+    few kilobytes, and at most the segment.
     """
     with mapped(end.segment.path) as data:
         is_clear = end.torn is None and first_written(data, end.offset) is None
@@ -378,4 +365,4 @@ def _secure_end(fd: int, end: LogEnd, segment_bytes: int, *, fsync: bool) -> Non
     if fsync:
         files.write_all(fd, last_batch, end.flushed)
         os.fsync(fd)
-        fsync_directory(end.segment.path.parent)  # the segment may have got its name just before
+        fsync_directory(end.segment.path.parent)  # the segment may have been renamed just before

@@ -11,8 +11,9 @@ from random import Random
 from kvorum.errors import DecodeError
 from kvorum.proto import wire
 from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
+from kvorum.proto.wire import varint
 from kvorum.wal import SnapshotFiles, WalSnapshot, read_snapshot
-from kvorum.wal.records import extend_crc, varint
+from kvorum.wal.records import extend_crc
 from tests.robustness.fuzz.harness import damage_bytes, interesting, masked
 
 _LOGGER = logging.getLogger("kvorum.wal.snapfiles")

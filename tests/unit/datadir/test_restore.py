@@ -241,7 +241,7 @@ REFUSALS: list[tuple[Spoil, str]] = [
     (no_directory, "open {0}/no: no such file or directory"),
     (is_directory, "read {0}: is a directory"),
     (spoil(lambda content: content.__delitem__(slice(-32, None))), "snapshot missing hash but "),
-    (spoil(lambda content: content.clear()), "invalid database: {0}/in.db is no etcd database"),
+    (spoil(lambda content: content.clear()), "invalid database: {0}/in.db is not an etcd database"),
     (spoil(lambda content: content.__setitem__(slice(None), b"x" * 9000)), "invalid database:"),
     (spoil(flip), "expected sha256 ["),
     (spoil(lambda content: content.__setitem__(-1, content[-1] ^ 1)), "expected sha256 ["),

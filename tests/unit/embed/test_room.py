@@ -89,7 +89,7 @@ async def test_a_cluster_full_of_data_stays_as_it_is_and_says_what_helps(tmp_pat
         await fill(client, keys=1000)
         await until(lambda: FULL in events.messages)
         told = events.fields_of(FULL)
-        assert "takes" in told["reason"]
+        assert "uses" in told["reason"]
         assert "kvorum keys top" in told["remediation"]
         with pytest.raises(NoSpaceError):
             await client.kv.put(b"k", b"")

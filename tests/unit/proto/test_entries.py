@@ -48,7 +48,7 @@ def test_a_v2_request_is_known_by_its_method() -> None:
     ],
 )
 def test_what_cannot_be_read_is_an_error_and_no_v2_request(data: bytes) -> None:
-    with pytest.raises(DecodeError, match="is no request"):
+    with pytest.raises(DecodeError, match="is not a request"):
         entries.decode(data)
 
 

@@ -78,7 +78,7 @@ def test_without_finish_nothing_is_left(tmp_path: Path) -> None:
 def test_a_file_that_is_there_is_not_touched(tmp_path: Path) -> None:
     path = tmp_path / "db"
     path.write_bytes(b"precious")
-    with pytest.raises(ConfigError, match="exists already"):
+    with pytest.raises(ConfigError, match="already exists"):
         BulkWriter(path)
     assert path.read_bytes() == b"precious"
 

@@ -122,4 +122,4 @@ def test_refusal_by_the_system_is_no_corruption(path: Path, refusal: str) -> Non
     path.with_name("db-lock").unlink()
     error = run(path, f"{refusal}\nBackend.open(path)")
     assert error.startswith("OSError")
-    assert "does not mean that it is damaged" in error
+    assert "does not mean that it is corrupt" in error

@@ -20,7 +20,8 @@ some_entries = st.lists(st.builds(Entry, st.integers(0, 2), numbers, numbers, pa
 
 @given(u64)
 def test_a_number_is_written_as_the_wire_format_says(value: int) -> None:
-    assert records.varint(value) == wire.varint(value)
+    groups = [value >> shift & 0x7F for shift in range(0, max(value.bit_length(), 1), 7)]
+    assert wire.varint(value) == bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
 
 
 @given(some_entries, st.integers(0, 2**32 - 1))

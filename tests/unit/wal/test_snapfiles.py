@@ -63,7 +63,7 @@ def test_a_damaged_snapshot_is_put_aside_and_the_one_before_loaded(
         (b"\x08\x00\x12\x01\x00", "empty snapshot"),
         (b"\x08\x01", "empty snapshot"),
         (b"\x08\x01\x12\x02ab", "crc mismatch"),
-        (b"\x08\x01\x12\x7fab", "ends behind"),
+        (b"\x08\x01\x12\x7fab", "extends beyond"),
         (b"\xff\xff", "unexpected end"),
     ],
 )

@@ -37,8 +37,8 @@ DATA_MAX: Final = 0.85
 """With more of the quota in use, defragmentation would not get well below 90 %."""
 
 _FILLED: Final = (
-    "delete unneeded keys (`kvorum keys top` shows what uses the space), or start the "
-    "members with a larger --quota-backend-bytes; compact history with --auto-compaction-retention, "
+    "delete unneeded keys (`kvorum keys top` shows what uses the space), or raise "
+    "--quota-backend-bytes; compact history with --auto-compaction-retention, "
     "or at once with `kvorum defrag --cluster --auto-disalarm`"
 )
 _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"

@@ -54,8 +54,8 @@ class SpaceWatch:
                 current_db_size_in_use=format_size(sizes.in_use),
                 quota_size=format_size(int(sizes.quota)),
                 hours_until_full="unknown" if hours is None else f"{hours:.1f}",
-                remediation="`kvorum keys top` shows what uses the space, `kvorum defrag --cluster` "
-                "frees it; see also --auto-compaction-retention and --quota-backend-bytes",
+                remediation="`kvorum keys top` shows what uses the space; compact history "
+                "(--auto-compaction-retention) and defragment, or raise --quota-backend-bytes",
             )
 
     def hours_until_full(self) -> float | None:

@@ -1,7 +1,7 @@
-"""The file format of stock etcd's database (bbolt): a reader that trusts nothing, a bulk writer.
+"""bbolt, stock etcd's database format: a validating reader and a bulk writer.
 
-`format` has the bytes, `pages` reads page runs, `tree` walks the pages of a bucket, `file` is the
-reader for others, `check` looks for every problem, `layout` writes.
+`format` has the structures, `pages` reads page runs, `tree` walks a bucket, `file` is the public
+reader, `check` verifies a file, and `layout` writes one.
 """
 
 from kvorum.storage.bbolt.file import BoltFile, is_bolt

@@ -1,7 +1,7 @@
-"""Looks for every problem of a bbolt file, without giving up at the first.
+"""Verifies a bbolt file and reports all of its problems.
 
-The lines are worded as those of bbolt's own check, which `etcdutl snapshot status` prints. A file
-with one damaged meta is sound, here as there: that is what a crash may leave, and what two are for.
+The texts are those of bbolt's own check, which `etcdutl snapshot status` prints. As there, one
+corrupt meta page is no problem: a crash may leave that, which is why there are two.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvorum.storage.bbolt.pages import (
 from kvorum.storage.bbolt.tree import DEPTH_MAX
 
 PROBLEMS_MAX: Final = 100_000
-"""What is found beyond is not listed: a line takes more memory than the page it speaks of."""
+"""Further problems are not listed: a line takes more memory than its page's state."""
 
 _REACHABLE: Final = 1
 _FREE: Final = 2
@@ -41,7 +41,7 @@ _ID = Struct("<Q")
 
 
 def check_file(pages: Pages, meta: Meta) -> list[str]:
-    """What is wrong; nothing if the file is sound."""
+    """Return the file's problems."""
     check = _Check(pages)
     if meta.freelist != NO_FREELIST:
         check.freelist(meta.freelist)
@@ -53,7 +53,7 @@ def check_file(pages: Pages, meta: Meta) -> list[str]:
 
 
 class _Check:
-    """State of each page below the high-water mark, and the problems found."""
+    """The state of each page below the high-water mark, and the problems found."""
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
@@ -66,7 +66,7 @@ class _Check:
             self.problems.append(f"page {page_id}: {reason}")
 
     def freelist(self, page_id: int) -> None:
-        """The list of free pages: each once, each below the high-water mark."""
+        """Check the freelist: no duplicates, and all below the high-water mark."""
         high_water = self._pages.high_water
         if not FIRST_DATA_PAGE <= page_id < high_water:
             self._report(page_id, f"out of bounds: {high_water}")
@@ -101,7 +101,7 @@ class _Check:
             self._states[page_id] = _FREE
 
     def bucket(self, root: int, name: bytes, value: bytes) -> None:
-        """A row of the root bucket, and the tree that it points at."""
+        """Check a row of the root bucket and its tree."""
         try:
             page_id, _ = bucket_of(root, name, value)
         except BadPage as bad:
@@ -111,7 +111,7 @@ class _Check:
             self.tree(page_id, 0)
 
     def tree(self, root: int, element_flag: int) -> list[tuple[bytes, bytes]]:
-        """Walk a tree; the rows of its leaves if they are buckets (there are few)."""
+        """Check a tree. Returns its rows if they are buckets, which are few."""
         found: list[tuple[bytes, bytes]] = []
         stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
         while stack:
@@ -135,7 +135,7 @@ class _Check:
         return found
 
     def _reach(self, page_id: int, page: Page) -> bool:
-        """Note that the run is in use. False when its content was seen before."""
+        """Mark a page run as reachable. Returns False if it was already."""
         states = self._states
         if page[4] == 1 and not states[page_id]:  # nearly always
             states[page_id] = _REACHABLE
@@ -165,7 +165,7 @@ class _Check:
         return found
 
     def unreachable(self) -> None:
-        """Pages that are neither in use nor free."""
+        """Report the pages that are neither reachable nor free."""
         page_id = self._states.find(0)
         while page_id >= 0:
             self._report(page_id, "unreachable unfreed")

@@ -38,7 +38,7 @@ _PAGE_SIZES: Final = tuple(filter(is_page_size, (1 << n for n in range(32))))
 
 
 class _Bucket:
-    """A top-level bucket: a tree of pages, or rows that stand inside the root bucket."""
+    """A top-level bucket: a tree of pages, or rows inline in the root bucket."""
 
     __slots__ = ("inline", "owner", "root")
 
@@ -47,10 +47,9 @@ class _Bucket:
 
 
 class BoltFile:
-    """Reads buckets and rows; see `kvorum.storage.files.DatabaseFile` for what each method gives.
+    """Reads a bbolt file; implements `kvorum.storage.files.DatabaseFile`.
 
-    Every read may raise CorruptionError. The file is never written. One thread at a time; several
-    `rows` may be under way in it.
+    Any read may raise CorruptionError. Not thread-safe, but several `rows` iterators may be open.
     """
 
     kind: Final[Literal["lmdb", "bbolt"]] = "bbolt"
@@ -67,16 +66,16 @@ class BoltFile:
 
     @classmethod
     def open(cls, path: Path, *, lock: bool = True) -> Self:
-        """Open `path`.
+        """Open `path` read-only.
 
         Args:
-            path: a database file; bytes behind its end (a snapshot's hash) are ignored.
-            lock: refuse a file that a running member has open, and keep members from opening it
-                meanwhile. Turn it off where the caller has locked the file itself.
+            path: a database file. Trailing bytes (a snapshot's hash) are ignored.
+            lock: reject a file that a running member has open, and keep members out meanwhile. Pass
+                False if the caller holds the lock.
 
         Raises:
             ConfigError: the file cannot be opened, or is in use.
-            CorruptionError: it is damaged, or no bbolt file.
+            CorruptionError: it is corrupt, or not a bbolt file.
         """
         try:
             fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -84,7 +83,7 @@ class BoltFile:
             raise ConfigError(f"{path} cannot be opened: {error.strerror}") from error
         try:
             if not stat.S_ISREG(os.fstat(fd).st_mode):
-                raise ConfigError(f"{path} is no regular file")
+                raise ConfigError(f"{path} is not a regular file")
             if lock:
                 _lock_shared(path, fd)
             return cls(path, fd, _read_metas(path, fd))
@@ -96,9 +95,9 @@ class BoltFile:
         return list(self._buckets)
 
     def rows(self, bucket: bytes, start: bytes = b"") -> Iterator[list[Row]]:
-        """Rows of `bucket` from key `start` on, ascending, in lists of about 1 MiB of pages.
+        """Yield a bucket's rows from `start` in key order, in chunks of about 1 MiB.
 
-        Cost: reads at about 1 GB/s where values have 1 KiB.
+        Reads about 1 GB/s with values of 1 KiB.
         """
         found = self._buckets.get(bucket)
         if found is None:
@@ -136,7 +135,7 @@ class BoltFile:
             raise self._damaged(bad, bucket) from bad
 
     def check(self) -> list[str]:
-        """Every problem of the file, in the words of bbolt's own check."""
+        """Return all problems of the file, with the texts of bbolt's own check."""
         return check_file(self._pages, self.meta)
 
     def close(self) -> None:
@@ -189,10 +188,7 @@ class BoltFile:
 
 
 def is_bolt(path: Path) -> bool:
-    """Whether `path` is a bbolt file, sound or damaged: one of its metas has bbolt's number.
-
-    False if it cannot be read.
-    """
+    """Return whether a meta page of `path` has bbolt's magic number. False if unreadable."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError:
@@ -209,7 +205,7 @@ def _lock_shared(path: Path, fd: int) -> None:
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError as error:
-        # Not every file system has locks; what cannot be locked can still be read.
+        # A file system without locks can still be read.
         if error.errno in {errno.EWOULDBLOCK, errno.EAGAIN}:
             raise ConfigError(
                 f"{path} is in use by a running member; stop it, or save a snapshot of it instead"
@@ -217,10 +213,10 @@ def _lock_shared(path: Path, fd: int) -> None:
 
 
 def _read_metas(path: Path, fd: int) -> list[Meta | str]:
-    """The metas of pages 0 and 1, or what is wrong with them.
+    """Return the two meta pages, or the error of each.
 
-    Where the first is damaged the page size is not known: the second is looked for at every place
-    it may have.
+    If the first is corrupt the page size is unknown, so the second is searched at every possible
+    one.
     """
     first = _read_meta(path, fd, 0)
     if isinstance(first, Meta):
@@ -241,12 +237,12 @@ def _read_at_meta(path: Path, fd: int, page_at: int) -> bytes:
 
 
 def _newest(path: Path, metas: list[Meta | str]) -> Meta:
-    """The meta to go by. Both have the same page size, or one of them is not used."""
+    """Return the valid meta page with the highest transaction ID."""
     sound = [meta for meta in metas if isinstance(meta, Meta)]
     if not sound:
         raise CorruptionError(
             path, HEADER_BYTES, f"meta page 0: {metas[0]}; meta page 1: {metas[1]}",
-            "it is no bbolt file, or it is damaged: restore from a snapshot",
+            "it is not a bbolt file, or it is corrupt: restore from a snapshot",
         )  # fmt: skip
     if len(sound) == 2 and sound[0].page_size != sound[1].page_size:
         raise CorruptionError(

@@ -1,8 +1,8 @@
-"""The bytes of a bbolt file. All numbers are little-endian.
+"""The bbolt file format. All numbers are little-endian.
 
-A file is an array of pages; a page's id is its place in it. Pages 0 and 1 hold a meta each; the
-valid one with the higher transaction id counts. A page that is too small for what it holds is
-followed by `overflow` more pages without headers of their own (a *run*).
+A file is an array of pages, indexed by page ID. Pages 0 and 1 are meta pages, and the valid one
+with the higher transaction ID wins. Content that exceeds a page continues in `overflow` headerless
+pages (a *run*).
 
     page     id u64, flags u16, count u16, overflow u32; then `count` elements, then their bytes
     branch   pos u32, key size u32, child page id u64
@@ -10,7 +10,7 @@ followed by `overflow` more pages without headers of their own (a *run*).
     bucket   (a leaf's value) root page id u64, sequence u64; root 0: a leaf page follows inline
     meta     see `Meta`
 
-`pos` counts from the start of its own element.
+`pos` is relative to its own element.
 
 Source: docs/facts/disk.md, "Files of bbolt"; checked against files of 3.4.23 and 3.5.1.
 """
@@ -34,10 +34,10 @@ BUCKET_FLAG: Final = 0x01
 """In a leaf element: the value is a bucket."""
 
 NO_FREELIST: Final = 0xFFFF_FFFF_FFFF_FFFF
-"""In a meta: the free pages are not listed; they are what cannot be reached."""
+"""In a meta page: there is no freelist, and all unreachable pages are free."""
 
 COUNT_MANY: Final = 0xFFFF
-"""Count of a freelist page whose true count is its first number."""
+"""The count of a freelist page whose real count is its first number."""
 
 PAGE_BYTES_MIN: Final = 1 << 10
 PAGE_BYTES_MAX: Final = 1 << 16
@@ -47,10 +47,10 @@ KEY_BYTES_MAX: Final = 32768
 VALUE_BYTES_MAX: Final = (1 << 31) - 2
 
 INLINE_SHARE: Final = 4
-"""A bucket of at most a page's size divided by this is kept inside its parent's leaf."""
+"""A bucket up to the page size divided by this is stored inline in its parent's leaf."""
 
 FILL_SHARE: Final = 0.9
-"""How full pages are made where rows come in order, as etcd asks bbolt for."""
+"""The page fill ratio for sequential rows, as etcd sets it."""
 
 KEYS_PER_PAGE_MIN: Final = 2
 
@@ -81,7 +81,7 @@ _TYPE_NAMES: Final = ((BRANCH, "branch"), (LEAF, "leaf"), (META, "meta"), (FREEL
 
 
 def fnv1a_64(data: bytes) -> int:
-    """Checksum of a meta. Meant for its 56 bytes: 4 µs."""
+    """Return the checksum of a meta page's 56 bytes. Costs 4 µs."""
     value = _FNV_OFFSET
     for byte in data:
         value = (value ^ byte) * _FNV_PRIME & _MASK_64
@@ -89,7 +89,7 @@ def fnv1a_64(data: bytes) -> int:
 
 
 def type_name(flags: int) -> str:
-    """A page's type in bbolt's words."""
+    """Return bbolt's name of a page type."""
     for flag, name in _TYPE_NAMES:
         if flags & flag:
             return name
@@ -97,27 +97,27 @@ def type_name(flags: int) -> str:
 
 
 def is_page_size(size: int) -> bool:
-    """Whether a bbolt file may have pages of `size` bytes."""
+    """Return whether `size` is a valid page size."""
     return PAGE_BYTES_MIN <= size <= PAGE_BYTES_MAX and size & (size - 1) == 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Meta:
-    """One of the two metas: where the tree of buckets begins, as of one transaction."""
+    """A meta page: the root of the bucket tree at one transaction."""
 
     page_size: int
     root: int
-    """Page id of the root bucket: a tree whose values are the top-level buckets."""
+    """The page ID of the root bucket, whose values are the top-level buckets."""
     freelist: int
-    """Page id of the list of free pages, or `NO_FREELIST`."""
+    """The page ID of the freelist, or `NO_FREELIST`."""
     high_water: int
-    """Number of pages in use, free ones counted: no page id is as high as this."""
+    """The number of pages, free ones included. All page IDs are below it."""
     txid: int
     sequence: int = 0
     flags: int = 0
 
     def pack(self) -> bytes:
-        """The 64 bytes, with their checksum."""
+        """Encode the 64 bytes, with their checksum."""
         body = _META.pack(
             MAGIC, VERSION, self.page_size, self.flags, self.root, self.sequence,
             self.freelist, self.high_water, self.txid, 0,
@@ -126,12 +126,12 @@ class Meta:
 
 
 def has_magic(data: bytes) -> bool:
-    """Whether `data` begins as a meta does."""
+    """Return whether `data` starts with bbolt's magic number."""
     return data[: len(_MAGIC_BYTES)] == _MAGIC_BYTES
 
 
 def unpack_meta(data: bytes) -> Meta | str:
-    """The meta in `data`, or what is wrong with it."""
+    """Parse a meta page, or return the error."""
     if len(data) < META_BYTES:
         return "the file ends within it"
     magic, version, page_size, flags, root, sequence, freelist, high_water, txid, checksum = (
@@ -145,7 +145,7 @@ def unpack_meta(data: bytes) -> Meta | str:
     if checksum != expected:
         return f"its checksum is {checksum:#018x} and not {expected:#018x}"
     if not is_page_size(page_size):
-        return f"its page size of {page_size} is no power of two from 1024 to 65536"
+        return f"its page size of {page_size} is not a power of two from 1024 to 65536"
     return Meta(
         page_size=page_size, root=root, freelist=freelist, high_water=high_water, txid=txid,
         sequence=sequence, flags=flags,

@@ -1,13 +1,11 @@
-"""Makes a bbolt file: as a stream, in two passes over the same rows, or on the disk, in one.
+"""Writes a bbolt file: as a stream in two passes over the rows, or to disk in one.
 
-The metas stand at the front and tell where the root bucket is and how many pages there are, and
-both are known last. In a file on the disk they are written last. For a stream the rows are gone
-through twice with the same code: `_Planner` only counts pages, `_Builder` makes them. Nothing is
-kept in between: a branch follows its children in the file, so all that is ever held is the open
-page of each level.
+The meta pages come first, but hold the root page and page count, which are known last. On disk they
+are written last. For a stream, `_Planner` first counts the pages and `_Builder` then builds them,
+with the same code. A branch follows its children, so only the open page of each level is in memory.
 
-Pages are filled as bbolt does for keys that come in order: up to 90 %, but at least two keys to a
-page; what is larger gets overflow pages. There is no list of free pages, as etcd writes none.
+Pages are filled as bbolt does for sequential keys: to 90 %, with at least two keys, and overflow
+pages for anything larger. As in etcd, there is no freelist.
 """
 
 from __future__ import annotations
@@ -45,30 +43,31 @@ Source = Callable[[], Iterator[Sequence[Row]]]
 CHUNK_BYTES: Final = 1 << 20
 FIRST_DATA_PAGE: Final = 2
 TXID: Final = 2
-"""Of page 0; page 1 has the same meta with one less, as in the files that bbolt streams."""
+"""The transaction ID of page 0. Page 1 has one less, as in the files that bbolt streams."""
 
 LONG_RUN_PAGES: Final = 16
-"""A leaf of more pages than this is ended even if it has but one row: waiting for a second one
-would save nothing and would hold two large values."""
+"""A leaf with more pages ends even after one row: a second would save nothing, and would keep two
+large values in memory.
+"""
 
 _HEADER_FIELDS: Final = "QHHI"
 
 
 class BoltLayout:
-    """A bbolt file to be: its size at once, its bytes when they are asked for."""
+    """A planned bbolt file: its size is known at once, and its bytes are built on demand."""
 
     def __init__(
         self, buckets: Sequence[tuple[bytes, Source]], *, page_size: int = PAGE_BYTES_DEFAULT
     ) -> None:
-        """Go through all rows once.
+        """Plan the file, in one pass over the rows.
 
         Args:
-            buckets: names, ascending, and a callable that gives the rows: lists, ascending keys.
-                It is called once for each pass and must give the same rows.
+            buckets: sorted names, each with a callable that yields chunks of sorted rows. It is
+                called once per pass, and must yield the same rows.
             page_size: in bytes.
 
         Raises:
-            ConfigError: a key or value is longer than bbolt allows.
+            ConfigError: a key or value exceeds bbolt's limit.
         """
         self._buckets = buckets
         self._planner = _Planner(page_size)
@@ -77,7 +76,7 @@ class BoltLayout:
         self.size_bytes = self._planner.next_page * page_size
 
     def chunks(self) -> Iterator[bytes]:
-        """The bytes, in order, in pieces of about 1 MiB. Goes through all rows again."""
+        """Yield the file in chunks of about 1 MiB, in a second pass over the rows."""
         plan = self._planner
         builder = _Builder(plan.page_size)
         builder.out.append(plan.metas())
@@ -92,15 +91,15 @@ class BoltLayout:
 
 
 def write_bolt(file: BinaryIO, buckets: Sequence[tuple[bytes, Source]]) -> Iterator[int]:
-    """Write a bbolt file that is worth nothing before the end. Gives the size so far, in bytes.
+    """Write a bbolt file, which is invalid until the end. Yields the bytes written so far.
 
     Args:
-        file: a new one, which can be written at any place.
-        buckets: as for `BoltLayout`; the rows are gone through once.
+        file: a new, seekable file.
+        buckets: see `BoltLayout`; the rows are read once.
 
     Raises:
-        ConfigError: a key or value is longer than bbolt allows.
-        OSError: the disk is full, or the like.
+        ConfigError: a key or value exceeds bbolt's limit.
+        OSError: the write failed.
     """
     builder = _Builder(PAGE_BYTES_DEFAULT)
     file.seek(FIRST_DATA_PAGE * builder.page_size)
@@ -115,7 +114,7 @@ def write_bolt(file: BinaryIO, buckets: Sequence[tuple[bytes, Source]]) -> Itera
 
 
 def _lay_out(buckets: Sequence[tuple[bytes, Source]], planner: _Planner) -> Iterator[None]:
-    """Lay out everything; stops after each list of rows, so that bytes can be taken."""
+    """Lay out all buckets, yielding after each chunk of rows so that output can be taken."""
     names = [name for name, _ in buckets]
     assert names == sorted(set(names)), names
     headers: list[Row] = []
@@ -131,17 +130,17 @@ def _lay_out(buckets: Sequence[tuple[bytes, Source]], planner: _Planner) -> Iter
 
 
 class _Planner:
-    """Gives out page ids."""
+    """Allocates page IDs."""
 
     def __init__(self, page_size: int) -> None:
         assert is_page_size(page_size), page_size
         self.page_size = page_size
         self.next_page = FIRST_DATA_PAGE
         self.root = 0
-        """Of the root bucket, known at the end."""
+        """The root bucket's page, known at the end."""
 
     def metas(self) -> bytes:
-        """The two pages at the front, once everything has been laid out."""
+        """Encode the two meta pages, once the layout is complete."""
         return b"".join(map(self._meta, range(FIRST_DATA_PAGE)))
 
     def _meta(self, number: int) -> bytes:
@@ -155,11 +154,11 @@ class _Planner:
         return (PAGE_HEADER.pack(number, META, 0, 0) + meta.pack()).ljust(self.page_size, b"\0")
 
     def leaf(self, rows: Sequence[Row], size: int, element_flag: int) -> int:
-        """Id of the leaf with these rows; `size` is what it takes with its header."""
+        """Add a leaf of `size` bytes, header included, and return its page ID."""
         return self._allocate(size)
 
     def branch(self, children: Sequence[tuple[bytes, int]], size: int) -> int:
-        """Id of the branch with these first keys and page ids."""
+        """Add a branch of first keys and page IDs, and return its page ID."""
         return self._allocate(size)
 
     def _allocate(self, size: int) -> int:
@@ -169,7 +168,7 @@ class _Planner:
 
 
 class _Builder(_Planner):
-    """Makes the pages as well. What is ready waits in `out`."""
+    """Also builds the pages, and buffers them in `out`."""
 
     def __init__(self, page_size: int) -> None:
         super().__init__(page_size)
@@ -177,7 +176,7 @@ class _Builder(_Planner):
         self.out_bytes = 0
 
     def take(self) -> bytes:
-        """What is ready."""
+        """Return and clear the buffered pages."""
         data = b"".join(self.out)
         assert len(data) == self.out_bytes, (len(data), self.out_bytes)
         self.out.clear()
@@ -216,7 +215,7 @@ class _Builder(_Planner):
 
 
 def leaf_head(rows: Sequence[Row], page_id: int, overflow: int, element_flag: int) -> bytes:
-    """Header and elements of a leaf; keys and values, in turn, follow it."""
+    """Encode a leaf's header and elements. Its keys and values follow, alternating."""
     numbers: list[int] = []
     pos = ELEMENT_BYTES * len(rows)
     for key, value in rows:
@@ -227,7 +226,7 @@ def leaf_head(rows: Sequence[Row], page_id: int, overflow: int, element_flag: in
 
 
 class _Tree:
-    """The pages of one bucket, while its rows come in."""
+    """Builds one bucket's pages from a stream of rows."""
 
     def __init__(self, planner: _Planner, bucket: bytes, element_flag: int) -> None:
         self._planner, self._bucket, self._element_flag = planner, bucket, element_flag
@@ -238,9 +237,9 @@ class _Tree:
         self._levels: list[_Level] = []  # of branches, lowest first
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Rows behind all that came before.
+        """Append sorted rows.
 
-        Cost: 0.3 µs a row, and 2 µs for each page it fills.
+        Cost: 0.3 µs a row, and 2 µs for each page filled.
         """
         waiting, size, previous = self._rows, self._size, self._key
         long_run = LONG_RUN_PAGES * self._planner.page_size
@@ -263,11 +262,11 @@ class _Tree:
         self._rows, self._size, self._key = waiting, size, previous
 
     def finish(self) -> int:
-        """Make what is left into pages; the id of the root."""
+        """Flush the remaining pages and return the root's ID."""
         if not self._levels:
             return self._planner.leaf(self._rows, self._size, self._element_flag)
         self._leaf(self._rows, self._size)
-        for height, level in enumerate(self._levels):  # grows while it is gone through
+        for height, level in enumerate(self._levels):  # the list grows during the loop
             made = level.finish()
             if height + 1 == len(self._levels) and len(made) == 1:
                 return made[0][1]
@@ -276,7 +275,7 @@ class _Tree:
         raise AssertionError(len(self._levels))
 
     def finish_bucket(self) -> bytes:
-        """As `finish`; the value that the root bucket has for this one."""
+        """Finish the tree and return its value in the root bucket."""
         if self._levels or self._size > self._planner.page_size // INLINE_SHARE:
             return BUCKET_HEADER.pack(self.finish(), 0)
         parts = [BUCKET_HEADER.pack(0, 0), leaf_head(self._rows, 0, 0, 0)]
@@ -307,7 +306,7 @@ class _Tree:
 class _Level:
     """The open branch of one level.
 
-    A branch is made only once there are two more children, so that none ends up with one child.
+    A branch is only completed once two more children follow, so that none has a single child.
     """
 
     def __init__(self, planner: _Planner, full: int) -> None:
@@ -317,7 +316,7 @@ class _Level:
         self._cut = 0  # how many of them make a full page; 0: not full yet
 
     def add(self, child: tuple[bytes, int]) -> tuple[bytes, int] | None:
-        """Add a child; gives the branch that this has completed."""
+        """Add a child. Returns the branch that it completes, if any."""
         children = self._children
         children.append(child)
         needed = ELEMENT_BYTES + len(child[0])
@@ -334,7 +333,7 @@ class _Level:
         return made
 
     def finish(self) -> list[tuple[bytes, int]]:
-        """Make what is left into one or two branches."""
+        """Flush the remaining children as one or two branches."""
         children = self._children
         size = _size_of(children)
         if not self._cut or size <= self._planner.page_size:

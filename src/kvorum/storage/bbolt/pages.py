@@ -1,12 +1,11 @@
-"""Reads the pages of an open bbolt file and takes apart what they hold. Nothing is believed.
+"""A validating reader of bbolt pages.
 
-Files are read with `pread` and not mapped: behind a file that became shorter, or on a disk that
-gives an error, a mapped read is a SIGBUS that ends the process, where `pread` gives an error that
-can be reported. What that costs is won back by reading ahead where pages follow each other, as
-they do in files that were written in one go (4 KiB: 1.2 µs alone, 0.3 µs within 256 KiB).
+It uses `pread` and not mmap: on a truncated file or a failing disk, a mapped read is a fatal
+SIGBUS. Read-ahead over consecutive pages, as in bulk-written files, recovers the cost (4 KiB: 1.2
+µs alone, 0.3 µs within 256 KiB).
 
-Bounds. A page run is read whole, and only after it was seen to lie inside the file. The elements
-of a page may not overlap, so what is taken out of a page is never more than the page.
+A page run is only read after it is known to lie within the file. Elements may not overlap, so a
+page never yields more data than its size.
 """
 
 from __future__ import annotations
@@ -35,10 +34,10 @@ from kvorum.storage.bbolt.format import (
 
 Row = tuple[bytes, bytes]
 Page = tuple[bytes, int, int, int, int]
-"""Bytes, where in them the run begins and ends, count of elements, pages in the run."""
+"""A buffer, the run's start and end in it, its element count, and its page count."""
 
 WINDOW_BYTES: Final = 1 << 18
-"""How much is read at once where pages follow each other."""
+"""The read-ahead size for consecutive pages."""
 
 FIRST_DATA_PAGE: Final = 2
 SHOWN_BYTES_MAX: Final = 64
@@ -47,7 +46,7 @@ ADVICE: Final = "restore this member from a snapshot or from another member"
 
 
 class BadPage(Exception):
-    """A page is not what it should be. The reason is in the words of bbolt's own check."""
+    """A page is invalid. The reason uses the texts of bbolt's own check."""
 
     def __init__(self, page_id: int, reason: str) -> None:
         super().__init__(page_id, reason)
@@ -74,17 +73,17 @@ class Pages:
         self.path, self._fd = path, fd
         self.page_size, self.high_water = meta.page_size, meta.high_water
         self._window = b""
-        self._window_start = self._window_end = 0  # in bytes of the file
+        self._window_start = self._window_end = 0  # file offsets
 
     def damaged(self, bad: BadPage) -> CorruptionError:
-        """What a reader of the file is told about `bad`."""
+        """Convert a `BadPage` to the public error."""
         return CorruptionError(self.path, bad.page_id * self.page_size, str(bad), ADVICE)
 
     def read(self, page_id: int) -> tuple[int, Page]:
-        """Type (`BRANCH` or `LEAF`) and content of the run that begins with page `page_id`.
+        """Return the type (`BRANCH` or `LEAF`) and content of the run at `page_id`.
 
         Raises:
-            BadPage: there is no such page, or its header cannot be right.
+            BadPage: the page does not exist, or its header is invalid.
         """
         if not FIRST_DATA_PAGE <= page_id < self.high_water:
             raise BadPage(page_id, f"out of bounds: {self.high_water}")
@@ -113,18 +112,18 @@ class Pages:
         return flags, (self._window, base, base + size, count, overflow + 1)
 
     def raw(self, page_id: int, run: int = 1) -> bytes:
-        """The bytes of `run` pages, whatever they are."""
+        """Return the bytes of `run` pages, unvalidated."""
         assert 0 <= page_id <= page_id + run <= self.high_water, (page_id, run)
         size = run * self.page_size
         base = self._locate(page_id * self.page_size, size)
         return self._window[base : base + size]
 
     def close(self) -> None:
-        """Forget what was read; nothing may be read any more."""
+        """Drop the buffer. No further reads are allowed."""
         self._fd, self._window, self._window_start, self._window_end = -1, b"", 0, 0
 
     def _locate(self, offset: int, size: int) -> int:
-        """Where in the window the file's bytes from `offset` on are, once they are there."""
+        """Load `size` bytes at `offset` if necessary, and return their position in the window."""
         if offset < self._window_start or offset + size > self._window_end:
             follows = 0 <= offset - self._window_end <= self.page_size
             self._fill(offset, max(size, WINDOW_BYTES) if follows else size, size)
@@ -139,11 +138,11 @@ class Pages:
 
 
 def read_at(path: Path, fd: int, offset: int, size: int) -> bytes:
-    """Up to `size` bytes from `offset` on; fewer where the file ends.
+    """Read up to `size` bytes at `offset`.
 
     Raises:
-        CorruptionError: the disk gives an error.
-        OSError: the system refused for another reason.
+        CorruptionError: the disk reports an I/O error.
+        OSError: another system error.
     """
     parts = []
     while size > 0:
@@ -161,17 +160,17 @@ def read_at(path: Path, fd: int, offset: int, size: int) -> bytes:
 
 
 def leaf_rows(page_id: int, page: Page, element_flag: int) -> list[Row]:
-    """The rows of a leaf.
+    """Parse the rows of a leaf.
 
     Args:
         page_id: for errors.
-        page: the leaf, from `Pages.read`, or one that stands inside a bucket's value.
-        element_flag: what each element's flags must be: 0, or `BUCKET_FLAG` in the root bucket.
+        page: the leaf, from `Pages.read` or inline in a bucket's value.
+        element_flag: the required flags of each element: 0, or `BUCKET_FLAG` in the root bucket.
 
     Raises:
-        BadPage: an element lies outside of the page or in another one, or keys do not ascend.
+        BadPage: an element is out of bounds or overlaps another, or keys are out of order.
 
-    Cost: 0.35 µs a row; this loop is what reading a file costs, so it calls nothing.
+    Cost: 0.35 µs a row. This loop dominates reading, so it makes no calls.
     """
     data, base, end, count, _ = page
     rows: list[Row] = []
@@ -195,10 +194,10 @@ def leaf_rows(page_id: int, page: Page, element_flag: int) -> list[Row]:
 
 
 def branch_children(page_id: int, page: Page) -> tuple[list[bytes], list[int]]:
-    """First keys and page ids of a branch's children.
+    """Parse the first keys and page IDs of a branch's children.
 
     Raises:
-        BadPage: as with `leaf_rows`, or it has no children.
+        BadPage: an element is invalid, or there are no children.
     """
     data, base, end, count, _ = page
     keys: list[bytes] = []
@@ -224,15 +223,15 @@ def branch_children(page_id: int, page: Page) -> tuple[list[bytes], list[int]]:
 
 
 def bucket_of(page_id: int, name: bytes, value: bytes) -> tuple[int, list[Row]]:
-    """Root page of the bucket `name`; 0: its rows stand inside the value, and are given too.
+    """Return a bucket's root page, or 0 and its rows if it is inline.
 
     Args:
-        page_id: where the row stands, for errors.
+        page_id: the page of the row, for errors.
         name: the row's key.
         value: the row's value.
 
     Raises:
-        BadPage: the value is no bucket.
+        BadPage: the value is not a bucket.
     """
     if len(value) < BUCKET_BYTES:
         raise BadPage(
@@ -245,21 +244,21 @@ def bucket_of(page_id: int, name: bytes, value: bytes) -> tuple[int, list[Row]]:
         raise BadPage(page_id, "an inline bucket is cut off")
     own_id, flags, count, overflow = PAGE_HEADER.unpack_from(value, BUCKET_BYTES)
     if own_id != 0 or flags != LEAF or overflow != 0:
-        raise BadPage(page_id, f"an inline bucket is no leaf: {own_id}, {flags:#x}, {overflow}")
+        raise BadPage(page_id, f"an inline bucket is not a leaf: {own_id}, {flags:#x}, {overflow}")
     if BUCKET_BYTES + HEADER_BYTES + ELEMENT_BYTES * count > len(value):
         raise BadPage(page_id, f"{count} elements do not fit into an inline bucket")
     return 0, leaf_rows(page_id, (value, BUCKET_BYTES, len(value), count, 0), 0)
 
 
 def shown(key: bytes) -> str:
-    """A key in an error text; of a long one the beginning."""
+    """Format a key for an error message, truncating a long one."""
     return key[:SHOWN_BYTES_MAX].hex() + ("…" if len(key) > SHOWN_BYTES_MAX else "")
 
 
 def check_range(
     page_id: int, kind: str, first: bytes, last: bytes, low: bytes, high: bytes | None
 ) -> None:
-    """Raise BadPage unless `low <= first` and `last < high`: what the page's ancestors say."""
+    """Raise BadPage unless a page's keys are within its ancestors' bounds `[low, high)`."""
     if first < low:
         raise BadPage(
             page_id,
@@ -290,7 +289,7 @@ def _bad_element(page_id: int, index: int, page: Page, flags: int, element_flag:
     if flags == BUCKET_FLAG:
         return BadPage(page_id, f"element {index} is a bucket inside a bucket; etcd has none")
     if flags == 0:
-        return BadPage(page_id, f"element {index} of the root bucket is a value and no bucket")
+        return BadPage(page_id, f"element {index} of the root bucket is a value, not a bucket")
     return BadPage(page_id, f"element {index} has unknown flags {flags:#x}")
 
 

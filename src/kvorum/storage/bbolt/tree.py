@@ -1,4 +1,4 @@
-"""Walks over the pages of one bucket. Each page is met at most once, or the file is damaged."""
+"""Traverses a bucket's B+tree. A page that is reached twice means corruption."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from kvorum.storage.bbolt.pages import (
 )
 
 DEPTH_MAX: Final = 64
-"""Branches above a leaf. A tree of 2 children a branch over 2^32 pages has 32."""
+"""The depth limit. A binary tree over 2^32 pages has 32 levels."""
 
 BATCH_BYTES: Final = 1 << 20
-"""A list of rows ends with the leaf that brings it to so many bytes of pages."""
+"""A chunk of rows ends with the leaf that reaches this many bytes of pages."""
 
 _first = itemgetter(0)
 
 
 class Owners:
-    """Which bucket each page was met in: none may be met by two."""
+    """The bucket that owns each page, to detect a page shared by two."""
 
     __slots__ = ("_of_page",)
 
@@ -36,7 +36,7 @@ class Owners:
         self._of_page = array("I", bytes(4 * page_count))
 
     def claim(self, page_id: int, run: int, owner: int) -> None:
-        """Note that `owner` (above 0) has these pages."""
+        """Assign a page run to `owner`, which is above 0."""
         of_page = self._of_page
         if run == 1 and not of_page[page_id]:  # nearly always
             of_page[page_id] = owner
@@ -50,10 +50,10 @@ class Owners:
 def walk(
     pages: Pages, root: int, start: bytes, owners: Owners, owner: int, element_flag: int = 0
 ) -> Iterator[list[Row]]:
-    """The rows from key `start` on, ascending, in lists of about `BATCH_BYTES`.
+    """Yield the rows from `start` in key order, in chunks of about `BATCH_BYTES`.
 
     Raises:
-        BadPage: the tree is damaged.
+        BadPage: the tree is corrupt.
     """
     met = bytearray(pages.high_water)
     batch: list[Row] = []
@@ -93,7 +93,7 @@ def _children(
     start: bytes,
     depth: int,
 ) -> list[tuple[int, bytes, bytes | None, int]]:
-    """What to walk next, last first, without what ends before `start`."""
+    """Return the children to visit, in stack order, skipping those before `start`."""
     keys, children = branch
     if depth >= DEPTH_MAX:
         raise BadPage(page_id, f"more than {DEPTH_MAX} levels of branches")
@@ -109,7 +109,7 @@ def _children(
 
 
 def find(pages: Pages, root: int, key: bytes) -> bytes | None:
-    """The value of one key."""
+    """Return the value of one key."""
     page_id, low, high = root, b"", None
     for _ in range(DEPTH_MAX + 1):
         kind, page = pages.read(page_id)
@@ -126,13 +126,13 @@ def find(pages: Pages, root: int, key: bytes) -> bytes | None:
 
 
 def find_in(rows: list[Row], key: bytes) -> bytes | None:
-    """The value of `key` among ascending rows."""
+    """Return the value of `key` in sorted rows."""
     place = bisect_left(rows, key, key=_first)
     return rows[place][1] if place < len(rows) and rows[place][0] == key else None
 
 
 def last_row(pages: Pages, root: int) -> Row | None:
-    """The row with the highest key."""
+    """Return the row with the highest key."""
     met = bytearray(pages.high_water)
     stack: list[tuple[int, bytes, bytes | None, int]] = [(root, b"", None, 0)]
     while stack:
@@ -143,7 +143,7 @@ def last_row(pages: Pages, root: int) -> Row | None:
         met[page_id] = 1
         if kind == BRANCH:
             found = _children(page_id, branch_children(page_id, page), low, high, b"", depth)
-            stack += reversed(found)  # the rightmost child next; another one only if it is empty
+            stack += reversed(found)  # rightmost child first; others only if it is empty
             continue
         rows = leaf_rows(page_id, page, 0)
         if rows:

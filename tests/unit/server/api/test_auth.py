@@ -75,9 +75,9 @@ async def test_what_would_end_a_stock_member_does_not_get_into_the_log(tmp_path:
         api = server.api
         longest, longer = b"n" * 32768, b"n" * 32769
         await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longest))
-        with pytest.raises(StatusError, match="a name of 32769 bytes"):
+        with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
             await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longer))
-        with pytest.raises(StatusError, match="a name of 32769 bytes"):
+        with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
             await api.user_add(AuthUserAddRequest(name=longer, password=b"x"))
         grant = AuthRoleGrantPermissionRequest(name=longest)
         applied = server.state.applied.index

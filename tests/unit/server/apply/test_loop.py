@@ -238,7 +238,7 @@ async def test_a_request_that_is_not_known_here_ends_the_member(tmp_path: Path) 
     again = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG)
     try:
         with pytest.raises(
-            DecodeError, match=r"an entry of the log asks for .*downgrade_version_test"
+            DecodeError, match=r"a Raft entry has the unsupported request .*downgrade_version_test"
         ):
             await again.start()
     finally:
@@ -269,7 +269,7 @@ async def test_what_waits_when_authentication_is_enabled_is_judged_as_nobodys(
 async def test_garbage_in_the_log_ends_the_member(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         server.node.propose(b"\xff\xff\xff")
-        with pytest.raises(DecodeError, match=r"is no request: .*; run the etcd that wrote it"):
+        with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
             await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
 
 

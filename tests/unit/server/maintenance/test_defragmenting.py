@@ -166,7 +166,7 @@ async def test_the_hash_is_that_of_all_rows(backend: Backend, workers: DatabaseW
 async def test_a_worker_that_fails_says_why(backend: Backend, workers: DatabaseWorkers) -> None:
     copy = backend.path.with_name("db.tmp.1")
     copy.touch()
-    with pytest.raises(StatusError, match="exists already"):
+    with pytest.raises(StatusError, match="already exists"):
         await workers.run("kvorum.server.workers.defrag", str(copy))
 
 

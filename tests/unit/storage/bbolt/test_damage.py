@@ -108,7 +108,7 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
     ),
     "a value among the buckets": (
         lambda data: set_leaf_element(data, ROOT, 0, "flags", 0),
-        "element 0 of the root bucket is a value and no bucket",
+        "element 0 of the root bucket is a value, not a bucket",
     ),
     "a bucket without a header": (
         lambda data: set_leaf_element(data, ROOT, 0, "value_size", 8),
@@ -116,7 +116,7 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
     ),
     "an inline bucket that is no page": (
         lambda data: set_number(data, data.rfind(b"meta") + 4 + 16 + 8, 7, 2),
-        "an inline bucket is no leaf: 0, 0x7, 0",
+        "an inline bucket is not a leaf: 0, 0x7, 0",
     ),
     "an inline bucket with too many elements": (
         lambda data: set_number(data, data.rfind(b"meta") + 4 + 16 + 10, 999, 2),
@@ -319,7 +319,9 @@ def test_a_circle_of_branches_does_not_hang(tmp_path: Path) -> None:
 def test_a_truncated_file_is_refused(tmp_path: Path, length: int) -> None:
     path = tmp_path / "db"
     path.write_bytes(sound()[:length])
-    with pytest.raises(CorruptionError, match=r"truncated|it is no bbolt file, or it is damaged"):
+    with pytest.raises(
+        CorruptionError, match=r"truncated|it is not a bbolt file, or it is corrupt"
+    ):
         BoltFile.open(path)
 
 

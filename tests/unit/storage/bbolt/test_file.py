@@ -206,7 +206,7 @@ def test_a_member_cannot_open_the_file_while_it_is_read(tmp_path: Path) -> None:
 def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path, tmp_path / "pipe"):
-        with pytest.raises(ConfigError, match=f"{path} is no regular file"):
+        with pytest.raises(ConfigError, match=f"{path} is not a regular file"):
             BoltFile.open(path)
     with pytest.raises(ConfigError, match="cannot be opened: No such file"):
         BoltFile.open(tmp_path / "missing")
