@@ -132,7 +132,7 @@ class Environment:
             raise
 
     def _flush_meta(self) -> None:
-        """Rewrite and fsync the newest meta page, which the page cache may wrongly consider clean."""
+        """Rewrite and fsync the newest meta page; the module's docstring says why."""
         page_bytes = self._env.stat()["psize"]
         place = self._env.info()["last_txnid"] % META_PAGES * page_bytes
         fd = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)

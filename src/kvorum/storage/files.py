@@ -96,8 +96,8 @@ def open_database(path: Path) -> DatabaseFile:
         return bbolt.BoltFile.open(path)
     lmdb_open.refuse_format_3(path)
     raise NotADatabaseError(
-        f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db written by"
-        f" Kvorum or stock etcd; it looks like {_looks_like(head)}"
+        f"{path} is not an etcd database: expected a snapshot, or a copy of member/snap/db"
+        f" written by Kvorum or stock etcd; it looks like {_looks_like(head)}"
     )
 
 

@@ -145,7 +145,7 @@ async def test_names_that_a_killed_process_has_left_are_made_durable(
     """It was killed between renaming a file and flushing the directory."""
     open_at(tmp_path).close()
     flushed: set[Path] = set()
-    for module in ("server.opening", "wal.log"):
+    for module in ("server.bootstrap", "wal.writer"):
         monkeypatch.setattr(f"kvorum.{module}.fsync_directory", flushed.add)
     open_member(options_of(tmp_path, unsafe_no_fsync=False), founding, NO_LOG).close()
     member = tmp_path / "member"
