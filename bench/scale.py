@@ -32,7 +32,7 @@ from kvorum.client import Client
 from kvorum.lease import Lessor
 from kvorum.mvcc import saved_index
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.write import put_alone
+from kvorum.mvcc.write import put_fast
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.storage import Backend
@@ -65,7 +65,7 @@ def fill(folder: Path, keys: int) -> None:
         store = Store(backend, Lessor(backend, time.monotonic, 1, delete_keys=lambda _: None))
         store.watched = ()
         for which in order:
-            put_alone(store, b"%b%0*d" % (PREFIX, width, which), value)
+            put_fast(store, b"%b%0*d" % (PREFIX, width, which), value)
             backend.maybe_commit_nowait()
         mark = secrets.token_bytes(saved_index.MARK_BYTES)
         backend.put(MARKS, mark, b"")

@@ -2,7 +2,8 @@
 
 `Trip.replace` stops one process in order, hands the directory over where its format must change,
 starts the other program on it and waits until it serves. Meanwhile a `Crowd` writes down what it
-was told, for the checkers, and a `Pulse` at each member measures how long it took no write.
+was told, for the checkers, and a `HeartbeatThread` at each member measures how long it took no
+write.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class Gap(NamedTuple):
         return min(self.beats * BEAT_S, self.length_s)
 
 
-class Pulse:
+class HeartbeatThread:
     """Puts at one member at even intervals, whether or not the last one has been answered.
 
     So the time between two answers is that in which the member took no write, and not that which
@@ -71,7 +72,7 @@ class Pulse:
         self._free = threading.BoundedSemaphore(ON_THE_WAY_MAX)
         self._thread = threading.Thread(target=self._run)
 
-    def __enter__(self) -> Pulse:
+    def __enter__(self) -> HeartbeatThread:
         self._thread.start()
         return self
 
@@ -153,7 +154,7 @@ class Trip:
     """A cluster whose programs are changed under load. Made by `travel`."""
 
     cluster: Cluster
-    pulses: list[Pulse]
+    pulses: list[HeartbeatThread]
     watches: list[Watching]
     crowd_size: int
     replaced: list[Replaced] = field(default_factory=list)
@@ -272,7 +273,7 @@ def travel(cluster: Cluster, *, crowd_size: int) -> Iterator[Trip]:
         watches = [watching.enter_context(Watching(target, ALL)) for target in cluster.targets]
         with ExitStack() as beating:
             pulses = [
-                beating.enter_context(Pulse(number, target))
+                beating.enter_context(HeartbeatThread(number, target))
                 for number, target in enumerate(cluster.targets)
             ]
             trip = Trip(cluster, pulses, watches, crowd_size)
@@ -280,4 +281,4 @@ def travel(cluster: Cluster, *, crowd_size: int) -> Iterator[Trip]:
         trip.check_all()
 
 
-__all__ = ["Pulse", "Replaced", "Trip", "change_program", "travel"]
+__all__ = ["HeartbeatThread", "Replaced", "Trip", "change_program", "travel"]

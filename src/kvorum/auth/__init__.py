@@ -1,18 +1,18 @@
 """Authentication and RBAC: users, roles, permissions and tokens, stored as in stock etcd.
 
-`AuthStore` holds the users and roles, and `Guard` checks requests against them.
+`AuthStore` holds the users and roles, and `Authorizer` checks requests against them.
 """
 
-from kvorum.auth.authorizer import NOBODY, AuthInfo, Guard
+from kvorum.auth.authorizer import ANONYMOUS, AuthInfo, Authorizer
 from kvorum.auth.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum.auth.store import ROOT, AuthStore
 
 __all__ = [
-    "NOBODY",
+    "ANONYMOUS",
     "PASSWORD_BYTES_MAX",
     "ROOT",
     "AuthInfo",
     "AuthStore",
-    "Guard",
+    "Authorizer",
     "hash_password",
 ]

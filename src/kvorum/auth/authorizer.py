@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, Protocol, final
 
-from kvorum.auth.permissions import Permitted, Rights
+from kvorum.auth.permissions import KeyRanges, UserPermissions
 from kvorum.auth.store import AuthStore
 from kvorum.errors import (
     AuthOldRevisionError,
@@ -24,7 +24,7 @@ from kvorum.errors import (
     UserNotFoundError,
 )
 from kvorum.proto import raft_auth_pb2
-from kvorum.proto.fast_requests import PlainTxn
+from kvorum.proto.fast_requests import FastTxn
 from kvorum.proto.rpc_pb2 import (
     AuthDisableRequest,
     AuthEnableRequest,
@@ -44,7 +44,7 @@ class AuthInfo(NamedTuple):
     """The auth revision at which the user was authenticated; 0 if anonymous."""
 
 
-NOBODY: Final = AuthInfo(b"", 0)
+ANONYMOUS: Final = AuthInfo(b"", 0)
 
 NEVER_STALE: Final = 2**63 - 1
 """An auth revision that no change of users or roles overtakes."""
@@ -78,7 +78,7 @@ class LeaseKeys(Protocol):
 
 
 @final
-class Guard:
+class Authorizer:
     """Checks requests against users' permissions.
 
     A denial is UserEmptyError (anonymous), AuthOldRevisionError (users or roles have changed since
@@ -111,132 +111,136 @@ class Guard:
             DeleteRangeRequest: self.check_delete_range,
             TxnRequest: self._check_txn_entry,
             LeaseRevokeRequest: self._check_revoke_entry,
-            **dict.fromkeys(_ADMIN, lambda who, _: self.check_admin(who)),
+            **dict.fromkeys(_ADMIN, lambda auth_info, _: self.check_admin(auth_info)),
         }
 
     # Raft entries.
 
-    def check_entry(self, who: AuthInfo, request: Any) -> None:
+    def check_entry(self, auth_info: AuthInfo, request: Any) -> None:
         """Check a committed request as every member of the cluster does."""
         check = self._entry_checks.get(request.__class__)
         if check is not None and self._store.enabled:
-            check(who, request)
+            check(auth_info, request)
 
-    def _check_put_entry(self, who: AuthInfo, request: PutRequest) -> None:
-        self.check_put(who, request, with_lease=not request.lease or self._checks_leases())
+    def _check_put_entry(self, auth_info: AuthInfo, request: PutRequest) -> None:
+        self.check_put(auth_info, request, with_lease=not request.lease or self._checks_leases())
 
-    def _check_revoke_entry(self, who: AuthInfo, request: LeaseRevokeRequest) -> None:
+    def _check_revoke_entry(self, auth_info: AuthInfo, request: LeaseRevokeRequest) -> None:
         if self._checks_leases():  # a 3.2 leader revokes an expired lease anonymously
-            self.check_lease_write(who, request.ID)
+            self.check_lease_write(auth_info, request.ID)
 
-    def _check_txn_entry(self, who: AuthInfo, request: TxnRequest) -> None:
+    def _check_txn_entry(self, auth_info: AuthInfo, request: TxnRequest) -> None:
         # Patched 3.5 members propose an anonymous nested write and then deny it: fail closed.
-        self.check_txn(who, request, strict=not who.user or self._is_strict())
+        self.check_txn(auth_info, request, strict=not auth_info.user or self._is_strict())
 
-    def signer(self, who: AuthInfo, request: Any) -> AuthInfo:
+    def identity_for_entry(self, auth_info: AuthInfo, request: Any) -> AuthInfo:
         """Return the identity to record in the header of the entry for `request`."""
-        if request.__class__ is LeaseRevokeRequest and self.is_root(who):
+        if request.__class__ is LeaseRevokeRequest and self.is_root(auth_info):
             # Stock before 3.5.10 denies root's revoke if an RBAC change overtakes it; later
             # versions apply it. With this revision all of them apply it.
-            return AuthInfo(who.user, NEVER_STALE)
-        return who
+            return AuthInfo(auth_info.user, NEVER_STALE)
+        return auth_info
 
     # Requests.
 
-    def check_put(self, who: AuthInfo, request: PutRequest, *, with_lease: bool = True) -> None:
-        self.check_write(who, request.key)
+    def check_put(
+        self, auth_info: AuthInfo, request: PutRequest, *, with_lease: bool = True
+    ) -> None:
+        self.check_write(auth_info, request.key)
         if request.lease and with_lease:
-            self.check_lease_write(who, request.lease)
+            self.check_lease_write(auth_info, request.lease)
         if request.prev_kv:
-            self.check_read(who, request.key)
+            self.check_read(auth_info, request.key)
 
-    def check_delete_range(self, who: AuthInfo, request: DeleteRangeRequest) -> None:
-        self.check_write(who, request.key, request.range_end)
+    def check_delete_range(self, auth_info: AuthInfo, request: DeleteRangeRequest) -> None:
+        self.check_write(auth_info, request.key, request.range_end)
         if request.prev_kv:
-            self.check_read(who, request.key, request.range_end)
+            self.check_read(auth_info, request.key, request.range_end)
 
     def check_txn(
-        self, who: AuthInfo, request: TxnRequest | PlainTxn, *, strict: bool = True
+        self, auth_info: AuthInfo, request: TxnRequest | FastTxn, *, strict: bool = True
     ) -> None:
         """Check both branches: otherwise the outcome would reveal the result of the compares."""
-        if isinstance(request, PlainTxn):
-            self.check_read(who, request.key)
-            self.check_write(who, request.key)
+        if isinstance(request, FastTxn):
+            self.check_read(auth_info, request.key)
+            self.check_write(auth_info, request.key)
             if request.lease and strict:
-                self.check_lease_write(who, request.lease)
+                self.check_lease_write(auth_info, request.lease)
             return
-        if who.revision < self._store.revision or not self.is_root(who):
-            self.check_txn_parts(who, txn_parts(request, nested=strict), strict=strict)
+        if auth_info.revision < self._store.revision or not self.is_root(auth_info):
+            self.check_txn_parts(auth_info, txn_parts(request, nested=strict), strict=strict)
 
     def check_txn_parts(
-        self, who: AuthInfo, parts: Iterable[tuple[str, Any]], *, strict: bool = True
+        self, auth_info: AuthInfo, parts: Iterable[tuple[str, Any]], *, strict: bool = True
     ) -> None:
         for kind, part in parts:
             if kind in {"compare", "request_range"}:
-                self.check_read(who, part.key, part.range_end)
+                self.check_read(auth_info, part.key, part.range_end)
             elif kind == "request_delete_range":
-                self.check_delete_range(who, part)
+                self.check_delete_range(auth_info, part)
             elif kind == "request_put" and strict:
-                self.check_put(who, part)
+                self.check_put(auth_info, part)
             elif kind == "request_put":
-                self.check_write(who, part.key)
+                self.check_write(auth_info, part.key)
 
     # Keys, leases and the root role.
 
-    def check_read(self, who: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
+    def check_read(self, auth_info: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
         if self._store.enabled:
-            rights = self.rights(who)
-            if not (rights.is_root or rights.reads.covers(key, range_end)):
+            permissions = self.permissions_of(auth_info)
+            if not (permissions.is_root or permissions.reads.covers(key, range_end)):
                 raise PermissionDeniedError
 
-    def check_write(self, who: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
+    def check_write(self, auth_info: AuthInfo, key: bytes, range_end: bytes = b"") -> None:
         if self._store.enabled:
-            rights = self.rights(who)
-            if not (rights.is_root or rights.writes.covers(key, range_end)):
+            permissions = self.permissions_of(auth_info)
+            if not (permissions.is_root or permissions.writes.covers(key, range_end)):
                 raise PermissionDeniedError
 
-    def check_lease_read(self, who: AuthInfo, lease_id: int) -> None:
+    def check_lease_read(self, auth_info: AuthInfo, lease_id: int) -> None:
         """Listing the keys of a lease requires permission to read them."""
-        if self._must_check_keys(who, lease_id):
-            self._check_lease_keys(lease_id, self.rights(who).reads)
+        if self._must_check_keys(auth_info, lease_id):
+            self._check_lease_keys(lease_id, self.permissions_of(auth_info).reads)
 
-    def check_lease_write(self, who: AuthInfo, lease_id: int) -> None:
+    def check_lease_write(self, auth_info: AuthInfo, lease_id: int) -> None:
         """Renewing, revoking or attaching to a lease requires permission to write its keys."""
-        if self._must_check_keys(who, lease_id):
-            self._check_lease_keys(lease_id, self.rights(who).writes)
+        if self._must_check_keys(auth_info, lease_id):
+            self._check_lease_keys(lease_id, self.permissions_of(auth_info).writes)
 
-    def _check_lease_keys(self, lease_id: int, permitted: Permitted) -> None:
+    def _check_lease_keys(self, lease_id: int, permitted: KeyRanges) -> None:
         if not self._leases.all_keys(lease_id, permitted.covers, permitted.covers_between):
             raise PermissionDeniedError
 
-    def _must_check_keys(self, who: AuthInfo, lease_id: int) -> bool:
+    def _must_check_keys(self, auth_info: AuthInfo, lease_id: int) -> bool:
         # Root passes even with a stale auth revision, as in stock since 3.5.10.
-        return self._store.enabled and self._leases.has_keys(lease_id) and not self.is_root(who)
+        return (
+            self._store.enabled and self._leases.has_keys(lease_id) and not self.is_root(auth_info)
+        )
 
-    def check_admin(self, who: AuthInfo) -> None:
+    def check_admin(self, auth_info: AuthInfo) -> None:
         if not self._store.enabled:
             return
-        if not who.user:
+        if not auth_info.user:
             raise UserEmptyError
-        rights = self._store.rights(who.user)
-        if rights is None:  # a certificate's common name, or a user who was just deleted
+        permissions = self._store.permissions_of(auth_info.user)
+        if permissions is None:  # a certificate's common name, or a user who was just deleted
             raise UserNotFoundError
-        if not rights.is_root:
+        if not permissions.is_root:
             raise PermissionDeniedError
 
-    def is_root(self, who: AuthInfo) -> bool:
-        rights = self._store.rights(who.user)
-        return rights is not None and rights.is_root
+    def is_root(self, auth_info: AuthInfo) -> bool:
+        permissions = self._store.permissions_of(auth_info.user)
+        return permissions is not None and permissions.is_root
 
-    def rights(self, who: AuthInfo) -> Rights:
+    def permissions_of(self, auth_info: AuthInfo) -> UserPermissions:
         """Return the permissions of a user whose identity is current."""
-        if who.revision == 0:
+        if auth_info.revision == 0:
             raise UserEmptyError
-        if who.revision < self._store.revision:
+        if auth_info.revision < self._store.revision:
             if self._has_newer_texts:
                 raise AuthOldRevisionError
             raise StatusError(Code.UNKNOWN, "auth: revision in header is old")
-        rights = self._store.rights(who.user)
-        if rights is None:
+        permissions = self._store.permissions_of(auth_info.user)
+        if permissions is None:
             raise PermissionDeniedError
-        return rights
+        return permissions

@@ -39,7 +39,7 @@ _FORM: Final = "--auth-token=jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,tt
 
 
 @final
-class SignedTokens:
+class JwtTokens:
     """Signs and verifies JWTs.
 
     Args:
@@ -99,7 +99,7 @@ class SignedTokens:
         return AuthInfo(user.encode(errors="replace"), int(revision)), end_s
 
 
-def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens:
+def load_jwt_tokens(options: str, unix_ms: Callable[[], int]) -> JwtTokens:
     """Load the keys that `--auth-token` names.
 
     Args:
@@ -121,7 +121,7 @@ def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens
     if kind == "secret":
         if not private:
             raise ConfigError(f"--auth-token: {method} requires its secret in the file priv-key")
-        return SignedTokens(method, private, private, ttl_ns, unix_ms)
+        return JwtTokens(method, private, private, ttl_ns, unix_ms)
     sign_key = _private_key(private, given["priv-key"], kind) if private is not None else None
     if public is not None:
         verify_key = _public_key(public, given["pub-key"], kind)
@@ -133,7 +133,7 @@ def open_signed_tokens(options: str, unix_ms: Callable[[], int]) -> SignedTokens
         raise ConfigError(
             f"--auth-token: {given['pub-key']} is not the public key of {given['priv-key']}"
         )
-    return SignedTokens(method, sign_key, verify_key, ttl_ns, unix_ms)
+    return JwtTokens(method, sign_key, verify_key, ttl_ns, unix_ms)
 
 
 def _split(options: str) -> Mapping[str, str]:

@@ -34,13 +34,13 @@ def is_password(password: bytes, hashed: bytes) -> bool:
 
 
 @cache
-def hash_of_nobody(cost: int) -> bytes:
+def dummy_hash(cost: int) -> bytes:
     """Return the dummy hash for unknown users, so that timing does not reveal who exists."""
     return hash_password(secrets.token_bytes(16), cost)
 
 
 @final
-class KnownPasswords:
+class PasswordCache:
     """A cache of verified passwords, so that a thousand logins of one user cost one bcrypt.
 
     It stores digests under a per-process key. A wrong password always pays for bcrypt, so guessing

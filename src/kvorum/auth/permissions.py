@@ -23,7 +23,7 @@ _WRITES: Final = (Permission.WRITE, Permission.READWRITE)
 
 
 @final
-class Rights:
+class UserPermissions:
     """One user's permissions, cached until users or roles change."""
 
     __slots__ = ("is_root", "reads", "writes")
@@ -32,12 +32,12 @@ class Rights:
         self.is_root = is_root
         """The user has the root role."""
         given = list(permissions)
-        self.reads = Permitted(one for one in given if one.permType in _READS)
-        self.writes = Permitted(one for one in given if one.permType in _WRITES)
+        self.reads = KeyRanges(one for one in given if one.permType in _READS)
+        self.writes = KeyRanges(one for one in given if one.permType in _WRITES)
 
 
 @final
-class Permitted:
+class KeyRanges:
     """The key ranges that a user may read, or write."""
 
     __slots__ = ("_given", "_is_sound", "_keys", "_tree")

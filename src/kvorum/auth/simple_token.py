@@ -84,7 +84,7 @@ class SimpleTokens:
             del self._users[letters]
 
 
-def new_letters() -> bytes:
+def new_token_secret() -> bytes:
     """Generate the secret part of a token: 91 bits."""
     return "".join(secrets.choice(string.ascii_letters) for _ in range(LETTERS)).encode()
 

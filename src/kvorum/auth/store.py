@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, final
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.auth.passwords import COST, hash_password
-from kvorum.auth.permissions import Rights
+from kvorum.auth.permissions import UserPermissions
 from kvorum.errors import (
     Code,
     CorruptionError,
@@ -113,7 +113,7 @@ class AuthStore:
         self._has_newer_rules = has_newer_rules
         self._bcrypt_cost = bcrypt_cost
         self._logged_out = logged_out
-        self._rights: dict[bytes, Rights | None] = {}
+        self._rights: dict[bytes, UserPermissions | None] = {}
         self._good_since: dict[bytes, int] = {}
         """The oldest valid token revision, by user. `_all_good_since` covers the others."""
         self.revision = 0
@@ -163,7 +163,7 @@ class AuthStore:
             return [Permission(permType=Permission.READWRITE, range_end=OPEN_END)]
         return list(role.keyPermission)
 
-    def rights(self, user_name: bytes) -> Rights | None:
+    def permissions_of(self, user_name: bytes) -> UserPermissions | None:
         """Return a user's permissions, or None if the user does not exist."""
         if user_name not in self._rights:
             if len(self._rights) >= RIGHTS_MAX:
@@ -179,7 +179,7 @@ class AuthStore:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
         return row is not None and role_name in _parsed(User, row).roles
 
-    def _read_rights(self, user_name: bytes) -> Rights | None:
+    def _read_rights(self, user_name: bytes) -> UserPermissions | None:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
         if row is None:
             return None
@@ -187,7 +187,7 @@ class AuthStore:
         rows = [self._backend.get(AUTH_ROLES, name) for name in names if name]
         roles = [_parsed(Role, row) for row in rows if row is not None]
         permissions = [permission for role in roles for permission in role.keyPermission]
-        return Rights(permissions, is_root=ROOT in names)
+        return UserPermissions(permissions, is_root=ROOT in names)
 
     # User changes.
 

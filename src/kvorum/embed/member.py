@@ -177,7 +177,7 @@ class Member:
         if in_order and not server.failed.done():
             target, is_asked = (
                 server.state.cluster.downgrade_target,
-                server.upkeep.exports_on_shutdown,
+                server.maintenance.exports_on_shutdown,
             )
             if target or is_asked or self.config.format_on_stop == LEAVE_ETCD:
                 await leave_directory(self.config, target, self.log)

@@ -23,7 +23,7 @@ from kvorum.errors import (
     ValueProvidedError,
 )
 from kvorum.mvcc.version_compat import V3_6, Rules
-from kvorum.proto.fast_requests import PlainPut
+from kvorum.proto.fast_requests import FastPut
 from kvorum.proto.intervals import IntervalSet
 from kvorum.proto.rpc_pb2 import (
     Compare,
@@ -68,7 +68,7 @@ def check_range(request: RangeRequest, rules: Rules = V3_6) -> None:
         raise InvalidSortOptionError
 
 
-def check_put(request: PutRequest | PlainPut) -> None:
+def check_put(request: PutRequest | FastPut) -> None:
     """Reject a put without a key, or with a value or lease that it also asks to ignore.
 
     Raises:

@@ -42,10 +42,10 @@ class Compaction:
     """
 
     __slots__ = (
-        "_begun_s",
         "_hashing",
         "_reached",
         "_removed",
+        "_started_s",
         "_store",
         "done",
         "made",
@@ -74,7 +74,7 @@ class Compaction:
         self._reached = b""
         """Rows below this key may be deleted."""
         self._removed = chain(known, self._find_removed())
-        self._begun_s = monotonic()
+        self._started_s = monotonic()
         self._hashing = hashing
         self.revision = revision
         self.done = False
@@ -112,7 +112,7 @@ class Compaction:
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
         if rows or not is_last or self._hashing is not None:
             return True
-        self.took_s = now_s - self._begun_s
+        self.took_s = now_s - self._started_s
         counters.compaction_totals_ms.observe(self.took_s * 1000)
         counters.compacted_unix_s = time_ns() / 1e9
         store.backend.put(META, FINISHED_COMPACT_REV, row_key(self.revision))

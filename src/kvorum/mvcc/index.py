@@ -30,7 +30,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from kvorum.clock import let_threads_run
-from kvorum.mvcc.key_count_log import LivenessLog
+from kvorum.mvcc.key_count_log import KeyCountLog
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.packed import PackedRecords, Piece
 from kvorum.mvcc.record import (
@@ -71,14 +71,14 @@ class KeyIndex:
     A range's `end` is None for `start` alone, and b"" for every key from `start` on.
     """
 
-    __slots__ = ("dead", "histories", "live", "liveness", "loose_max", "packed", "records")
+    __slots__ = ("dead", "histories", "key_counts", "live", "loose_max", "packed", "records")
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self.histories: dict[bytes, bytearray] = {}
         self.live: SortedList[bytes] = SortedList()
         self.dead: SortedList[bytes] = SortedList()
-        self.liveness = LivenessLog()
+        self.key_counts = KeyCountLog()
         self.packed = PackedRecords()
         self.loose_max = LOOSE_KEYS_MAX
 
@@ -139,13 +139,13 @@ class KeyIndex:
             else:
                 self.packed.put(key, row)
             self.live.add(key)
-            self.liveness.add(main, key, True)
+            self.key_counts.add(main, key, True)
             return main, 1
         if record[MARK_AT:CREATE_AT] == TOMBSTONE_MARK:  # `not is_alive`, inlined
             self._rename(key)
             self.dead.remove(key)
             self.live.add(key)
-            self.liveness.add(main, key, True)
+            self.key_counts.add(main, key, True)
         return self.follow(key, record, row, main)
 
     def follow(self, key: bytes, record: bytes, row: bytes, main: int) -> tuple[int, int]:
@@ -191,7 +191,7 @@ class KeyIndex:
             self.live.remove(key)
             self._rename(key)
             self.bury(key, record, row)
-            self.liveness.add(main, key, False)
+            self.key_counts.add(main, key, False)
             self.dead.add(key)
 
     def bury(self, key: bytes, record: bytes, row: bytes) -> None:
@@ -212,7 +212,7 @@ class KeyIndex:
             else:
                 bury(key, record, row)
             let_threads_run()
-        self.liveness.add_deaths(main, keys)
+        self.key_counts.add_deaths(main, keys)
         low = self.live.bisect_left(keys[0])
         del self.live[low : low + len(keys)]
         self.dead.update(keys)
@@ -341,12 +341,12 @@ class KeyIndex:
     def count_terms(
         self, start: bytes, end: bytes | None, revision: int
     ) -> tuple[int, Iterator[tuple[int, int]]]:
-        """Return `count_at` in steps: a count, and what to subtract (`LivenessLog.nets_after`)."""
+        """Return `count_at` in steps: a count, and what to subtract (`KeyCountLog.nets_after`)."""
         if end is None:
             return (1 if self.row_at(start, revision) is not None else 0), iter(())
         if end and end <= start:
             return 0, iter(())
-        return self.count(start, end), self.liveness.nets_after(revision, start, end)
+        return self.count(start, end), self.key_counts.nets_after(revision, start, end)
 
     def _row_before(self, key: bytes, record: bytes, bound: bytes) -> bytes | None:
         """Return a key's newest row below `bound`, or None if it is a tombstone or missing."""

@@ -117,7 +117,7 @@ def _count(keys: list[bytes], start: bytes, end: bytes) -> int:
     return max(0, (bisect_left(keys, end) if end else len(keys)) - low)
 
 
-class LivenessLog:
+class KeyCountLog:
     """When keys were created and deleted. Revisions must be added in ascending order."""
 
     __slots__ = ("_chunks",)

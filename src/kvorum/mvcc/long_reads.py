@@ -98,7 +98,7 @@ def range_within(store: Store, request: RangeRequest, newest: int, room: int) ->
     return None
 
 
-def txn_briefly(store: Store, request: TxnRequest) -> bytes | None:
+def txn_inline(store: Store, request: TxnRequest) -> bytes | None:
     """Return the response of a read-only transaction, or None if it takes too much work."""
     steps = long_txn(store, request)
     work_max = store.work + INLINE_WORK_MAX

@@ -47,7 +47,7 @@ KEYS_AT_ONCE_MAX: Final = 1000
 BYTES_AT_ONCE_MAX: Final = 8 * 1024 * 1024
 """The most bytes of values that a range reads inline."""
 
-WRITE_ANSWER_BYTES_MAX: Final = 128 * 1024 * 1024
+WRITE_RESPONSE_BYTES_MAX: Final = 128 * 1024 * 1024
 """The largest response to a write.
 
 It is built at once, in 0.1 to 0.3 s and with three times its size in memory.
@@ -99,7 +99,7 @@ def apply_range(store: Store, request: RangeRequest, head: bytes = b"") -> bytes
     return range_at(store, request, store.revision, head)
 
 
-def range_briefly(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
+def range_inline(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
     """Read a range inline, or return None if it would block the event loop."""
     return _range(store, request, store.revision, head, briefly=True)
 
@@ -280,7 +280,7 @@ def sort_key(kv: KeyValue, target: int) -> Any:
     return 0  # an unknown target does not reorder
 
 
-def get_alone(store: Store, key: bytes, head: bytes) -> bytes:
+def get_fast(store: Store, key: bytes, head: bytes) -> bytes:
     """Read one key at the current revision (fast path)."""
     store.counters.ranges += 1
     record = store.index.record(key)
@@ -340,7 +340,7 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
         AnswerTooLargeError: the response is too large. The keys were deleted.
     """
     txn = store.begin()
-    body = delete_range_in(store, txn, request, WRITE_ANSWER_BYTES_MAX if awaited else None)
+    body = delete_range_in(store, txn, request, WRITE_RESPONSE_BYTES_MAX if awaited else None)
     txn.end()
     if body is None:
         raise AnswerTooLargeError

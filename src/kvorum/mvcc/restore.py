@@ -107,7 +107,7 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
         bound = first_row(compacted + 1)
         keeps = rules.keep_tombstone_at_compact
         removed = index.sweep(bound, first_row(compacted) if keeps else bound)
-    index.liveness.forget(compacted)
+    index.key_counts.forget(compacted)
     made_up_rows = rows - saved.rows + len(removed)
     rows -= len(removed)
     pending = removed if scheduled > finished else []
@@ -205,7 +205,7 @@ def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:
     return found
 
 
-def take_apart(index: KeyIndex) -> None:
+def free_incrementally(index: KeyIndex) -> None:
     """Free an unused index incrementally, on any thread.
 
     Freeing it at once would hold the GIL for 0.2 s per million keys.
@@ -305,7 +305,7 @@ class Restorer:
 
     def _note_birth(self, main: int, key: bytes) -> None:
         if main > self._compact_revision:  # older counts cannot be requested
-            self._index.liveness.add(main, key, True)
+            self._index.key_counts.add(main, key, True)
 
     def _add_tombstone(self, row: bytes, main: int, key: bytes) -> None:
         index = self._index
@@ -315,6 +315,6 @@ class Restorer:
             index.records[key] = row + TOMBSTONE_NUMBERS
         else:
             if is_alive(record):
-                index.liveness.add(main, key, False)
+                index.key_counts.add(main, key, False)
             index.bury(key, record, row)
         self._leases.pop(key, None)

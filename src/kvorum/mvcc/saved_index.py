@@ -88,7 +88,7 @@ class Saving:
             swept=store.swept_revision,
             keeps_tombstone=store.rules.keep_tombstone_at_compact,
         )
-        self._changes = store.index.liveness.saved()
+        self._changes = store.index.key_counts.saved()
         self._crc = 0
         self._rows = 0
         self._open = True
@@ -262,7 +262,7 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
             if part.leases:
                 leases |= {key: one for key, one in zip(keys, part.leases, strict=True) if one}
         elif kind == "changes":
-            index.liveness.read(piece.changes)
+            index.key_counts.read(piece.changes)
         elif kind == "end":
             saved.rows = piece.end.rows
             index.live, index.dead = SortedList(live), SortedList(dead)

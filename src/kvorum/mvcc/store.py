@@ -296,16 +296,16 @@ class Store:
             raise CompactedError
         if revision > self.revision:
             raise FutureRevisionError
-        begun_s = monotonic()
+        started_s = monotonic()
         previous, self.compact_revision = self.compact_revision, revision
-        self.index.liveness.forget(revision)
+        self.index.key_counts.forget(revision)
         self.backend.put(META, SCHEDULED_COMPACT_REV, row_key(revision))
         hashing = None
         if self.compaction_hashes.enabled:
             hashing = CompactionHashing(self, revision, previous)
         compaction = Compaction(self, revision, hashing)
         self.compactions.append(compaction)
-        self.counters.compaction_index_pauses_ms.observe((monotonic() - begun_s) * 1000)
+        self.counters.compaction_index_pauses_ms.observe((monotonic() - started_s) * 1000)
         return compaction
 
     def step_compaction(self, rows_max: int | None = None) -> bool:

@@ -19,7 +19,7 @@ from kvorum.errors import AnswerTooLargeError, KeyNotFoundError, LeaseNotFoundEr
 from kvorum.mvcc.compares import Held, all_hold
 from kvorum.mvcc.long_reads import range_within
 from kvorum.mvcc.requests import (
-    WRITE_ANSWER_BYTES_MAX,
+    WRITE_RESPONSE_BYTES_MAX,
     check_range_in,
     delete_range_in,
     put_in,
@@ -53,7 +53,7 @@ def apply_txn(
     request: TxnRequest,
     *,
     awaited: bool = True,
-    room: int = WRITE_ANSWER_BYTES_MAX,
+    room: int = WRITE_RESPONSE_BYTES_MAX,
 ) -> bytes:
     """Run a transaction. Returns its response body, without the header.
 

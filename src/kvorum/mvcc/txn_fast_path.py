@@ -11,11 +11,11 @@ from typing import Final
 
 from kvorum.errors import LeaseNotFoundError
 from kvorum.mvcc.record import is_alive
-from kvorum.mvcc.requests import get_alone, response_head, revision_header
+from kvorum.mvcc.requests import get_fast, response_head, revision_header
 from kvorum.mvcc.revision import main_of
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.write import put_alone
-from kvorum.proto.fast_requests import PlainTxn
+from kvorum.mvcc.write import put_fast
+from kvorum.proto.fast_requests import FastTxn
 from kvorum.proto.wire import varint
 
 _PUT_DONE: Final = [
@@ -24,7 +24,7 @@ _PUT_DONE: Final = [
 """The start of a successful response, by the size of the revision that follows."""
 
 
-def compare_and_put(store: Store, request: PlainTxn) -> bytes:
+def compare_and_put(store: Store, request: FastTxn) -> bytes:
     """Run the transaction. Returns its response body, like `txn.apply_txn`.
 
     Raises:
@@ -35,10 +35,10 @@ def compare_and_put(store: Store, request: PlainTxn) -> bytes:
     if request.revision == (main_of(record) if record and is_alive(record) else 0):
         if lease and not store.lessor.exists(lease):
             raise LeaseNotFoundError
-        put_alone(store, key, request.value, lease)
+        put_fast(store, key, request.value, lease)
         revision = varint(store.revision)
         return _PUT_DONE[len(revision)] + revision
     if not request.gets:
         return b""
-    found = get_alone(store, key, revision_header(store.revision))
+    found = get_fast(store, key, revision_header(store.revision))
     return response_head(b"\x0a", len(found)) + found

@@ -16,7 +16,7 @@ from kvorum.errors import TooManyKeysError
 from kvorum.mvcc.checks import Look
 from kvorum.mvcc.compares import BY_VALUE
 from kvorum.mvcc.long_reads import begin_range, pinned, scan_rows, scan_values
-from kvorum.mvcc.requests import WRITE_ANSWER_BYTES_MAX, range_bound
+from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, value_work
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
@@ -114,7 +114,7 @@ def _measure_range(store: Store, request: RangeRequest) -> _Steps:
     held_bytes = 0
     for grown_bytes in begin_range(store, without_values, revision):
         held_bytes += grown_bytes
-        if held_bytes > WRITE_ANSWER_BYTES_MAX:
+        if held_bytes > WRITE_RESPONSE_BYTES_MAX:
             return  # apply stops reading here too
         yield 0
 

@@ -111,7 +111,7 @@ class WriteTxn:
                 store.on_events(self._main, self._events or ())
 
 
-def put_alone(store: Store, key: bytes, value: bytes, lease: int = 0) -> None:
+def put_fast(store: Store, key: bytes, value: bytes, lease: int = 0) -> None:
     """Put one key in its own transaction (fast path). The lease must exist.
 
     Inlined, it takes half as long as `WriteTxn`.

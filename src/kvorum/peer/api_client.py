@@ -22,16 +22,16 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest,
 )
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefusedError
 
-QUESTION_TIMEOUTS: Final = 5
+REQUEST_TIMEOUTS: Final = 5
 """A request's total deadline, in I/O timeouts: a peer that trickles bytes must not block startup.
 """
 
 
 class PeerRequests:
-    """Implements `PeerQueriesPort`.
+    """Implements `PeerApiClient`.
 
     Methods raise `PeerHttpError` if no URL is reachable, and `PeerRefusedError` for an error
     status.
@@ -92,7 +92,7 @@ class PeerRequests:
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
-    ) -> LeaseLife:
+    ) -> LeaseTtl:
         request = LeaseInternalRequest(
             LeaseTimeToLiveRequest=LeaseTimeToLiveRequest(ID=lease_id, keys=with_keys)
         )
@@ -102,7 +102,7 @@ class PeerRequests:
             found = LeaseInternalResponse.FromString(answer.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases/internal is malformed: {error}") from None
-        return LeaseLife(found.grantedTTL, found.TTL, tuple(found.keys))
+        return LeaseTtl(found.grantedTTL, found.TTL, tuple(found.keys))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
         answer = await self._ask(
@@ -133,7 +133,7 @@ class PeerRequests:
         ask = self._pool.request if often else self._ask_once
         for url in urls:
             try:
-                async with asyncio.timeout(QUESTION_TIMEOUTS * self._timeout_s):
+                async with asyncio.timeout(REQUEST_TIMEOUTS * self._timeout_s):
                     answer = await ask(url, method, path, headers, body)
             except TimeoutError:
                 problem = PeerHttpError(f"{url}: the request timed out")

@@ -38,7 +38,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
-from kvorum.server.interfaces.peers import DefragReason, PeerInfoPort
+from kvorum.server.interfaces.peers import DefragReason, PeerApiHandler
 
 PROTOBUF: Final = "application/protobuf"
 HASH_PATH: Final = "/members/hashkv"
@@ -57,10 +57,10 @@ _PROMOTE_TEXT: Final[dict[type[WireError], str]] = {
 """Error texts that differ from those sent to clients."""
 
 
-class InformationService:
+class PeerApiService:
     """The peer port's endpoints other than Raft's."""
 
-    def __init__(self, info: PeerInfoPort, options: PeerOptions, log: Logger) -> None:
+    def __init__(self, info: PeerApiHandler, options: PeerOptions, log: Logger) -> None:
         self._info = info
         self._options = options
         self._cluster = (("X-Etcd-Cluster-ID", f"{options.cluster_id:x}"),)
@@ -94,10 +94,10 @@ class InformationService:
     ) -> Receiver:
         if request.method != "GET":
             return FixedReceiver(method_not_allowed("GET"), exchange)
-        self._tell_cluster(request, exchange)
+        self._add_cluster_id(request, exchange)
         return FixedReceiver(answer(), exchange)
 
-    def _tell_cluster(self, request: HttpRequest, exchange: Exchange) -> None:
+    def _add_cluster_id(self, request: HttpRequest, exchange: Exchange) -> None:
         """Add the cluster ID header, on the same endpoints as stock."""
         if request.path.startswith(("/members", "/downgrade/")) and request.path != HASH_PATH:
             exchange.common = self._cluster
@@ -108,7 +108,7 @@ class InformationService:
         if request.method != method:
             says = not request.path.startswith("/leases")
             return FixedReceiver(method_not_allowed(method if says else ""), exchange)
-        self._tell_cluster(request, exchange)
+        self._add_cluster_id(request, exchange)
         theirs = request.header(b"x-etcd-cluster-id")
         if request.path == HASH_PATH and theirs and theirs != self._cluster[0][1]:
             return FixedReceiver(refusal(412, "cluster ID mismatch"), exchange)

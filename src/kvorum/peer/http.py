@@ -120,7 +120,7 @@ class PeerConnection:
                 parts.append(chunk)
         except BaseException as error:
             self.close()
-            self._tell(error)
+            self._translate_error(error)
             raise
         if self._machine.states == {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
             self._machine.start_next_cycle()
@@ -142,7 +142,7 @@ class PeerConnection:
             return head
         except BaseException as error:
             self.close()
-            self._tell(error)
+            self._translate_error(error)
             raise
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -158,7 +158,7 @@ class PeerConnection:
                 yield data
         except BaseException as error:
             self.close()
-            self._tell(TimeoutError() if self._was_silent else error)
+            self._translate_error(TimeoutError() if self._was_silent else error)
             raise
         finally:
             self._watch.cancel()
@@ -304,7 +304,7 @@ class PeerConnection:
                 raise EOFError("EOF")  # Go's text; h11's is unreadable
             self._machine.receive_data(data)
 
-    def _tell(self, error: BaseException) -> None:
+    def _translate_error(self, error: BaseException) -> None:
         """Convert a connection failure to PeerHttpError, and leave other errors alone."""
         if isinstance(error, TimeoutError):
             raise PeerHttpError(f"{self.url}: i/o timeout") from error

@@ -18,7 +18,7 @@ from kvorum.server.metrics.families import TRANSFER_SECONDS
 from kvorum.server.metrics.family import Values
 
 
-class PeerFigures:
+class PeerMetrics:
     """The metrics of incoming peer requests, by member ID.
 
     Attributes:
@@ -51,7 +51,7 @@ class PeerFigures:
         return self._sent_before[peer_id] + sum(one.sent_bytes for one in writers if one)
 
 
-def peer_values(transport: PeerTransport, figures: PeerFigures) -> Values:
+def peer_values(transport: PeerTransport, figures: PeerMetrics) -> Values:
     """Return the values of the peer metrics in `etcd_network_*`."""
     own = hex_id(transport.options.member_id)
     peers = {hex_id(peer.id): peer for peer in transport.peers()}
@@ -98,7 +98,7 @@ def peer_values(transport: PeerTransport, figures: PeerFigures) -> Values:
     }
 
 
-def _received_snapshots(figures: PeerFigures) -> Values:
+def _received_snapshots(figures: PeerMetrics) -> Values:
     times, refused = figures.received_snapshots, figures.refused_snapshots
     return {
         "etcd_network_snapshot_receive_success": {

@@ -92,7 +92,7 @@ class Remote:
     async def _run_snapshot(self, message: Message) -> None:
         port, fields = self._port, {"to": f"{self.id:x}"}
         assert message.snapshot is not None
-        index, begun_s = message.snapshot.metadata.index, monotonic_s()
+        index, started_s = message.snapshot.metadata.index, monotonic_s()
         self._log.info("sending database snapshot", snapshot_index=index, **fields)
         try:
             size_bytes = await send_snapshot(
@@ -108,7 +108,7 @@ class Remote:
             await asyncio.sleep(self._options.limits.snapshot_retry_s)
             port.report_snapshot(self.id, ok=False)
         else:
-            self.snapshots_s.observe(monotonic_s() - begun_s)
+            self.snapshots_s.observe(monotonic_s() - started_s)
             self._log.info(
                 "sent database snapshot", snapshot_index=index, bytes=size_bytes, **fields
             )
@@ -126,7 +126,7 @@ class Peer(Remote):
         self.bypass = Pipeline(
             self.urls, replace(options, limits=ONE_AT_A_TIME), removed=_ignore, done=_ignore
         )
-        """The pipeline of `PeerTransport.send_beside`, which runs on that thread's loop."""
+        """The pipeline of `PeerTransport.send_from_thread`, which runs on that thread's loop."""
         self.disconnects = 0
         self.active_since: float | None = None
         self._told_ignored: set[int] = set()

@@ -15,7 +15,7 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
-from kvorum.peer.api_server import InformationService
+from kvorum.peer.api_server import PeerApiService
 from kvorum.peer.bodies import (
     MESSAGE_BODY_BYTES_MAX,
     BodyReceiver,
@@ -31,7 +31,7 @@ from kvorum.peer.checks import (
     refusal,
     version_in,
 )
-from kvorum.peer.metrics import PeerFigures
+from kvorum.peer.metrics import PeerMetrics
 from kvorum.peer.pipeline import RAFT_PATH, REMOVED
 from kvorum.peer.prober import PROBING_PATH
 from kvorum.peer.snapshots import SNAPSHOT_PATH, SnapshotReceiver
@@ -42,14 +42,14 @@ from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 from kvorum.server.interfaces.peers import (
-    PeerInfoPort,
+    PeerApiHandler,
     RaftPort,
     RemovedSenderError,
     WrongTargetError,
 )
 
 STREAM_PATH: Final = "/raft/stream/"
-TOLD_REFUSED_MAX: Final = 64
+LOGGED_REJECTIONS_MAX: Final = 64
 TAKEN: Final = HttpResponse(204, b"", "")
 
 
@@ -66,14 +66,14 @@ class PeerService:
     """Serves the peer port; implements `kvorum.rpc.http.router.PathService`."""
 
     def __init__(
-        self, transport: PeerTransport, port: RaftPort, info: PeerInfoPort, log: Logger
+        self, transport: PeerTransport, port: RaftPort, info: PeerApiHandler, log: Logger
     ) -> None:
         self._transport = transport
         self._options = transport.options
         self._port = port
         self._log = log
-        self.figures = PeerFigures()
-        self._information = InformationService(info, self._options, log)
+        self.figures = PeerMetrics()
+        self._information = PeerApiService(info, self._options, log)
         self._told_misaddressed: set[int] = set()
         self._told_refused: set[str] = set()
         """Senders whose rejection has been logged since they were last admitted."""
@@ -110,15 +110,15 @@ class PeerService:
         sender = request.header(b"x-server-from")
         if refused is not None:
             if sender not in self._told_refused:
-                self._tell_refused(request, refused)
+                self._log_rejection(request, refused)
             return FixedReceiver(refused, exchange)
         self._told_refused.discard(sender)
         return handler(request, exchange)
 
-    def _tell_refused(self, request: HttpRequest, refused: HttpResponse) -> None:
+    def _log_rejection(self, request: HttpRequest, refused: HttpResponse) -> None:
         """Log a rejection, once per sender. The first message is stock's."""
         sender = request.header(b"x-server-from")
-        if len(self._told_refused) >= TOLD_REFUSED_MAX:
+        if len(self._told_refused) >= LOGGED_REJECTIONS_MAX:
             self._told_refused.clear()
         self._told_refused.add(sender)
         if refused is WRONG_CLUSTER:
@@ -243,7 +243,7 @@ class PeerService:
             self.figures.refused_snapshots[message.from_] += 1
             raise
         else:
-            self.figures.snapshot_received(message.from_, monotonic_s() - receiver.begun_s)
+            self.figures.snapshot_received(message.from_, monotonic_s() - receiver.started_s)
         return TAKEN
 
     def _log_wrong_target(self, message: Message) -> None:

@@ -90,7 +90,7 @@ class SnapshotReceiver:
         self.on_written: Callable[[], object] = _nothing
         """Called on another thread after each completed or failed write."""
         self.message: Message | None = None
-        self.begun_s = monotonic_s()
+        self.started_s = monotonic_s()
 
     def feed(self, data: bytes) -> None:
         """Consume a chunk of the body.

@@ -99,10 +99,10 @@ class StreamReader:
             )
             try:
                 await self._read(connection)
-                self._tell("the stream ended")
+                self._log_once("the stream ended")
             except (PeerHttpError, DecodeError) as error:
                 self._urls.failed(url)
-                self._tell(str(error))
+                self._log_once(str(error))
             finally:
                 connection.close()
                 self._set_up(False)
@@ -168,7 +168,7 @@ class StreamReader:
             self._log.warn("lost TCP streaming connection with remote peer", **fields)
         self._changed()
 
-    def _tell(self, problem: str) -> None:
+    def _log_once(self, problem: str) -> None:
         """Log why the stream is down, once per reason."""
         if problem != self._told:
             self._told = problem

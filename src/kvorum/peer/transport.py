@@ -13,7 +13,7 @@ from kvorum.server.interfaces.peers import RaftPort
 
 
 class PeerTransport:
-    """Sends and receives Raft messages; implements `PeerTransportPort`.
+    """Sends and receives Raft messages; implements `RaftTransport`.
 
     It never blocks: a message that cannot be sent is dropped, and reported to Raft.
     """
@@ -43,7 +43,7 @@ class PeerTransport:
         for peer in self._peers.values():
             peer.flush()
 
-    def send_beside(self, messages: list[Message]) -> None:
+    def send_from_thread(self, messages: list[Message]) -> None:
         """Send small messages from another thread's event loop, while the main one is blocked.
 
         An unreachable or blocked peer does not delay the others.

@@ -111,23 +111,23 @@ def canonical(request: Any, raw: bytes) -> bytes:
     return written
 
 
-def signature(user: bytes, auth_revision: int) -> bytes:
+def auth_header(user: bytes, auth_revision: int) -> bytes:
     """Encode the auth fields of an entry's header: the user and the auth revision."""
     return delimited(b"\x12", user) + b"\x18" + varint(auth_revision)
 
 
-def encode(tag: bytes, request: bytes, request_id: int, signed: bytes = b"") -> bytes:
+def encode(tag: bytes, request: bytes, request_id: int, auth_fields: bytes = b"") -> bytes:
     """Encode the data of an entry.
 
     Args:
         tag: the request's field in InternalRaftRequest: one of the constants above.
         request: the encoded request.
         request_id: unique in the cluster, so that the proposer recognizes the entry.
-        signed: the result of `signature`; empty while authentication is disabled.
+        auth_fields: the result of `auth_header`; empty while authentication is disabled.
     """
     size = varint(len(request))
-    if signed or request_id < 0x4000:
-        header = b"\x08%b%b" % (varint(request_id), signed)
+    if auth_fields or request_id < 0x4000:
+        header = b"\x08%b%b" % (varint(request_id), auth_fields)
         return b"%b%b%b%b%b%b" % (tag, size, request, _HEADER, varint(len(header)), header)
     head, last_digits = _around_digits(request_id >> 14)
     return b"".join((tag, size, request, head, CONTINUED[request_id & 0x3FFF], last_digits))

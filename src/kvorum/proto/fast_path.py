@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvorum.errors import DecodeError
-from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
+from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
 from kvorum.proto.wire import read_varint, varint
 
@@ -19,7 +19,7 @@ _BY_MOD: Final = b"\x10\x02\x1a"
 """The start of a compare for an equal mod revision: its target, and the tag of its key."""
 
 
-def plain_put(raw: bytes) -> PlainPut | None:
+def parse_fast_put(raw: bytes) -> FastPut | None:
     """Parse a canonical put of only a key and a value of typical sizes, or return None.
 
     Such a request is valid, and every member parses it alike.
@@ -38,21 +38,21 @@ def plain_put(raw: bytes) -> PlainPut | None:
         return None
     if not size or start + size != len(raw):
         return None
-    return PlainPut(raw[2:end], raw[start:])
+    return FastPut(raw[2:end], raw[start:])
 
 
-def plain_get(raw: bytes) -> PlainGet | None:
+def parse_fast_get(raw: bytes) -> FastGet | None:
     """Parse a range of one short key, optionally `serializable`, or return None."""
     size = len(raw)
     if 2 < size < 0x82 and raw[0] == 0x0A:
         if raw[1] == size - 2:
-            return PlainGet(raw[2:], False)
+            return FastGet(raw[2:], False)
         if 0 < raw[1] == size - 4 and raw.endswith(_SERIALIZABLE):
-            return PlainGet(raw[2:-2], True)
+            return FastGet(raw[2:-2], True)
     return None
 
 
-def plain_txn(raw: bytes) -> PlainTxn | None:
+def parse_fast_txn(raw: bytes) -> FastTxn | None:
     """Parse kube-apiserver's write of a key of up to about 115 bytes, or return None.
 
     The fields are read from their expected positions, and everything around the value is then
@@ -90,15 +90,15 @@ def plain_txn(raw: bytes) -> PlainTxn | None:
         behind += b"\x1a" + varint(len(named) + 2) + b"\x0a" + varint(len(named)) + named
     if raw[end:] != behind:
         return None
-    return PlainTxn(raw, raw[6:key_end], revision, raw[start:end], lease, gets)
+    return FastTxn(raw, raw[6:key_end], revision, raw[start:end], lease, gets)
 
 
-Plain = Mapping[Any, Callable[[bytes], object]]
+FastParsers = Mapping[Any, Callable[[bytes], object]]
 """Fast-path parsers, by message class."""
 
-PLAIN: Final[Plain] = {
-    PutRequest: plain_put,
-    RangeRequest: plain_get,
-    TxnRequest: plain_txn,
+FAST_PARSERS: Final[FastParsers] = {
+    PutRequest: parse_fast_put,
+    RangeRequest: parse_fast_get,
+    TxnRequest: parse_fast_txn,
 }
 """Each returns None for any other request, which the library then parses."""

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
 
 
-class PlainPut:
+class FastPut:
     """A put of only a key and a value."""
 
     __slots__ = ("key", "value")
@@ -29,7 +29,7 @@ class PlainPut:
         return PutRequest
 
 
-class PlainGet:
+class FastGet:
     """A read of one key at the current revision."""
 
     __slots__ = ("key", "serializable")
@@ -48,7 +48,7 @@ class PlainGet:
         return RangeRequest(key=self.key, serializable=self.serializable).ListFields()
 
 
-class PlainTxn:
+class FastTxn:
     """kube-apiserver's write: compare a key's mod revision, then put it, or else optionally get it.
 
     Attributes:

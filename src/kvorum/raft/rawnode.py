@@ -235,7 +235,7 @@ class RawNode:
         """Return a copy of the member's state."""
         return Status.of(self.raft)
 
-    def signs_of_life(self) -> list[Message]:
+    def heartbeat_messages(self) -> list[Message]:
         """Build a leader's heartbeats, or a follower's heartbeat response, without side effects.
 
         They may be sent later and repeatedly, like delayed duplicates: their term and commit index

@@ -8,7 +8,7 @@ from weakref import WeakSet
 
 from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
-from kvorum.proto.fast_path import PLAIN
+from kvorum.proto.fast_path import FAST_PARSERS
 from kvorum.rpc.grpc.auth import Callers
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.routing import GrpcApp, StreamMethods, UnaryMethods
@@ -27,41 +27,41 @@ from kvorum.rpc.services import (
     maintenance,
     watch,
 )
-from kvorum.server.concurrency.interface import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.interfaces.clients import (
-    AuthPort,
+    AuthServer,
     CallersPort,
-    ClusterPort,
-    GatedPort,
-    InfoPort,
-    KeyValuePort,
-    LeaderPort,
-    LeasePort,
-    MaintenancePort,
-    ServingPort,
-    SnapshotPort,
-    WatchPort,
+    ClusterServer,
+    GatedApi,
+    KvServer,
+    LeadershipServer,
+    LeaseServer,
+    MaintenanceServer,
+    ServingStatusSource,
+    SnapshotServer,
+    StatusSource,
+    WatchServer,
 )
 
 
 class ServerPort(
-    KeyValuePort,
-    LeasePort,
-    WatchPort,
-    SnapshotPort,
-    InfoPort,
-    ClusterPort,
-    LeaderPort,
-    MaintenancePort,
-    ServingPort,
-    AuthPort,
-    GatedPort,
+    KvServer,
+    LeaseServer,
+    WatchServer,
+    SnapshotServer,
+    StatusSource,
+    ClusterServer,
+    LeadershipServer,
+    MaintenanceServer,
+    ServingStatusSource,
+    AuthServer,
+    GatedApi,
     Protocol,
 ):
     """Everything that the client port asks of a member."""
 
-    def local_client(self) -> ConcurrencyPort:
+    def local_client(self) -> ConcurrencyClient:
         """The client that the locks and elections of this caller run on."""
         ...
 
@@ -123,7 +123,7 @@ def client_services(
         tracer=tracer,
         guard=LearnerGuard(server.is_learner, config.version),
     )
-    app.plain = PLAIN
+    app.plain = FAST_PARSERS
     figures.user_of = app.user_of
     app.on_finish.append(stop)
     if callers is not None:

@@ -86,7 +86,7 @@ class OpenedMember:
         self.backend.close()
 
 
-def open_member(options: ServerOptions, founding: Founding, log: Logger) -> OpenedMember:
+def open_member(options: ServerOptions, initial_state: Founding, log: Logger) -> OpenedMember:
     """Open the data directory, or bootstrap a new one.
 
     Raises:
@@ -107,14 +107,14 @@ def open_member(options: ServerOptions, founding: Founding, log: Logger) -> Open
             ),
             log,
         )
-        return _open(options, founding, lock, log)
+        return _open(options, initial_state, lock, log)
     finally:
         if lock is not None:
             os.close(lock)
 
 
 def _open(
-    options: ServerOptions, founding: Founding, lock: int | None, log: Logger
+    options: ServerOptions, initial_state: Founding, lock: int | None, log: Logger
 ) -> OpenedMember:
     """Open the backend and the WAL. `lock` is the WAL's file lock, or None without a WAL."""
     wal_dir, snap_dir = options.wal_path, options.snap_path
@@ -141,10 +141,10 @@ def _open(
         log.info("opened backend db", path=str(database))
         defragment_at_start(backend, options.bootstrap_defrag_threshold_mb * MIB, log)
         if lock is not None:
-            return _reopen(options, founding, backend, files, snapshot, reading, lock, log)
+            return _reopen(options, initial_state, backend, files, snapshot, reading, lock, log)
         if index_of(backend.get(META, CONSISTENT_INDEX), database):
             raise missing_log(wal_dir)
-        return _create(options, founding, backend, files, log)
+        return _create(options, initial_state, backend, files, log)
     except BaseException:
         backend.close()
         raise
@@ -205,7 +205,7 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
 
 def _create(
     options: ServerOptions,
-    founding: Founding,
+    initial_state: Founding,
     backend: Backend,
     files: SnapshotFiles,
     log: Logger,
@@ -216,7 +216,7 @@ def _create(
             "if it should have data, stop it and check --data-dir",
             data_dir=str(options.data_path),
         )
-    plan, member = founding()
+    plan, member = initial_state()
     log.info(
         "starting local member",
         local_member_id=hex_id(member.id),
@@ -250,7 +250,7 @@ def _cluster(options: ServerOptions, cluster_id: int, backend: Backend) -> Clust
 
 def _reopen(
     options: ServerOptions,
-    founding: Founding,
+    initial_state: Founding,
     backend: Backend,
     files: SnapshotFiles,
     snapshot: Snapshot | None,
@@ -274,7 +274,7 @@ def _reopen(
         applied = index_of(backend.get(META, CONSISTENT_INDEX), options.wal_path)
         state = contents.hard_state
         if not (contents.entries or start.index or state.term or options.joins):
-            state = _complete(founding, wal, contents)
+            state = _complete(initial_state, wal, contents)
         if options.force_new_cluster:
             known = None if snapshot is None else snapshot.metadata.conf_state
             state = force_new_cluster(
@@ -306,9 +306,9 @@ def _reopen(
         raise
 
 
-def _complete(founding: Founding, wal: Wal, contents: WalContents) -> HardState:
+def _complete(initial_state: Founding, wal: Wal, contents: WalContents) -> HardState:
     """Write the bootstrap entries: the first start crashed after creating an empty WAL."""
-    plan, _ = founding()
+    plan, _ = initial_state()
     state = plan.hard_state()
     contents.entries.extend(plan.entries())
     wal.save(state, contents.entries, must_sync=True)

@@ -26,32 +26,32 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex
 from kvorum.proto.raftpb import ConfChange, Snapshot
-from kvorum.server.api.authentication import Callers
+from kvorum.server.api.authentication import Authenticator
 from kvorum.server.api.authorization import OpenAccess
 from kvorum.server.api.credentials import Credentials
 from kvorum.server.api.member import MemberApi
-from kvorum.server.api.metrics import Figures
+from kvorum.server.api.metrics import MetricsCollector
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.peers import PeerApi
 from kvorum.server.api.raft import RaftApi
-from kvorum.server.api.range import Reading
+from kvorum.server.api.range import RangeReader
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
 from kvorum.server.bootstrap import OpenedMember
-from kvorum.server.interfaces.peers import Network, NoPeers, PeerTransportPort
-from kvorum.server.interfaces.read_scheduler import LongReads
+from kvorum.server.interfaces.peers import Network, NoPeers, RaftTransport
+from kvorum.server.interfaces.read_scheduler import ReadScheduler
 from kvorum.server.maintenance.lease_expiry import ROUND_S
-from kvorum.server.maintenance.maintenance import Upkeep
+from kvorum.server.maintenance.maintenance import Maintenance
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.options import ServerOptions
-from kvorum.server.replication.heartbeat_thread import Pulse
+from kvorum.server.replication.heartbeat_thread import HeartbeatThread
 from kvorum.server.replication.node import Node, consensus_core
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
-from kvorum.server.replication.snapshot_trigger import Snapshotter
-from kvorum.server.replication.wal_thread import DiskWriter
+from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
+from kvorum.server.replication.wal_thread import WalWriter
 from kvorum.server.snapshots.receiver import SnapshotInstaller
 from kvorum.server.snapshots.sender import SnapshotSources
 from kvorum.server.workers.pool import DatabaseWorkers
@@ -100,8 +100,8 @@ class EtcdServer:
         self.snapshot_sources = SnapshotSources(
             opened.backend, log, counters.db_snapshot_s, self._workers.gate
         )
-        self._snapshotter = Snapshotter(
-            options, opened, holds_log=self.snapshot_sources.holds_log, log=log
+        self._snapshotter = SnapshotTrigger(
+            options, opened, retains_raft_log=self.snapshot_sources.retains_raft_log, log=log
         )
         ids = RequestIds(opened.member_id, secrets.randbits(COUNTER_BITS))
         self.proposals = Proposals(options, ids)
@@ -115,7 +115,7 @@ class EtcdServer:
             log=log,
         )
         self.node = self.proposals.node = self._make_node(opened)
-        long_reads = LongReads(self.state.store, self.slow.long_read)
+        long_reads = ReadScheduler(self.state.store, self.slow.long_read)
         self.reads = Reads(
             self.node, self.state.applied, options.request_timeout_s, self.slow, long_reads
         )
@@ -125,7 +125,7 @@ class EtcdServer:
     def _make_node(self, opened: OpenedMember) -> Node:
         """Create the Raft node and connect it to the WAL and the apply loop."""
         options = self.options
-        self._disk = DiskWriter(opened.wal, self._loop, self._fail)
+        self._disk = WalWriter(opened.wal, self._loop, self._fail)
         self._disk.reads_count = lambda: self.state.store.counters.ranges
         raw = consensus_core(options, opened)
         self.installer = SnapshotInstaller(
@@ -163,7 +163,7 @@ class EtcdServer:
         self.raft_api = RaftApi(
             state, node, self.snapshot_sources, self.installer, removed=self._removed, log=log
         )
-        self.transport: PeerTransportPort = NoPeers()
+        self.transport: RaftTransport = NoPeers()
         queries = None
         if network is not None:
             self.transport = network.connect(self.raft_api)
@@ -184,7 +184,7 @@ class EtcdServer:
         )
         for member_id, urls in opened.remotes:
             self.transport.add_remote(member_id, urls)
-        self.upkeep = Upkeep(
+        self.maintenance = Maintenance(
             options,
             state,
             node,
@@ -195,10 +195,10 @@ class EtcdServer:
             counters=self.counters,
             log=log,
         )
-        self._pulse = Pulse(
+        self._heartbeat_thread = HeartbeatThread(
             options.heartbeat_interval_s,
-            signs=node.raw.signs_of_life,
-            send=self.transport.send_beside,
+            signs=node.raw.heartbeat_messages,
+            send=self.transport.send_from_thread,
             is_idle=partial(self._disk.is_stuck, options.election_timeout_s),
             stopping=self.stopping,
             told=self._held,
@@ -206,7 +206,7 @@ class EtcdServer:
 
     def _make_api(self, opened: OpenedMember) -> None:
         """Create the client and peer APIs."""
-        options, state, node, leases = self.options, self.state, self.node, self.upkeep.leases
+        options, state, node, leases = self.options, self.state, self.node, self.maintenance.leases
         proposals, reads, counters = self.proposals, self.reads, self.counters
         parts = MemberParts(
             options=options,
@@ -214,20 +214,22 @@ class EtcdServer:
             node=node,
             proposals=proposals,
             reads=reads,
-            reading=Reading(state, reads, self.slow, counters),
+            range_reader=RangeReader(state, reads, self.slow, counters),
             credentials=Credentials(options, state, reads, self.log),
             membership=self.membership,
-            upkeep=self.upkeep,
+            maintenance=self.maintenance,
             snapshots=self.snapshot_sources,
-            figures=Figures(options, opened, state, node, proposals, reads, leases, counters),
+            figures=MetricsCollector(
+                options, opened, state, node, proposals, reads, leases, counters
+            ),
             counters=counters,
             is_stopping=self.stopping.is_set,
             log=self.log,
         )
         self.api = MemberApi(parts, OpenAccess(parts))
-        self.callers = Callers(parts)
+        self.callers = Authenticator(parts)
         state.on_auth_enabled = reads.deny_waiting
-        self.peer_api = PeerApi(state, node, self.upkeep, self.api, self.callers)
+        self.peer_api = PeerApi(state, node, self.maintenance, self.api, self.callers)
 
     # Lifecycle.
 
@@ -255,15 +257,15 @@ class EtcdServer:
         self._every(options.backend_batch_interval_s, self._commit_round)
         self._every(ROUND_S, self._expiry_round)
         self._every(options.watch_progress_notify_interval_s, state.hub.progress_round)
-        self._pulse.start()
+        self._heartbeat_thread.start()
         self._every(options.heartbeat_interval_s, self._beat)
         self.membership.start(self._every)
-        self.upkeep.start(self._every)
+        self.maintenance.start(self._every)
         if options.initial_corrupt_check and not self._is_new:
-            await self.upkeep.corruption.check_initially()
-        self.upkeep.start_compacting()
+            await self.maintenance.corruption.check_initially()
+        self.maintenance.start_compacting()
         self.node.start(at_once=options.initial_election_tick_advance)
-        await self._unless_failed(self.membership.announcer.publish(self.stopping))
+        await self._unless_failed(self.membership.publisher.publish(self.stopping))
         state.caught_up()
 
     async def _unless_failed(self, work: Coroutine[None, None, None]) -> None:
@@ -279,7 +281,7 @@ class EtcdServer:
 
     async def leave(self) -> None:
         """Transfer leadership, if this member has it. Requests in flight are still served."""
-        await self.membership.leadership.hand_over()
+        await self.membership.leadership.transfer_on_shutdown()
 
     async def stop(self) -> None:
         """Fail pending requests, commit the applied state and close the files."""
@@ -287,18 +289,18 @@ class EtcdServer:
         for timer in self._timers:
             timer.cancel()
         self.membership.stop()
-        self.upkeep.stop()
+        self.maintenance.stop()
         self.transport.stop()
         self.node.stop()
         self.proposals.pending.fail_all(StoppedError())
         self.reads.fail_all(StoppedError())
         await self.snapshot_sources.stop()
         await self._workers.stop()
-        await self.upkeep.defragmenter.stop()
+        await self.maintenance.defragmenter.stop()
         await self._disk.stop(self.node.take_late_state())
         try:
             if not self.failed.done():
-                await self.upkeep.index_saver.save_last()
+                await self.maintenance.index_saver.save_last()
             self.state.backend.close()
         except CommitFailedError as error:
             # Nothing is lost: the next start replays the WAL.
@@ -336,29 +338,29 @@ class EtcdServer:
 
     def _commit_round(self) -> None:
         self.state.backend.maybe_commit_nowait()
-        self._snapshotter.go_on(self.node)
+        self._snapshotter.advance(self.node)
 
     def _expiry_round(self) -> None:
         """Time out pending requests and, on the leader, expire leases."""
         now_s = monotonic_s()
         self.proposals.pending.expire(now_s, self._timeout_by_deadline)
         self.reads.expire(now_s)
-        if self.node.leads():
-            self.upkeep.leases.round()
+        if self.node.is_leader():
+            self.maintenance.leases.round()
 
     def _timeout_by_deadline(self, deadline_s: float) -> WireError:
-        begun_s = deadline_s - self.options.request_timeout_s
-        return self.membership.leadership.timeout_error(begun_s)
+        started_s = deadline_s - self.options.request_timeout_s
+        return self.membership.leadership.timeout_error(started_s)
 
     def _beat(self) -> None:
-        self._pulse.beat()
-        if self.node.leads():
-            self.membership.leadership.give_way_if_stuck(self._disk.waited_s())
+        self._heartbeat_thread.beat()
+        if self.node.is_leader():
+            self.membership.leadership.transfer_if_disk_stalled(self._disk.waited_s())
 
     def _held(self, took_s: float, by: str) -> None:
         """Record an event loop stall."""
         self.slow.held(took_s, by)
-        self.counters.heartbeat_send_failures += self.node.leads()
+        self.counters.heartbeat_send_failures += self.node.is_leader()
 
     # Callbacks from Raft and apply.
 
@@ -370,16 +372,16 @@ class EtcdServer:
         raft, state = self.node.raw.raft, self.state
         state.headers.set_term(raft.term)
         self.counters.note_leader(raft.lead)
-        leads, led = self.node.leads(), self._was_leader
-        self._was_leader = leads
-        if leads and not led:
+        is_leader, led = self.node.is_leader(), self._was_leader
+        self._was_leader = is_leader
+        if is_leader and not led:
             self.log.info(f"{hex_id(self.member_id)} became leader at term {raft.term}")
             state.lessor.promote(self.options.election_timeout_s)
-            self.membership.announcer.start_agreeing()
-        elif led and not leads:
+            self.membership.publisher.start_version_monitor()
+        elif led and not is_leader:
             state.lessor.demote()
         self.membership.leadership.note(raft.term)
-        self._pulse.renew()
+        self._heartbeat_thread.renew()
 
     def _replace_state(
         self, database: Path, snapshot: Snapshot, stored: StoredIndex | None

@@ -50,7 +50,7 @@ LOCK_WAIT_S: Final = 10.0
 SCAN_CHUNK_ROWS: Final = 4096
 
 
-class CommitFigures:
+class CommitMetrics:
     """Commit latency metrics since the file was opened."""
 
     __slots__ = ("commits_s", "rebalances_s", "spills_s", "writes_s")
@@ -96,7 +96,7 @@ class Backend:
         self.before_commit: Callable[[Backend], None] | None = None
         # Batches sealed, and batches committed. Batch N (`sealed_count` is N - 1 in its
         # `before_commit`) is committed once `settled_count` reaches N.
-        self.figures = CommitFigures()
+        self.figures = CommitMetrics()
         self.sealed_count = 0
         self.settled_count = 0
         self._sealed = EMPTY
@@ -399,7 +399,7 @@ class Backend:
 
     def _write(self, batch: Batch) -> None:
         """Write a batch. Runs on the committer's thread."""
-        begun_s = time.monotonic()
+        started_s = time.monotonic()
         try:
             self._environment.write(batch)
             if self._flushes:
@@ -411,9 +411,9 @@ class Backend:
             raise
         figures, ended_s = self.figures, time.monotonic()
         commit_s = self._environment.commit_begun_s
-        figures.spills_s.observe(commit_s - begun_s)
+        figures.spills_s.observe(commit_s - started_s)
         figures.writes_s.observe(ended_s - commit_s)
-        figures.commits_s.observe(ended_s - begun_s)
+        figures.commits_s.observe(ended_s - started_s)
 
     def fail(self, cause: BaseException) -> None:
         """Reject all further use, because the disk's state is unknown."""

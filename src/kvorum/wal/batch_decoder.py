@@ -43,7 +43,7 @@ class Run:
     entries_end: int
     """The offset after the last entry."""
     flushed: int
-    """See `LogEnd.flushed`; 0 if the run does not determine it."""
+    """See `WalEnd.flushed`; 0 if the run does not determine it."""
 
     def entries(self) -> list[Entry]:
         columns = self.columns

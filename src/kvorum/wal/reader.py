@@ -45,7 +45,7 @@ TakeRun = Callable[[Run], bool]
 
 
 @dataclass(frozen=True, slots=True)
-class LogEnd:
+class WalEnd:
     """The end of a WAL: the position after its last valid record.
 
     `torn` describes a torn write after it, which may be truncated; None if there is none. `flushed`
@@ -210,7 +210,7 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
     return read_to_end(directory, start)[0].contents
 
 
-Reading = tuple[ContentsCollector, LogEnd]
+Reading = tuple[ContentsCollector, WalEnd]
 """A WAL's contents, and the state that a writer needs to append to it."""
 
 
@@ -247,7 +247,7 @@ def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) ->
 
 def read_segments(
     segments: Sequence[Segment], take: Take, take_run: TakeRun | None = None
-) -> LogEnd:
+) -> WalEnd:
     """Pass every record of `segments` to `take`, or in runs to `take_run`.
 
     Raises:
@@ -282,7 +282,7 @@ def _read_segment(
     take_run: TakeRun | None,
     *,
     is_last: bool,
-) -> LogEnd:
+) -> WalEnd:
     """Pass on the records of a segment and return its end.
 
     It is one flat loop because it runs for every record: 2.2 µs each with `take`.
@@ -324,10 +324,10 @@ def _read_segment(
             offset = stop
     except DecodeError as error:
         raise CorruptionError(segment.path, offset, str(error), ADVICE) from error
-    reason, torn = _judge_end(data, offset, torn, is_last=is_last)
+    reason, torn = _classify_end(data, offset, torn, is_last=is_last)
     if reason is not None:
         raise CorruptionError(segment.path, offset, reason, ADVICE)
-    return LogEnd(segment, offset, crc, torn, flushed)
+    return WalEnd(segment, offset, crc, torn, flushed)
 
 
 def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
@@ -344,7 +344,7 @@ def _read_closely(record: bytes, crc: int) -> tuple[int, bytes, int] | str:
     return kind, body, stored
 
 
-def _judge_end(
+def _classify_end(
     data: torn_write.Data, offset: int, torn: str | None, *, is_last: bool
 ) -> tuple[str | None, str | None]:
     """Classify what follows the last readable record. Returns (corruption, torn write)."""

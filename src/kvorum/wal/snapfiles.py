@@ -34,7 +34,7 @@ TEMPORARY_PREFIX: Final = "tmp"
 log = logging.getLogger(__name__)
 
 
-class SnapshotFigures:
+class SnapshotMetrics:
     """The latency metrics of saving snapshots: encoding, fsync and total."""
 
     __slots__ = ("encodings_s", "fsyncs_s", "saves_s")
@@ -51,7 +51,7 @@ class SnapshotFiles:
     def __init__(self, directory: Path, *, fsync: bool = True) -> None:
         self._directory = directory
         self._fsync = fsync
-        self.figures = SnapshotFigures()
+        self.figures = SnapshotMetrics()
         for path in directory.glob(f"{TEMPORARY_PREFIX}*.snap"):
             path.unlink(missing_ok=True)
 
@@ -65,9 +65,9 @@ class SnapshotFiles:
         assert metadata.index > 0, metadata
         path = self._directory / f"{metadata.term:016x}-{metadata.index:016x}.snap"
         temporary = self._directory / f"{TEMPORARY_PREFIX}-{path.name}"
-        figures, begun_s = self.figures, monotonic()
+        figures, started_s = self.figures, monotonic()
         data = snapshot.encode()
-        figures.encodings_s.observe(monotonic() - begun_s)
+        figures.encodings_s.observe(monotonic() - started_s)
         head = b"\x08%b\x12%b" % (varint(extend_crc(0, data)), varint(len(data)))
         try:
             with open(temporary, "xb", opener=_opener) as file:
@@ -84,7 +84,7 @@ class SnapshotFiles:
             raise
         if self._fsync:
             fsync_directory(self._directory)
-        figures.saves_s.observe(monotonic() - begun_s)
+        figures.saves_s.observe(monotonic() - started_s)
         return path
 
     def load_newest(self, valid: Collection[WalSnapshot]) -> Snapshot | None:

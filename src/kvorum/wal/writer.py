@@ -25,7 +25,7 @@ from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
 from kvorum.wal.pipeline import SegmentPipeline
-from kvorum.wal.reader import ADVICE, LogEnd, Reading, WalContents, mapped, read_to_end
+from kvorum.wal.reader import ADVICE, Reading, WalContents, WalEnd, mapped, read_to_end
 from kvorum.wal.records import METADATA, SNAPSHOT, STATE, Encoder, WalSnapshot, crc_frame
 from kvorum.wal.segments import SEGMENT_BYTES, Segment
 from kvorum.wal.torn_write import first_written
@@ -43,7 +43,7 @@ class WalFailedError(KvorumError):
     """A WAL write or fsync failed, and no further one is attempted. Restart the member."""
 
 
-class LogFigures:
+class WalMetrics:
     """A WAL's metrics since it was opened."""
 
     __slots__ = ("bytes_written", "fsyncs_s", "writes_s")
@@ -85,7 +85,7 @@ class Wal:
         self._fsync = fsync
         self._failure: BaseException | None = None
         self._closed = False
-        self.figures = LogFigures()
+        self.figures = WalMetrics()
         self._pipeline = SegmentPipeline(directory, segment_bytes)
         self._pipeline.start()
 
@@ -238,11 +238,11 @@ class Wal:
             if end > self._filled:
                 data += _ZEROS[: max(self._segment_bytes - end, 0)]
                 self._filled = self._offset + len(data)
-            begun_s = monotonic()
+            started_s = monotonic()
             files.write_all(self._fd, data, self._offset)
             written_s = monotonic()
             figures = self.figures
-            figures.writes_s.observe(written_s - begun_s)
+            figures.writes_s.observe(written_s - started_s)
             figures.bytes_written += end - self._offset
             self._offset = end
             if sync and self._fsync:
@@ -346,7 +346,7 @@ def _keep_broken(path: Path, *, fsync: bool) -> Path:
     return broken
 
 
-def _secure_end(fd: int, end: LogEnd, segment_bytes: int, *, fsync: bool) -> None:
+def _secure_end(fd: int, end: WalEnd, segment_bytes: int, *, fsync: bool) -> None:
     """Zero everything after the last record, and make the whole segment durable.
 
     What was just read may not be on disk: a killed process may not have fsynced it, and after a

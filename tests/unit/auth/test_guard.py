@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.auth import NOBODY, AuthInfo, AuthStore, Guard
-from kvorum.auth.permissions import Rights
+from kvorum.auth import ANONYMOUS, AuthInfo, Authorizer, AuthStore
+from kvorum.auth.permissions import UserPermissions
 from kvorum.errors import (
     AuthOldRevisionError,
     PermissionDeniedError,
@@ -21,7 +21,7 @@ from kvorum.errors import (
 )
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission
-from kvorum.proto.fast_path import plain_txn
+from kvorum.proto.fast_path import parse_fast_txn
 from kvorum.proto.rpc_pb2 import (
     AuthDisableRequest,
     Compare,
@@ -74,11 +74,11 @@ class Leases:
         return all(map(predicate, LEASED[lease_id]))
 
 
-def guard_of(store: AuthStore, *, newer: bool = True) -> Guard:
-    return Guard(store, Leases(), is_strict=lambda: newer, has_newer_texts=newer)
+def guard_of(store: AuthStore, *, newer: bool = True) -> Authorizer:
+    return Authorizer(store, Leases(), is_strict=lambda: newer, has_newer_texts=newer)
 
 
-def outcome(guard: Guard, who: AuthInfo, request: Any) -> type[WireError] | None:
+def outcome(guard: Authorizer, who: AuthInfo, request: Any) -> type[WireError] | None:
     try:
         if isinstance(request, RangeRequest):
             guard.check_read(who, request.key, request.range_end)
@@ -106,7 +106,7 @@ PERMITTED: tuple[Any, ...] = (
     LeaseRevokeRequest(ID=9),
     LeaseGrantRequest(TTL=1),
     TxnRequest(),
-    plain_txn(kube_txn(b"a", lease=1).SerializeToString()),
+    parse_fast_txn(kube_txn(b"a", lease=1).SerializeToString()),
     TxnRequest(compare=[Compare(key=b"l")], success=[put_op(b"a"), range_op(b"l")]),
 )
 DENIED: tuple[Any, ...] = (
@@ -122,13 +122,13 @@ DENIED: tuple[Any, ...] = (
     TxnRequest(success=[range_op(b"z")]),
     TxnRequest(failure=[put_op(b"z")]),
     TxnRequest(success=[delete(b"z")]),
-    plain_txn(kube_txn(b"c").SerializeToString()),
+    parse_fast_txn(kube_txn(b"c").SerializeToString()),
     AuthDisableRequest(),
     requests.AuthUserAddRequest(name=b"new"),
 )
 HOLES: tuple[Any, ...] = (
     TxnRequest(success=[put(b"a", lease=2)]),
-    plain_txn(kube_txn(b"a", lease=2).SerializeToString()),
+    parse_fast_txn(kube_txn(b"a", lease=2).SerializeToString()),
     TxnRequest(success=[txn_op(put_op(b"z"))]),
     TxnRequest(failure=[txn_op(compare=[Compare(key=b"z")])]),
 )
@@ -152,7 +152,7 @@ def test_entries_are_judged_by_cluster_version_and_the_gate_is_always_strict(
         assert outcome(new, ann, request) is PermissionDeniedError
         with pytest.raises(PermissionDeniedError):
             old.check_txn(ann, request)
-        assert outcome(old, NOBODY, request) is UserEmptyError
+        assert outcome(old, ANONYMOUS, request) is UserEmptyError
 
 
 def test_lease_revoke_by_root_passes_with_a_stale_auth_revision(store: AuthStore) -> None:
@@ -163,7 +163,7 @@ def test_lease_revoke_by_root_passes_with_a_stale_auth_revision(store: AuthStore
 
 @pytest.mark.parametrize("kind", [3, -1, 2**31 - 1])
 def test_permission_of_unknown_type_grants_nothing(kind: int) -> None:
-    rights = Rights([Permission(permType=kind, key=b"a")], is_root=False)
+    rights = UserPermissions([Permission(permType=kind, key=b"a")], is_root=False)
     assert not rights.reads.covers(b"a")
     assert not rights.writes.covers(b"a")
 
@@ -173,13 +173,13 @@ def test_root_may_do_everything_and_everybody_while_it_is_disabled(store: AuthSt
     everything = (*PERMITTED, *DENIED, *HOLES)
     assert {outcome(guard, root, request) for request in everything} == {None}
     store.disable(None)
-    assert {outcome(guard, NOBODY, request) for request in everything} == {None}
+    assert {outcome(guard, ANONYMOUS, request) for request in everything} == {None}
 
 
 def test_who_is_not_known_now_is_refused(store: AuthStore) -> None:
     guard, request = guard_of(store), PutRequest(key=b"a")
-    assert outcome(guard, NOBODY, request) is UserEmptyError
-    assert outcome(guard, NOBODY, AuthDisableRequest()) is UserEmptyError
+    assert outcome(guard, ANONYMOUS, request) is UserEmptyError
+    assert outcome(guard, ANONYMOUS, AuthDisableRequest()) is UserEmptyError
     assert outcome(guard, AuthInfo(b"gone", store.revision), request) is PermissionDeniedError
     ann = AuthInfo(b"ann", store.revision)
     store.role_add(requests.AuthRoleAddRequest(name=b"another"))
@@ -207,7 +207,9 @@ def test_a_range_is_permitted_when_each_of_its_keys_is(
         return probe == key if not end else key <= probe and (end == b"\0" or probe < end)
 
     probes = [bytes((byte, *rest)) for byte in b"abcdefg" for rest in ((), (0,), (0, 0), (1,))]
-    rights = Rights([Permission(key=one, range_end=end) for one, end in granted], is_root=False)
+    rights = UserPermissions(
+        [Permission(key=one, range_end=end) for one, end in granted], is_root=False
+    )
     asked = [probe for probe in probes if covers(key, range_end, probe)]
     wanted = all(any(covers(*one, probe) for one in granted) for probe in asked)
     if asked:
@@ -230,5 +232,5 @@ def test_what_makes_no_sense_is_permitted_as_in_stock(
     granted: tuple[bytes, bytes], asked: tuple[bytes, bytes], is_permitted: bool
 ) -> None:
     key, end = granted
-    rights = Rights([Permission(key=key, range_end=end)], is_root=False)
+    rights = UserPermissions([Permission(key=key, range_end=end)], is_root=False)
     assert rights.reads.covers(*asked) == is_permitted

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from kvorum.auth import passwords
-from kvorum.auth.passwords import KnownPasswords, hash_password, is_password
+from kvorum.auth.passwords import PasswordCache, hash_password, is_password
 
 
 def test_a_hash_matches_its_password_alone() -> None:
@@ -13,7 +13,7 @@ def test_a_hash_matches_its_password_alone() -> None:
 
 
 def test_a_password_found_right_is_known_for_its_hash_alone(monkeypatch) -> None:  # type: ignore[no-untyped-def]
-    known = KnownPasswords()
+    known = PasswordCache()
     known.add(b"secret", b"hash")
     assert known.has(b"secret", b"hash")
     assert not known.has(b"secret", b"other hash")

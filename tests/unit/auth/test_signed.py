@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvorum.auth import AuthInfo
-from kvorum.auth.jwt_token import METHODS, open_signed_tokens
+from kvorum.auth.jwt_token import METHODS, load_jwt_tokens
 from kvorum.errors import ConfigError, StatusError
 
 KEYS = {
@@ -57,7 +57,7 @@ def options_of(method: str, folder: Path) -> str:
 @pytest.mark.parametrize("method", METHODS)
 def test_a_token_tells_who_asks_until_it_runs_out(method: str, folder: Path) -> None:
     clock = Clock()
-    tokens = open_signed_tokens(f"{options_of(method, folder)},ttl=10s", clock)
+    tokens = load_jwt_tokens(f"{options_of(method, folder)},ttl=10s", clock)
     token = tokens.make(b"ann", 7)
     head = jwt.get_unverified_header(token)
     claims = jwt.decode(token, options={"verify_signature": False})
@@ -72,7 +72,7 @@ def test_a_token_tells_who_asks_until_it_runs_out(method: str, folder: Path) -> 
 
 def test_what_the_key_has_not_signed_or_says_too_little_is_refused(folder: Path) -> None:
     clock, key = Clock(), KEYS["RSA"]
-    tokens = open_signed_tokens(options_of("RS256", folder), clock)
+    tokens = load_jwt_tokens(options_of("RS256", folder), clock)
     good = {"username": "ann", "revision": 7}
     assert tokens.info(jwt.encode(good, key, "RS256").encode()) == AuthInfo(b"ann", 7)
     refused: tuple[tuple[dict[str, object], str], ...] = (
@@ -88,8 +88,8 @@ def test_what_the_key_has_not_signed_or_says_too_little_is_refused(folder: Path)
 
 
 def test_a_member_with_the_public_key_alone_checks_and_does_not_sign(folder: Path) -> None:
-    signing = open_signed_tokens(options_of("ES256", folder), Clock())
-    checking = open_signed_tokens(f"sign-method=ES256,pub-key={folder}/secp256r1.pub", Clock())
+    signing = load_jwt_tokens(options_of("ES256", folder), Clock())
+    checking = load_jwt_tokens(f"sign-method=ES256,pub-key={folder}/secp256r1.pub", Clock())
     assert checking.info(signing.make(b"ann", 7)) == AuthInfo(b"ann", 7)
     with pytest.raises(StatusError, match="verify-only key"):
         checking.make(b"ann", 7)
@@ -122,5 +122,5 @@ def test_keys_and_options_that_do_not_fit_are_told(reason: str, folder: Path) ->
     public = other.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     (folder / "other.pub").write_bytes(public)
     with pytest.raises(ConfigError, match=reason) as told:
-        open_signed_tokens(REFUSED[reason](folder), Clock())
+        load_jwt_tokens(REFUSED[reason](folder), Clock())
     assert str(told.value).startswith("--auth-token: ")

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from kvorum.auth import simple_token
-from kvorum.auth.simple_token import SimpleTokens, index_of, new_letters
+from kvorum.auth.simple_token import SimpleTokens, index_of, new_token_secret
 
 TTL_S = 10.0
 
@@ -16,7 +16,7 @@ class Clock:
 def test_a_token_is_good_as_long_as_it_is_used() -> None:
     clock = Clock()
     tokens = SimpleTokens(TTL_S, clock)
-    used, idle = new_letters(), new_letters()
+    used, idle = new_token_secret(), new_token_secret()
     tokens.add(used, b"ann")
     tokens.add(idle, b"bob")
     for _ in range(3):
@@ -39,7 +39,7 @@ def test_what_is_no_token_is_nobodys() -> None:
 
 def test_a_user_and_everybody_can_be_logged_out() -> None:
     tokens = SimpleTokens(TTL_S, Clock())
-    ann, bob = new_letters(), new_letters()
+    ann, bob = new_token_secret(), new_token_secret()
     tokens.add(ann, b"ann")
     tokens.add(bob, b"bob")
     tokens.forget(b"ann")
@@ -51,7 +51,7 @@ def test_a_user_and_everybody_can_be_logged_out() -> None:
 def test_tokens_are_bounded_and_the_one_unused_for_longest_goes(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     monkeypatch.setattr(simple_token, "TOKENS_MAX", 3)
     tokens = SimpleTokens(TTL_S, Clock())
-    letters = [new_letters() for _ in range(4)]
+    letters = [new_token_secret() for _ in range(4)]
     for one in letters[:3]:
         tokens.add(one, b"ann")
     assert tokens.user(letters[0]) == b"ann"
@@ -60,13 +60,13 @@ def test_tokens_are_bounded_and_the_one_unused_for_longest_goes(monkeypatch) -> 
 
 
 def test_a_token_tells_the_entry_that_brought_it() -> None:
-    assert index_of(new_letters() + b".123") == 123
+    assert index_of(new_token_secret() + b".123") == 123
     for token in (
         b"",
         b"wrong.1",
-        new_letters(),
-        new_letters() + b".x",
+        new_token_secret(),
+        new_token_secret() + b".x",
         b"a" * 16 + b"." + b"9" * 99,
     ):
         assert index_of(token) is None
-    assert len({new_letters() for _ in range(100)}) == 100
+    assert len({new_token_secret() for _ in range(100)}) == 100

@@ -27,8 +27,8 @@ FULL = "cannot recover from NOSPACE; writes are rejected"
 def log_of(member: Member) -> Events:
     """What the member's upkeep tells from now on."""
     log, events = recording_log()
-    upkeep = member.server.upkeep
-    for part in (upkeep.nospace_cure, upkeep.defrag_rounds):
+    upkeep = member.server.maintenance
+    for part in (upkeep.nospace_recovery, upkeep.defrag_rounds):
         if part is not None:
             part._log = log
     return events
@@ -52,7 +52,7 @@ async def fill(client: Client, *, keys: int) -> None:
 
 @pytest.fixture(autouse=True)
 def _quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvorum.server.maintenance.maintenance.CURE_LOOK_S", 0.2)
+    monkeypatch.setattr("kvorum.server.maintenance.maintenance.RECOVERY_POLL_INTERVAL_S", 0.2)
 
 
 async def test_a_full_cluster_makes_room_by_itself(tmp_path: Path) -> None:
@@ -115,13 +115,13 @@ def defragmented(members: Sequence[Member]) -> list[str]:
     order: list[str] = []
 
     def note(member: Member) -> None:
-        busy = [one for one in members if one.server.upkeep.defragmenter.is_running]
+        busy = [one for one in members if one.server.maintenance.defragmenter.is_running]
         assert len(busy) < 2
         if busy == [member]:
             order.append(member.config.name)
 
     for member in members:
-        defragmenter = member.server.upkeep.defragmenter
+        defragmenter = member.server.maintenance.defragmenter
         defragmenter.listeners.append(lambda member=member: note(member))
     return order
 
@@ -129,7 +129,7 @@ def defragmented(members: Sequence[Member]) -> list[str]:
 async def test_members_defragment_one_after_the_other_the_leader_last(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
         order, leader = defragmented(members), members[0]
-        rounds = leader.server.upkeep.defrag_rounds
+        rounds = leader.server.maintenance.defrag_rounds
         assert rounds is not None
         async with Client(leader.client_urls, options=OPTIONS) as client:
             await waste(client, members)
@@ -147,7 +147,7 @@ async def test_nobody_begins_while_another_member_is_defragmented(tmp_path: Path
     """By a client; or by the schedule, while a full cluster makes room."""
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
         order, leader = defragmented(members), members[0]
-        rounds = leader.server.upkeep.defrag_rounds
+        rounds = leader.server.maintenance.defrag_rounds
         assert rounds is not None
         async with Client(leader.client_urls, options=OPTIONS) as client:
             await waste(client, members)

@@ -28,7 +28,7 @@ async def test_a_put_at_a_follower_with_a_slow_disk_does_not_wait_for_those_of_o
 
         writers = [asyncio.ensure_future(write(name)) for name in range(WRITERS)]
         try:
-            await eventually(lambda: follower.server.node._appends_under_way)
+            await eventually(lambda: follower.server.node._appends_in_flight)
             for number in range(5):
                 async with asyncio.timeout(PUT_S_MAX):
                     await put(follower.server, b"at the follower/%d" % number)

@@ -43,8 +43,8 @@ async def cluster_of_three(folder: Path, **more: Any) -> AsyncIterator[list[Memb
     members = [member_of(folder, name, urls, **more) for name in NAMES]
     try:
         await asyncio.gather(*(member.start() for member in members))
-        await eventually(lambda: any(member.server.node.leads() for member in members))
-        yield sorted(members, key=lambda member: not member.server.node.leads())
+        await eventually(lambda: any(member.server.node.is_leader() for member in members))
+        yield sorted(members, key=lambda member: not member.server.node.is_leader())
     finally:
         await asyncio.gather(*(member.stop() for member in members))
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvorum.errors import LeaseNotFoundError
 from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_fast_path import compare_and_put
-from kvorum.proto.fast_path import plain_txn
+from kvorum.proto.fast_path import parse_fast_txn
 from kvorum.proto.rpc_pb2 import TxnRequest
 from tests.unit.mvcc.stores import delete_op, open_client
 from tests.unit.proto.test_plain import kube_txn
@@ -31,7 +31,7 @@ WRITES = st.builds(
 def test_it_does_what_any_transaction_does(steps: list[tuple[TxnRequest, bytes | None]]) -> None:
     with open_client(LEASE) as quick, open_client(LEASE) as usual:
         for request, deleted in steps:
-            parts = plain_txn(request.SerializeToString())
+            parts = parse_fast_txn(request.SerializeToString())
             assert parts is not None
             assert compare_and_put(quick.store, parts) == apply_txn(usual.store, request)
             if deleted:
@@ -45,7 +45,7 @@ def test_it_does_what_any_transaction_does(steps: list[tuple[TxnRequest, bytes |
 
 def test_a_lease_that_is_not_there_is_refused_before_anything_changes() -> None:
     with open_client() as client:
-        parts = plain_txn(kube_txn(lease=LEASE).SerializeToString())
+        parts = parse_fast_txn(kube_txn(lease=LEASE).SerializeToString())
         assert parts is not None
         with pytest.raises(LeaseNotFoundError):
             compare_and_put(client.store, parts)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvorum.mvcc.key_count_log import CHUNK_CHANGES, LivenessLog
+from kvorum.mvcc.key_count_log import CHUNK_CHANGES, KeyCountLog
 
 RANGES = [(b"", b""), (b"k1", b""), (b"k1", b"k5"), (b"k5", b"k1"), (b"k3", b"k3\0"), (b"z", b"")]
 
@@ -30,7 +30,7 @@ def naive(changes: list[tuple[int, bytes, bool]], revision: int, start: bytes, e
 
 @pytest.mark.parametrize("count", [0, 1, 50, CHUNK_CHANGES, 3 * CHUNK_CHANGES + 17])
 def test_it_counts_births_less_deaths_since_a_revision(count: int) -> None:
-    changes, log = history(count, seed=count), LivenessLog()
+    changes, log = history(count, seed=count), KeyCountLog()
     for change in changes:
         log.add(*change)
     last = changes[-1][0] if changes else 1
@@ -41,7 +41,7 @@ def test_it_counts_births_less_deaths_since_a_revision(count: int) -> None:
 
 
 def test_what_is_forgotten_is_not_needed_by_later_revisions() -> None:
-    changes, log = history(5 * CHUNK_CHANGES, seed=1), LivenessLog()
+    changes, log = history(5 * CHUNK_CHANGES, seed=1), KeyCountLog()
     for change in changes:
         log.add(*change)
     compacted = changes[3 * CHUNK_CHANGES][0]
@@ -53,7 +53,7 @@ def test_what_is_forgotten_is_not_needed_by_later_revisions() -> None:
 
 
 def test_forgetting_everything_leaves_a_log_that_works() -> None:
-    log = LivenessLog()
+    log = KeyCountLog()
     log.add(5, b"a", True)
     log.forget(9)
     log.add(10, b"b", True)

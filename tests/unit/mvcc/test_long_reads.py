@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc import long_reads
-from kvorum.mvcc.long_reads import Steps, long_range, long_txn, txn_briefly
-from kvorum.mvcc.requests import apply_range, range_briefly
+from kvorum.mvcc.long_reads import Steps, long_range, long_txn, txn_inline
+from kvorum.mvcc.requests import apply_range, range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
@@ -139,15 +139,15 @@ def test_a_step_reads_few_keys_and_few_bytes(client: Client) -> None:
 def test_what_would_take_long_is_not_read_in_one_go(client: Client) -> None:
     fill(client, 1500)
     whole = RangeRequest(**ALL)
-    assert range_briefly(client.store, whole, b"") is None
+    assert range_inline(client.store, whole, b"") is None
     page = RangeRequest(**ALL, limit=500)
-    assert range_briefly(client.store, page, b"") == apply_range(client.store, page)
+    assert range_inline(client.store, page, b"") == apply_range(client.store, page)
     last = RangeRequest(**ALL, limit=1, sort_order=RangeRequest.DESCEND)
-    assert range_briefly(client.store, last, b"") is None, "all keys have to be looked at"
+    assert range_inline(client.store, last, b"") is None, "all keys have to be looked at"
     for number in range(30):
         client.put(b"long%02d" % number, b"v" * 1_000_000)
     few = RangeRequest(key=b"k01499", range_end=b"lonh")
-    assert range_briefly(client.store, few, b"") is None, "the values are long, but for the first"
+    assert range_inline(client.store, few, b"") is None, "the values are long, but for the first"
 
 
 def test_a_walk_over_dead_keys_is_not_brief(client: Client) -> None:
@@ -156,9 +156,9 @@ def test_a_walk_over_dead_keys_is_not_brief(client: Client) -> None:
     revision = client.store.revision
     client.put(b"z")
     page = RangeRequest(**ALL, revision=revision, limit=5)
-    assert range_briefly(client.store, page, b"") is None
+    assert range_inline(client.store, page, b"") is None
     page.key = b"k02500"
-    assert range_briefly(client.store, page, b"") == apply_range(client.store, page)
+    assert range_inline(client.store, page, b"") == apply_range(client.store, page)
 
 
 def test_sort_keys_count_with_their_size(client: Client) -> None:
@@ -186,12 +186,12 @@ def test_a_transaction_in_steps_answers_as_in_one_go(client: Client) -> None:
         ],
         failure=[range_op(b"k00003", b"k00005")],
     )
-    assert txn_briefly(client.store, request) is None
+    assert txn_inline(client.store, request) is None
     assert answer(long_txn(client.store, request)) == apply_txn(client.store, request)
     request.compare[0].version = 5
     assert answer(long_txn(client.store, request)) == apply_txn(client.store, request)
     few = TxnRequest(success=[range_op(b"k00003", b"k00009"), range_op(b"k", b"l", limit=5)])
-    assert txn_briefly(client.store, few) == apply_txn(client.store, few)
+    assert txn_inline(client.store, few) == apply_txn(client.store, few)
 
 
 COMPARED: list[dict[str, Any]] = [
@@ -225,9 +225,9 @@ def test_a_transaction_that_compares_many_keys_is_done_in_steps(client: Client) 
     fill(client, 3000)
     created = Compare(key=b"k", range_end=b"l", target=Compare.CREATE, result=Compare.GREATER)
     request = TxnRequest(compare=[created], success=[range_op(b"k00001")])
-    assert txn_briefly(client.store, request) is None
+    assert txn_inline(client.store, request) is None
     assert len(list(long_txn(client.store, request))) > 2900 / long_reads.STEP_KEYS
-    assert txn_briefly(client.store, TxnRequest(compare=[Compare(key=b"k00001")])) is not None
+    assert txn_inline(client.store, TxnRequest(compare=[Compare(key=b"k00001")])) is not None
 
 
 def test_only_the_branch_that_is_taken_must_be_readable(client: Client) -> None:

@@ -188,6 +188,6 @@ def all_steps(
 def test_an_index_that_is_taken_apart_holds_nothing(client: Client) -> None:
     for number in range(2500):
         client.put(b"%d" % number)
-    restore.take_apart(client.store.index)
+    restore.free_incrementally(client.store.index)
     assert not client.store.index.records
     assert not client.store.index.live

@@ -363,7 +363,7 @@ def test_previous_values_count_in_the_answer(
             client.store, TxnRequest(success=[delete_op(b"k", b"k5", prev_kv=True)]), room=4000
         )
     assert client.keys(b"\0", b"\0") == [b"k5", b"k6", b"k7", b"k8"]
-    monkeypatch.setattr(requests, "WRITE_ANSWER_BYTES_MAX", 3000)
+    monkeypatch.setattr(requests, "WRITE_RESPONSE_BYTES_MAX", 3000)
     with pytest.raises(AnswerTooLargeError):
         client.delete(b"k", b"l", prev_kv=True)
     assert client.keys(b"\0", b"\0") == []

@@ -10,9 +10,9 @@ import pytest
 
 from kvorum.mvcc import key_count_log
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.long_reads import long_txn, txn_briefly
+from kvorum.mvcc.long_reads import long_txn, txn_inline
 from kvorum.mvcc.range_stream import RangePieces
-from kvorum.mvcc.requests import apply_range, range_briefly
+from kvorum.mvcc.requests import apply_range, range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from kvorum.storage import Backend
@@ -70,7 +70,7 @@ def queue() -> Iterator[Client]:
 
 @pytest.fixture
 def meter(queue: Client, monkeypatch: pytest.MonkeyPatch) -> Meter:
-    for chunk in queue.store.index.liveness._chunks:
+    for chunk in queue.store.index.key_counts._chunks:
         chunk._born = None  # as if nobody had counted yet
     return Meter(monkeypatch)
 
@@ -87,14 +87,14 @@ def random_range(rng: random.Random) -> RangeRequest:
 
 def test_newest_revision_visits_no_deleted_key(queue: Client, meter: Meter) -> None:
     request = TxnRequest(success=[range_op(b"jobs/", b"large/", limit=1)] * 128)
-    assert meter.step(txn_briefly, queue.store, request) is not None
+    assert meter.step(txn_inline, queue.store, request) is not None
     request = TxnRequest(success=[range_op(b"jobs/", b"\0", limit=1, keys_only=True)] * 2)
     meter.step(apply_txn, queue.store, request)
 
 
 def test_count_at_an_old_revision_is_not_done_inline(queue: Client, meter: Meter) -> None:
     request = RangeRequest(key=b"a", range_end=b"\0", revision=2, count_only=True)
-    assert meter.step(range_briefly, queue.store, request, b"") is None
+    assert meter.step(range_inline, queue.store, request, b"") is None
 
 
 def test_random_read_only_txn_takes_bounded_steps_and_answers_alike(
@@ -110,7 +110,7 @@ def test_random_read_only_txn_takes_bounded_steps_and_answers_alike(
         ]
         operations = [RequestOp(request_range=random_range(rng)) for _ in range(3)]
         request = TxnRequest(compare=compares, success=operations)
-        inline = meter.step(txn_briefly, queue.store, request)
+        inline = meter.step(txn_inline, queue.store, request)
         steps = meter.step(long_txn, queue.store, request)
         try:
             while True:

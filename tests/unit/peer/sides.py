@@ -22,7 +22,7 @@ from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.rpc.listener import Listener, bind
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 
 CLUSTER_ID = 0xC1
@@ -119,7 +119,7 @@ class Outgoing:
 
 
 class Info:
-    """A `PeerInfoPort` of a cluster with nothing in it."""
+    """A `PeerApiHandler` of a cluster with nothing in it."""
 
     cluster_id = CLUSTER_ID
 
@@ -141,8 +141,8 @@ class Info:
     async def lease_renew_here(self, lease_id: int) -> int:
         return 5
 
-    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
-        return LeaseLife(1, 1, ())
+    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
+        return LeaseTtl(1, 1, ())
 
 
 class Side:

@@ -530,7 +530,7 @@ async def test_another_thread_can_send_while_the_loop_is_held() -> None:
     beat = Message(MessageType.HEARTBEAT, B, A, 3, commit=5)
 
     async def say(transport: PeerTransport) -> None:
-        transport.send_beside([beat, Message(MessageType.HEARTBEAT, 0xC, A, 3)])
+        transport.send_from_thread([beat, Message(MessageType.HEARTBEAT, 0xC, A, 3)])
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     async with Side(A) as a, Side(B) as b:

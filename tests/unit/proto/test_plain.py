@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kvorum.proto.fast_path import plain_get, plain_put, plain_txn
-from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
+from kvorum.proto.fast_path import parse_fast_get, parse_fast_put, parse_fast_txn
+from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.metrics.request_text import compact
 from tests.unit.mvcc.stores import delete_op, put_op, range_op
@@ -17,8 +17,8 @@ from tests.unit.mvcc.stores import delete_op, put_op, range_op
 @pytest.mark.parametrize("value_bytes", [1, 127, 128, 129, 300, 16_383])
 def test_a_usual_put_is_read_as_the_library_reads_it(key_bytes: int, value_bytes: int) -> None:
     key, value = b"k" * key_bytes, b"v" * value_bytes
-    put = plain_put(PutRequest(key=key, value=value).SerializeToString())
-    assert type(put) is PlainPut
+    put = parse_fast_put(PutRequest(key=key, value=value).SerializeToString())
+    assert type(put) is FastPut
     assert (put.key, put.value) == (key, value)
     assert isinstance(put, PutRequest)
 
@@ -46,14 +46,14 @@ PUT = PutRequest(key=b"key", value=b"v" * 200)
     ],
 )
 def test_any_other_put_is_left_to_the_library(raw: bytes) -> None:
-    assert plain_put(raw) is None
+    assert parse_fast_put(raw) is None
 
 
 def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
     for size, serializable in ((1, False), (127, False), (1, True), (125, True)):
         request = RangeRequest(key=b"k" * size, serializable=serializable)
-        get = plain_get(request.SerializeToString())
-        assert type(get) is PlainGet
+        get = parse_fast_get(request.SerializeToString())
+        assert type(get) is FastGet
         assert (get.key, get.serializable) == (request.key, serializable)
         assert isinstance(get, RangeRequest)
         assert compact(get) == compact(request)
@@ -72,7 +72,7 @@ def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
     ],
 )
 def test_any_other_get_is_left_to_the_library(fields: dict[str, Any]) -> None:
-    assert plain_get(RangeRequest(**fields).SerializeToString()) is None
+    assert parse_fast_get(RangeRequest(**fields).SerializeToString()) is None
 
 
 def by_mod(key: bytes = b"a", revision: int = 0, **more: Any) -> Compare:
@@ -90,7 +90,7 @@ def kube_txn(
     )
 
 
-def written_again(txn: PlainTxn) -> bytes:
+def written_again(txn: FastTxn) -> bytes:
     return kube_txn(txn.key, txn.revision, txn.value, txn.lease, txn.gets).SerializeToString()
 
 
@@ -101,8 +101,8 @@ def test_a_usual_transaction_is_read_as_the_library_reads_it(
 ) -> None:
     for number, gets in ((0, False), (128, True), (2**63 - 1, False)):
         request = kube_txn(b"k" * key_bytes, number, b"v" * value_bytes, number, gets)
-        txn = plain_txn(request.SerializeToString())
-        assert type(txn) is PlainTxn
+        txn = parse_fast_txn(request.SerializeToString())
+        assert type(txn) is FastTxn
         assert isinstance(txn, TxnRequest)
         assert written_again(txn) == request.SerializeToString()
         assert txn.message() == request
@@ -113,11 +113,13 @@ def test_no_damaged_transaction_is_taken_for_another() -> None:
     raw = kube_txn(b"key", 300, b"value", 5).SerializeToString()
     taken = 0
     for at in range(len(raw) + 1):
-        assert plain_txn(raw[:at]) is None or written_again(plain_txn(raw[:at])) == raw[:at]
+        assert (
+            parse_fast_txn(raw[:at]) is None or written_again(parse_fast_txn(raw[:at])) == raw[:at]
+        )
         for byte in range(256):
             for rest in (raw[at:], raw[at + 1 :]):
                 damaged = raw[:at] + bytes([byte]) + rest
-                if (txn := plain_txn(damaged)) is not None:
+                if (txn := parse_fast_txn(damaged)) is not None:
                     assert written_again(txn) == damaged
                     taken += 1
     assert taken > 1000
@@ -151,5 +153,5 @@ def test_no_damaged_transaction_is_taken_for_another() -> None:
 )
 def test_any_other_transaction_is_left_to_the_library(changed: dict[str, list[object]]) -> None:
     parts = {"compare": [by_mod()], "success": [put_op(b"a", b"v")], "failure": [range_op(b"a")]}
-    assert plain_txn(TxnRequest(**parts).SerializeToString()) is not None
-    assert plain_txn(TxnRequest(**parts | changed).SerializeToString()) is None
+    assert parse_fast_txn(TxnRequest(**parts).SerializeToString()) is not None
+    assert parse_fast_txn(TxnRequest(**parts | changed).SerializeToString()) is None

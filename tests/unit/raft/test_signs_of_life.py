@@ -21,21 +21,23 @@ def test_they_are_what_the_member_would_say_itself() -> None:
     group.cut(3)
     group[1].propose(b"b")  # committed with 2; nobody knows what 3 has
     group.settle()
-    signs = group[1].signs_of_life()
+    signs = group[1].heartbeat_messages()
     assert [(one.to, one.commit) for one in signs] == [(2, 3), (3, 2)]
     group[1].tick()
     assert signs == [one for one in group[1].work() if one.type == MessageType.HEARTBEAT]
-    assert group[2].signs_of_life() == group[2].answer(signs[0])
+    assert group[2].heartbeat_messages() == group[2].answer(signs[0])
 
 
 def test_who_knows_no_leader_has_nothing_to_say() -> None:
-    assert Group.of(3)[1].signs_of_life() == []
+    assert Group.of(3)[1].heartbeat_messages() == []
 
 
 @pytest.mark.parametrize("copies", [1, 50])
 def test_those_of_a_leader_that_was_deposed_depose_nobody(copies: int) -> None:
     group = led_by_1()
-    old: list[Message] = [sign for node in group.nodes.values() for sign in node.signs_of_life()]
+    old: list[Message] = [
+        sign for node in group.nodes.values() for sign in node.heartbeat_messages()
+    ]
     group.cut(1)
     group.elect(2).propose(b"c")
     group.heal()

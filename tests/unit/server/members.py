@@ -14,7 +14,7 @@ from kvorum.cluster.bootstrap import Bootstrap, bootstrap
 from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.requests import apply_range
-from kvorum.proto.fast_path import plain_put
+from kvorum.proto.fast_path import parse_fast_put
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
@@ -77,7 +77,7 @@ def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) 
     """Put as a call does: a usual request is read by hand."""
     request: Any = PutRequest(key=key, value=value, **more)
     raw = request.SerializeToString()
-    return server.api.put(plain_put(raw) or request, raw)
+    return server.api.put(parse_fast_put(raw) or request, raw)
 
 
 async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> int:

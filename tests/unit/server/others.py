@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from kvorum.logs.logger import Event, Logger
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError, PeerRefusedError
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class Others:
         self.told_hashes: dict[str, dict[str, Any] | Exception] = {}
         self.renewals: list[int | Exception] = []
         """What the leader answers to one renewal after the other."""
-        self.lives: list[LeaseLife | Exception] = []
+        self.lives: list[LeaseTtl | Exception] = []
         self.promotions: list[Exception | None] = []
         self.databases: dict[str, DatabaseState | Exception | None] = {}
         """None: a stock member."""
@@ -62,7 +62,7 @@ class Others:
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
-    ) -> LeaseLife:
+    ) -> LeaseTtl:
         del lease_id, with_keys
         self.asked.append(urls[0])
         return _given(self.lives.pop(0))

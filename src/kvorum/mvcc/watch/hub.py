@@ -32,7 +32,7 @@ from kvorum.mvcc.watch import response
 from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
-from kvorum.mvcc.watch.stream import Judge, Watcher, WatchStream, permit
+from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -103,9 +103,9 @@ class WatchHub:
 
     # Called by the owner.
 
-    def new_stream(self, sink: StreamSink, judge: Judge = permit) -> WatchStream:
-        """Create a stream. `judge` returns the denial of a watch, or None to permit it."""
-        stream = WatchStream(self, sink, judge)
+    def new_stream(self, sink: StreamSink, authorize: WatchAuthorizer = permit) -> WatchStream:
+        """Create a stream. `authorize` returns the denial of a watch, or None to permit it."""
+        stream = WatchStream(self, sink, authorize)
         self._streams[stream] = None
         return stream
 
@@ -196,7 +196,7 @@ class WatchHub:
             events_total=self._events_total,
         )
 
-    def revisions_owed(self) -> int:
+    def pending_revisions(self) -> int:
         """Return the sum of the revisions that unsynced watchers are behind.
 
         Cost: O(unsynced watchers).

@@ -52,7 +52,7 @@ class Refusal(NamedTuple):
     watch_id: int = response.NO_WATCH_ID
 
 
-Judge = Callable[[WatchCreateRequest], Refusal | None]
+WatchAuthorizer = Callable[[WatchCreateRequest], Refusal | None]
 
 
 def permit(_: WatchCreateRequest) -> None:
@@ -89,8 +89,8 @@ class WatchStream:
     """The watchers of one gRPC stream. Created by `WatchHub.new_stream`."""
 
     __slots__ = (
+        "_authorize",
         "_hub",
-        "_judge",
         "_next_id",
         "behind_count",
         "future",
@@ -101,9 +101,11 @@ class WatchStream:
         "watchers",
     )
 
-    def __init__(self, hub: WatchHub, sink: StreamSink, judge: Judge = permit) -> None:
+    def __init__(
+        self, hub: WatchHub, sink: StreamSink, authorize: WatchAuthorizer = permit
+    ) -> None:
         self._hub = hub
-        self._judge = judge
+        self._authorize = authorize
         self.send = sink.send
         self.watchers: dict[int, Watcher] = {}
         self.stalled: dict[Watcher, None] = {}
@@ -149,7 +151,7 @@ class WatchStream:
         self.reply(response.refused(self._hub.header(), reason, response.id_field(watch_id)))
 
     def _create(self, request: WatchCreateRequest) -> None:
-        refusal = self._judge(request)
+        refusal = self._authorize(request)
         if refusal is not None:
             return self._refuse(*refusal)
         if request.start_revision < 0 and self._hub.refuses_negative_start:

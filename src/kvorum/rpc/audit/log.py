@@ -33,7 +33,7 @@ from kvorum.rpc.metrics.requests import (
     told_fields,
     touched,
 )
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"
@@ -142,9 +142,9 @@ def _shown(touch: Touch) -> str:
     return f'{{"{touch.action}":{_quoted(text_of(touch.key))}{end}}}'
 
 
-def _revision(response: bytes | LongAnswer | None) -> int:
+def _revision(response: bytes | LongResponse | None) -> int:
     """The revision in the header of a response; 0: it has none."""
-    start = response.parts[0] if isinstance(response, LongAnswer) else response
+    start = response.parts[0] if isinstance(response, LongResponse) else response
     if not start or start[0] != _HEADER_TAG:
         return 0
     return ResponseHeader.FromString(start[2 : 2 + start[1]]).revision

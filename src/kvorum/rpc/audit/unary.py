@@ -16,7 +16,7 @@ from kvorum.errors import Code, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
 from kvorum.rpc.metrics.calls import CallFigures, Client, EndedCall
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 
 def audited_unary(
@@ -28,10 +28,10 @@ def audited_unary(
 ) -> SettledMethod:
     """`method` of `path`, as `client` calls it."""
 
-    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongAnswer]:
+    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         begun_s = monotonic_s()
 
-        def ended(status: int, response: bytes | LongAnswer | None = None) -> None:
+        def ended(status: int, response: bytes | LongResponse | None = None) -> None:
             took_s = monotonic_s() - begun_s
             figures.tell(path, EndedCall(took_s, client, type(request), raw, response, status))
 
@@ -45,7 +45,7 @@ def audited_unary(
             return response
         future = asyncio.ensure_future(response)
 
-        def resolved(done: asyncio.Future[bytes | LongAnswer]) -> None:
+        def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()
             if done.cancelled():
                 ended(Code.CANCELLED)

@@ -44,7 +44,7 @@ from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.grpc.unary import ALWAYS_SENT_BYTES
 from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
-from kvorum.server.interfaces.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KvServer
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead
 
@@ -74,7 +74,7 @@ class FrontCalls(Link):
         on_lost: called when the front has gone.
     """
 
-    def __init__(self, app: GrpcApp, server: KeyValuePort) -> None:
+    def __init__(self, app: GrpcApp, server: KvServer) -> None:
         super().__init__()
         self.on_lost: Callable[[], None] = _nothing
         self._excess_bytes: dict[int, int] = {}

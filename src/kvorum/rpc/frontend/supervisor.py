@@ -41,7 +41,7 @@ from kvorum.rpc.frontend.setup import Setup
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
 from kvorum.rpc.unix_sockets import remove_file
-from kvorum.server.interfaces.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KvServer
 from kvorum.tls.info import TlsInfo
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class Fronts:
         setup: Setup,
         *,
         app: GrpcApp,
-        server: KeyValuePort,
+        server: KvServer,
         listener: Listener,
         log: Logger,
         tls: TlsServer | None = None,

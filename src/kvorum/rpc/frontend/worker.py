@@ -23,7 +23,7 @@ import uvloop
 from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, TooManyRequestsError
 from kvorum.logs.logger import Event, Level, Logger
-from kvorum.proto.fast_path import plain_get, plain_put
+from kvorum.proto.fast_path import parse_fast_get, parse_fast_put
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.frontend.handover import (
     ALIVE,
@@ -173,9 +173,9 @@ class FrontCall:
         kind, message = self._head.kind, chunk[HEAD_BYTES:]
         if head.wants_leader:
             pass
-        elif head.path == PUT_PATH and plain_put(message):
+        elif head.path == PUT_PATH and parse_fast_put(message):
             kind |= PLAIN_PUT
-        elif head.path == GET_PATH and plain_get(message):
+        elif head.path == GET_PATH and parse_fast_get(message):
             kind |= PLAIN_GET
         self._chunk = chunk
         self._number = link.ask(self, kind, message)

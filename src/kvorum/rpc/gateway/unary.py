@@ -17,7 +17,7 @@ from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway
@@ -128,7 +128,7 @@ class UnaryRequest:
     def _expired(self) -> None:
         self._fail(DeadlineError())
 
-    async def _later(self, response: bytes | Awaitable[bytes | LongAnswer]) -> bytes:
+    async def _later(self, response: bytes | Awaitable[bytes | LongResponse]) -> bytes:
         """The body, once the answer has come."""
         answer = response if isinstance(response, bytes) else await response
         if isinstance(answer, bytes) and len(answer) <= INLINE_JSON_BYTES_MAX:
@@ -136,9 +136,9 @@ class UnaryRequest:
         # A list of 100,000 keys takes half a second.
         return await asyncio.to_thread(self._json, answer)
 
-    def _json(self, answer: bytes | LongAnswer) -> bytes:
+    def _json(self, answer: bytes | LongResponse) -> bytes:
         message = self._route.response()
-        if isinstance(answer, LongAnswer) and isinstance(message, RangeResponse):
+        if isinstance(answer, LongResponse) and isinstance(message, RangeResponse):
             for part in answer.parts:  # a message each: nothing long is parsed in one go
                 message.MergeFromString(part)
         else:

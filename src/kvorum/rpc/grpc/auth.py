@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
 from kvorum.rpc.http2.headers import Headers
-from kvorum.server.interfaces.clients import Caller, CallersPort, GatedPort, GatePort, UsersPort
+from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, CallersPort, GatedApi
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
@@ -30,7 +30,7 @@ CALLERS_MAX: Final = 1000
 HELD_MAX: Final = 100
 """Messages of a stream that wait until this member has caught up with the log."""
 
-ApiT = TypeVar("ApiT", bound=GatedPort)
+ApiT = TypeVar("ApiT", bound=GatedApi)
 
 
 class CallersMethods(Protocol):
@@ -128,7 +128,7 @@ class OpenStream:
 
     __slots__ = ("_handler", "_users")
 
-    def __init__(self, method: StreamMethod, call: Call, users: UsersPort) -> None:
+    def __init__(self, method: StreamMethod, call: Call, users: AuthState) -> None:
         self._users = users
         self._handler = method(call)
 
@@ -156,7 +156,7 @@ class GuardedStream:
         self,
         method: StreamMethod,
         call: Call,
-        gate: GatePort,
+        gate: AuthGate,
         path: str,
         login: Callable[[], Awaitable[None]] | None,
     ) -> None:

@@ -27,7 +27,7 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import Logger
 from kvorum.proto import strict
-from kvorum.proto.fast_path import Plain
+from kvorum.proto.fast_path import FastParsers
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, check_encoding
 from kvorum.rpc.grpc.metadata import (
@@ -41,11 +41,11 @@ from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client, MethodFigures
 from kvorum.rpc.options import RpcConfig
-from kvorum.server.interfaces.clients import ReadResponse, Response, UsersPort
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
-SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongAnswer]"]
+SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongResponse]"]
 """The same for callers in this process: a read that takes long is started already."""
 StreamMethod = Callable[["Call"], "CallHandler"]
 
@@ -104,8 +104,8 @@ class CallServer:
         self.size_max = size_max
         self.deadlines = Deadlines()
         self.open_calls: set[Call] = set()
-        self.users: UsersPort = _NoUsers()
-        self.plain: Plain = {}
+        self.users: AuthState = _NoUsers()
+        self.plain: FastParsers = {}
         """How usual requests are read, where the methods want no message objects."""
 
     def method_of(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:

@@ -15,7 +15,7 @@ from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodFigures
-from kvorum.server.interfaces.read_scheduler import LongAnswer, answered
+from kvorum.server.interfaces.read_scheduler import LongResponse, answered
 
 AsWireError = Callable[[BaseException], WireError]
 
@@ -23,9 +23,9 @@ AsWireError = Callable[[BaseException], WireError]
 def counted_unary(
     method: UnaryMethod, figures: MethodFigures, as_wire_error: AsWireError
 ) -> SettledMethod:
-    """`method`, counting in `figures`. All callers together are one client to `LongReads`."""
+    """`method`, counting in `figures`. All callers together are one client to `ReadScheduler`."""
 
-    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongAnswer]:
+    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         figures.started += 1
         figures.received_bytes += len(raw)
         begun_s = monotonic_s()
@@ -40,7 +40,7 @@ def counted_unary(
             return response
         future = asyncio.ensure_future(answered(response, counted_unary))
 
-        def resolved(done: asyncio.Future[bytes | LongAnswer]) -> None:
+        def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()
             if done.cancelled():
                 _ended(figures, begun_s, Code.CANCELLED)

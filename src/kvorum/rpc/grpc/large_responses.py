@@ -1,7 +1,7 @@
 """Answers that are too long to be handed over in one go: part by part, as the client takes them.
 
 What a stream keeps for a client that reads slowly is bounded by `UNSENT_BYTES_MAX` and one part;
-the rest stays in the answer, which counts for the budget of `LongReads`. So a client may
+the rest stays in the answer, which counts for the budget of `ReadScheduler`. So a client may
 not keep it for ever. It loses an answer of which it takes nothing for two looks, `LOOK_S` apart,
 and while others wait for the memory also one of which it takes less than `PACE_BYTES` between two.
 """
@@ -15,14 +15,14 @@ from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.streams import Stream
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 LOOK_S: Final = 30.0
 PACE_BYTES: Final = 32 * 1024 * 1024
 
 
-def send_long(answer: LongAnswer, stream: Stream, deadlines: Deadlines) -> None:
+def send_long(answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
     """Send a good response on `stream`, headers to trailers."""
     stream.send_headers(start_block(stream))
     stream.send(b"\0" + len(answer).to_bytes(4, "big"))
@@ -35,8 +35,8 @@ def send_long(answer: LongAnswer, stream: Stream, deadlines: Deadlines) -> None:
 class _Sender:
     """Sends one answer. It takes the call's place as the receiver of the stream."""
 
-    def __init__(self, answer: LongAnswer, stream: Stream, deadlines: Deadlines) -> None:
-        self._answer: LongAnswer | None = answer
+    def __init__(self, answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
+        self._answer: LongResponse | None = answer
         self._parts = iter(answer.parts)
         self._stream = stream
         self._deadlines = deadlines

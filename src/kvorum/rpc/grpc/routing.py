@@ -30,7 +30,7 @@ from kvorum.rpc.http2.hpack import literal
 from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.metrics.calls import CallFigures, Client
 from kvorum.rpc.options import RpcConfig
-from kvorum.server.interfaces.clients import UsersPort
+from kvorum.server.interfaces.clients import AuthState
 
 UnaryMethods = Mapping[str, tuple[Any, UnaryMethod]]
 """Class of the request and method, by path (`/etcdserverpb.KV/Put`)."""
@@ -120,7 +120,7 @@ class GrpcApp(CallServer):
         stream.send_headers(refusal_block(self.unknown(path.decode("latin-1"))), end=True)
         return _Ignored()
 
-    def authenticate(self, users: UsersPort, callers: CallersMethods) -> None:
+    def authenticate(self, users: AuthState, callers: CallersMethods) -> None:
         """While that is enabled, let every caller have the methods as he may use them."""
         self.users = users
         self._callers = callers

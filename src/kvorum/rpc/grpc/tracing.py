@@ -18,7 +18,7 @@ from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import MethodFigures
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 
 
 class Span(Protocol):
@@ -65,7 +65,7 @@ class TracedUnaryCall(UnaryCall):
         self._end(Code.CANCELLED)
         super().cancelled()
 
-    def _respond(self, response: bytes | LongAnswer) -> None:
+    def _respond(self, response: bytes | LongResponse) -> None:
         super()._respond(response)
         self._end(Code.OK)
 
@@ -106,7 +106,7 @@ class TracedStreamCall(StreamCall):
 def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMethod:
     """A method for callers in this process (the JSON gateway) that makes a span of each call."""
 
-    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongAnswer]:
+    def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         span = tracer.start(path, (), "")
         try:
             response = method(request, raw)
@@ -118,7 +118,7 @@ def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMet
             return response
         future = asyncio.ensure_future(response)
 
-        def ended(done: asyncio.Future[bytes | LongAnswer]) -> None:
+        def ended(done: asyncio.Future[bytes | LongResponse]) -> None:
             if done.cancelled():
                 span.end(Code.CANCELLED)
             else:

@@ -28,7 +28,7 @@ from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.interfaces.read_scheduler import LongAnswer, LongRead
+from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse
 
 ALWAYS_SENT_BYTES: Final = 16 * 1024
 """Responses up to this size are never dropped."""
@@ -231,7 +231,7 @@ class UnaryCall:
         if self._future is not None:
             self._future.cancel()
 
-    def _respond(self, response: bytes | LongAnswer) -> None:
+    def _respond(self, response: bytes | LongResponse) -> None:
         stream, figures = self._stream, self._figures
         assert stream is not None
         figures.ok += 1
@@ -262,7 +262,7 @@ class UnaryCall:
                 self._tell(took_s, status, None)
             self._begun_s = 0.0
 
-    def _tell(self, took_s: float, status: int, response: bytes | LongAnswer | None) -> None:
+    def _tell(self, took_s: float, status: int, response: bytes | LongResponse | None) -> None:
         """The call took long, or all calls are timed or audited."""
         stream = self._stream
         assert stream is not None  # it has not been answered yet

@@ -20,7 +20,7 @@ from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.metrics.families import HANDLING_SECONDS
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.family import Labelled, Value, Values
 
 CODES: Final = tuple(code.go_name for code in Code)
@@ -126,7 +126,7 @@ class EndedCall(NamedTuple):
     kind: Any
     """Class of the request."""
     message: bytes
-    response: bytes | LongAnswer | None
+    response: bytes | LongResponse | None
     """None: the call failed."""
     status: int = Code.OK
 

@@ -30,7 +30,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.rpc.metrics.calls import EndedCall
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.request_text import request_text
 
 MESSAGE = "request stats"
@@ -84,9 +84,9 @@ def _content(call: EndedCall) -> dict[str, Any]:
     }
 
 
-def _counts(request: Any, response: bytes | LongAnswer) -> tuple[int, int]:
+def _counts(request: Any, response: bytes | LongResponse) -> tuple[int, int]:
     """Keys that the request is about, and that the response holds, as 3.5.1 counts them."""
-    if isinstance(response, LongAnswer):
+    if isinstance(response, LongResponse):
         return len(request.success) if isinstance(request, TxnRequest) else 0, response.keys
     if isinstance(request, PutRequest):
         return 1, 0

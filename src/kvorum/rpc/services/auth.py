@@ -22,7 +22,7 @@ from kvorum.proto.rpc_pb2 import (
     AuthUserListResponse,
 )
 from kvorum.rpc.grpc.routing import UnaryMethods
-from kvorum.server.interfaces.clients import AuthPort, Response
+from kvorum.server.interfaces.clients import AuthServer, Response
 
 _CHANGES = {
     "AuthEnable": (AuthEnableRequest, "auth_enable"),
@@ -44,7 +44,7 @@ _CHANGES = {
 """Class of the request and field in the log's, by method."""
 
 
-def methods(server: AuthPort) -> UnaryMethods:
+def methods(server: AuthServer) -> UnaryMethods:
     """The service's methods by path."""
 
     async def status(_: AuthStatusRequest, __: bytes) -> bytes:

@@ -22,10 +22,10 @@ from kvorum.proto.rpc_pb2 import (
     MemberUpdateResponse,
 )
 from kvorum.rpc.grpc.routing import UnaryMethods
-from kvorum.server.interfaces.clients import ClusterPort
+from kvorum.server.interfaces.clients import ClusterServer
 
 
-def methods(server: ClusterPort) -> UnaryMethods:
+def methods(server: ClusterServer) -> UnaryMethods:
     """The service's methods by path."""
 
     def respond(kind: Any, **more: Any) -> bytes:

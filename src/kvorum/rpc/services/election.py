@@ -19,14 +19,14 @@ from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services.streamed import StreamedAnswer
 from kvorum.rpc.services.unknown import as_unknown, with_unknown_code
 from kvorum.server.concurrency.election import Elections
-from kvorum.server.concurrency.interface import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.concurrency.observer import observe
 from kvorum.server.concurrency.session import Sessions
 
 UNSENT_BYTES_MAX: Final = 64 * 1024
 
 
-def methods(server: ConcurrencyPort, sessions: Sessions) -> UnaryMethods:
+def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
     """The service's unary methods by path."""
     elections = Elections(server, sessions)
     return {
@@ -43,7 +43,7 @@ def methods(server: ConcurrencyPort, sessions: Sessions) -> UnaryMethods:
     }
 
 
-def _observe(server: ConcurrencyPort, call: Call, log: Logger) -> CallHandler:
+def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
     """Serve one Observe call. While the client does not read, nothing more is looked at."""
 
     async def answer(request: LeaderRequest, to: StreamedAnswer) -> None:
@@ -57,7 +57,7 @@ def _observe(server: ConcurrencyPort, call: Call, log: Logger) -> CallHandler:
     return StreamedAnswer(call, answer, log)
 
 
-def streams(server: ConcurrencyPort, log: Logger) -> StreamMethods:
+def streams(server: ConcurrencyClient, log: Logger) -> StreamMethods:
     """The service's streaming methods by path."""
     return {
         "/v3electionpb.Election/Observe": (

@@ -19,12 +19,12 @@ from kvorum.proto.health_pb2 import (
 )
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
-from kvorum.server.interfaces.clients import ServingPort
+from kvorum.server.interfaces.clients import ServingStatusSource
 
 SERVICE = ""
 
 
-def _status(server: ServingPort, service: str) -> bytes:
+def _status(server: ServingStatusSource, service: str) -> bytes:
     status = HealthCheckResponse.SERVICE_UNKNOWN
     if service == SERVICE:
         serving = server.is_serving()
@@ -37,7 +37,7 @@ class Watching:
 
     __slots__ = ("_call", "_end", "_server", "_service", "_told")
 
-    def __init__(self, server: ServingPort, call: Call) -> None:
+    def __init__(self, server: ServingStatusSource, call: Call) -> None:
         self._server = server
         self._call = call
         self._service = SERVICE
@@ -65,7 +65,7 @@ class Watching:
             self._end()
 
 
-def methods(server: ServingPort) -> UnaryMethods:
+def methods(server: ServingStatusSource) -> UnaryMethods:
     """The service's methods by path."""
 
     def check(request: HealthCheckRequest, _: bytes) -> bytes:
@@ -83,6 +83,6 @@ def methods(server: ServingPort) -> UnaryMethods:
     }
 
 
-def streams(server: ServingPort) -> StreamMethods:
+def streams(server: ServingStatusSource) -> StreamMethods:
     """The service's streaming methods by path."""
     return {"/grpc.health.v1.Health/Watch": (HealthCheckRequest, lambda c: Watching(server, c))}

@@ -15,12 +15,12 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.versions import Version
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services import range_stream
-from kvorum.server.interfaces.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KvServer
 
 RANGE_STREAM_SINCE: Final = Version(3, 7)
 
 
-def streams(server: KeyValuePort, log: Logger, version: Version) -> StreamMethods:
+def streams(server: KvServer, log: Logger, version: Version) -> StreamMethods:
     """The service's streaming methods by path."""
     if version < RANGE_STREAM_SINCE:
         return {}
@@ -32,7 +32,7 @@ def streams(server: KeyValuePort, log: Logger, version: Version) -> StreamMethod
     }
 
 
-def methods(server: KeyValuePort) -> UnaryMethods:
+def methods(server: KvServer) -> UnaryMethods:
     """The service's methods by path."""
     return {
         "/etcdserverpb.KV/Range": (RangeRequest, server.range),

@@ -21,7 +21,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
-from kvorum.server.interfaces.clients import InfoPort, LeasePort, Response
+from kvorum.server.interfaces.clients import LeaseServer, Response, StatusSource
 from kvorum.server.workers.steps import in_steps
 
 FORWARDED_MAX: Final = 16
@@ -31,11 +31,11 @@ WAITING_MAX: Final = 200_000
 call, and send them all at once."""
 
 
-class LeaseServer(LeasePort, InfoPort, Protocol):
+class LeaseBackend(LeaseServer, StatusSource, Protocol):
     """Both ports in one object."""
 
 
-def methods(server: LeaseServer) -> UnaryMethods:
+def methods(server: LeaseBackend) -> UnaryMethods:
     """The service's unary methods by path."""
 
     def grant(request: LeaseGrantRequest, _: bytes) -> Response:
@@ -69,7 +69,7 @@ def methods(server: LeaseServer) -> UnaryMethods:
 
 
 class Renewing(Protocol):
-    """What renews leases; see `LeasePort` and `InfoPort`."""
+    """What renews leases; see `LeaseServer` and `StatusSource`."""
 
     def header(self) -> bytes: ...
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]: ...
@@ -142,7 +142,7 @@ class KeepAlives:
         return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
 
-def streams(server: LeaseServer) -> StreamMethods:
+def streams(server: LeaseBackend) -> StreamMethods:
     """The service's streaming methods by path."""
     return {
         "/etcdserverpb.Lease/LeaseKeepAlive": (

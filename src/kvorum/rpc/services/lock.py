@@ -5,12 +5,12 @@ from __future__ import annotations
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.services.unknown import with_unknown_code
-from kvorum.server.concurrency.interface import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.concurrency.mutex import Mutexes
 from kvorum.server.concurrency.session import Sessions
 
 
-def methods(server: ConcurrencyPort, sessions: Sessions) -> UnaryMethods:
+def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
     """The service's methods by path."""
     mutexes = Mutexes(server, sessions)
     return {

@@ -23,19 +23,19 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
 from kvorum.rpc.services.snapshot import stream_snapshot
 from kvorum.server.interfaces.clients import (
-    InfoPort,
-    LeaderPort,
-    MaintenancePort,
+    LeadershipServer,
+    MaintenanceServer,
     Response,
-    SnapshotPort,
+    SnapshotServer,
+    StatusSource,
 )
 
 
-class MaintenanceServer(InfoPort, LeaderPort, MaintenancePort, Protocol):
+class MaintenanceBackend(StatusSource, LeadershipServer, MaintenanceServer, Protocol):
     """All ports in one object."""
 
 
-def methods(server: MaintenanceServer) -> UnaryMethods:
+def methods(server: MaintenanceBackend) -> UnaryMethods:
     """The service's methods by path."""
 
     def status(_: StatusRequest, __: bytes) -> bytes:
@@ -83,7 +83,7 @@ def methods(server: MaintenanceServer) -> UnaryMethods:
     }
 
 
-def streams(server: SnapshotPort, log: Logger) -> StreamMethods:
+def streams(server: SnapshotServer, log: Logger) -> StreamMethods:
     """The service's streaming methods by path."""
     return {
         "/etcdserverpb.Maintenance/Snapshot": (

@@ -14,14 +14,14 @@ from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.wire import varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import StreamedAnswer
-from kvorum.server.interfaces.clients import KeyValuePort
+from kvorum.server.interfaces.clients import KvServer
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 _RANGE_RESPONSE_TAG: Final = b"\x0a"
 
 
-def stream_range(server: KeyValuePort, call: Call, log: Logger) -> CallHandler:
+def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     """Serve one RangeStream call."""
 
     async def answer(request: RangeRequest, to: StreamedAnswer) -> None:

@@ -19,7 +19,7 @@ from kvorum.proto.rpc_pb2 import SnapshotRequest
 from kvorum.proto.wire import delimited, varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import StreamedAnswer
-from kvorum.server.interfaces.clients import SnapshotPort, SnapshotReading
+from kvorum.server.interfaces.clients import SnapshotReading, SnapshotServer
 
 UNSENT_BYTES_MAX: Final = 128 * 1024
 _REMAINING_TAG: Final = b"\x10"
@@ -27,7 +27,7 @@ _BLOB_TAG: Final = b"\x1a"
 _VERSION_TAG: Final = b"\x22"
 
 
-def stream_snapshot(server: SnapshotPort, call: Call, log: Logger) -> CallHandler:
+def stream_snapshot(server: SnapshotServer, call: Call, log: Logger) -> CallHandler:
     """Serve one Snapshot call."""
 
     async def answer(_: SnapshotRequest, to: StreamedAnswer) -> None:
@@ -40,7 +40,7 @@ def stream_snapshot(server: SnapshotPort, call: Call, log: Logger) -> CallHandle
     return StreamedAnswer(call, answer, log)
 
 
-async def _send_all(server: SnapshotPort, to: StreamedAnswer, log: Logger) -> None:
+async def _send_all(server: SnapshotServer, to: StreamedAnswer, log: Logger) -> None:
     started_s = monotonic()
     source = await server.snapshot()
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from kvorum.proto.rpc_pb2 import WatchRequest
 from kvorum.rpc.grpc.routing import Call, StreamMethods
-from kvorum.server.interfaces.clients import WatchPort
+from kvorum.server.interfaces.clients import WatchServer
 
 
 class Watching:
@@ -17,7 +17,7 @@ class Watching:
 
     __slots__ = ("_call", "_stream")
 
-    def __init__(self, server: WatchPort, call: Call) -> None:
+    def __init__(self, server: WatchServer, call: Call) -> None:
         self._call = call
         self._stream = server.new_watch_stream(self)
         call.on_writable(self._stream.writable)
@@ -36,6 +36,6 @@ class Watching:
         self._stream.close()
 
 
-def streams(server: WatchPort) -> StreamMethods:
+def streams(server: WatchServer) -> StreamMethods:
     """The service's methods by path."""
     return {"/etcdserverpb.Watch/Watch": (WatchRequest, lambda call: Watching(server, call))}

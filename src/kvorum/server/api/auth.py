@@ -22,7 +22,7 @@ from kvorum.storage.bbolt.format import KEY_BYTES_MAX
 
 
 class AuthApi:
-    """Implements `AuthPort`."""
+    """Implements `AuthServer`."""
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self._state = parts.state

@@ -14,13 +14,13 @@ from kvorum.server.interfaces.clients import Caller
 UNKNOWN: Final = Caller(b"", is_known=False)
 
 
-class Callers:
+class Authenticator:
     """Implements `CallersPort`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
         self._state = parts.state
-        self._signed = parts.credentials.signed_tokens
+        self._signed = parts.credentials.jwt_tokens
         self.users = parts.state.auth
         self.wait_linearizable = parts.reads.wait_linearizable
 
@@ -28,10 +28,10 @@ class Callers:
         if token is None:
             return Caller(common_name)
         if self._signed is not None:
-            who = self._signed.info(token)
-            if who is None or self._state.auth.is_logged_out(*who):
+            auth_info = self._signed.info(token)
+            if auth_info is None or self._state.auth.is_logged_out(*auth_info):
                 return UNKNOWN
-            return Caller(*who)
+            return Caller(*auth_info)
         user = self._state.tokens.user(token)
         return UNKNOWN if user is None else Caller(user)
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, Protocol, final
 
-from kvorum.auth import NOBODY, AuthInfo
+from kvorum.auth import ANONYMOUS, AuthInfo
 from kvorum.errors import (
     AuthOldRevisionError,
     InvalidAuthTokenError,
@@ -29,8 +29,8 @@ from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest
 from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.policy import RANGE, TXN, WATCH, LongCheck, rule_of
-from kvorum.server.apply.applier import Judged
-from kvorum.server.interfaces.clients import Caller, GatePort, ReadResponse
+from kvorum.server.apply.applier import AuthorizedApply
+from kvorum.server.interfaces.clients import AuthGate, Caller, ReadResponse
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead
 from kvorum.server.replication.proposals import Propose, canonical
@@ -44,21 +44,21 @@ _TRANSIENT: Final = (AuthOldRevisionError, PermissionDeniedError, UserEmptyError
 """Denials that a committed entry may lift, once this member has applied it."""
 
 
-class Ask(Protocol):
-    """See `Proposals.ask_canonical`."""
+class ProposeCanonical(Protocol):
+    """See `Proposals.propose_canonical`."""
 
     def __call__(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
     ) -> Proposal: ...
 
 
-class Access(GatePort, Protocol):
+class Access(AuthGate, Protocol):
     """The gate, and the propose and read functions, of one caller."""
 
     is_open: bool
     """Nothing is checked: authentication is disabled, or the caller is the member itself."""
     propose: Propose
-    ask: Ask
+    propose_canonical: ProposeCanonical
     read: Read
 
     def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None: ...
@@ -83,7 +83,7 @@ class OpenAccess:
     def __init__(self, parts: MemberParts) -> None:
         self.is_open = True
         self.propose: Propose = parts.proposals.propose
-        self.ask: Ask = parts.proposals.ask_canonical
+        self.propose_canonical: ProposeCanonical = parts.proposals.propose_canonical
         self.read: Read = parts.reads.read
 
     def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
@@ -119,10 +119,10 @@ class CallerAccess:
     def __init__(self, parts: MemberParts, caller: Callable[[], Caller]) -> None:
         self.is_open = False
         self.propose: Propose = self._propose
-        self.ask: Ask = self._ask
+        self.propose_canonical: ProposeCanonical = self._propose_canonical
         self.read: Read = self._read
         self.auth = parts.state.auth
-        self.guard = parts.state.guard
+        self.authorizer = parts.state.authorizer
         self.options = parts.options
         self.rules = parts.state.store.rules
         self._parts = parts
@@ -130,27 +130,27 @@ class CallerAccess:
 
     # The caller: see `policy.Subject`.
 
-    def who(self) -> AuthInfo:
+    def auth_info(self) -> AuthInfo:
         user, revision, is_known = self._caller()
         if not is_known and self.auth.enabled:  # else all tokens were invalidated
             raise InvalidAuthTokenError
         if not user:
-            return NOBODY
+            return ANONYMOUS
         return AuthInfo(user, self.auth.revision if revision is None else revision)
 
     def user(self) -> AuthInfo:
-        who = self.who()
-        if not who.user:
+        auth_info = self.auth_info()
+        if not auth_info.user:
             raise UserEmptyError
-        return who
+        return auth_info
 
     def key_user(self) -> AuthInfo:
-        who = self.who()
-        if who.revision > self.auth.revision:
+        auth_info = self.auth_info()
+        if auth_info.revision > self.auth.revision:
             raise AuthOldRevisionError
-        return who
+        return auth_info
 
-    # The gate: see `GatePort`.
+    # The gate: see `AuthGate`.
 
     def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
         async def after_catching_up(request: Any, *raw: bytes) -> Any:
@@ -208,35 +208,37 @@ class CallerAccess:
                 raise rule.denial(error, self.options.version) from None
 
     async def check_keys(self, keys: Sequence[bytes]) -> None:
-        await self._check_each(self.guard.check_read, keys)
+        await self._check_each(self.authorizer.check_read, keys)
 
     async def check_leases(self, lease_ids: Sequence[int]) -> None:
-        await self._check_each(self.guard.check_lease_read, lease_ids)
+        await self._check_each(self.authorizer.check_lease_read, lease_ids)
 
     async def _check_each(
         self, check: Callable[[AuthInfo, Any], None], items: Sequence[Any]
     ) -> None:
         async for batch in in_steps(items):
-            who = self.who()
-            if self.guard.is_root(who):
+            auth_info = self.auth_info()
+            if self.authorizer.is_root(auth_info):
                 return
             for item in batch:
-                check(who, item)
+                check(auth_info, item)
 
     # Proposals and reads of admitted requests.
 
     def _propose(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any
     ) -> asyncio.Future[bytes]:
-        return self._ask(tag, canonical(request, raw), method, request).future()
+        return self._propose_canonical(tag, canonical(request, raw), method, request).future()
 
-    def _ask(
+    def _propose_canonical(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
     ) -> Proposal:
-        who = self.guard.signer(self.who(), request)
-        signed = entries.signature(*who) if who.user else b""
-        judged = Judged(self.guard, who, method)
-        return self._parts.proposals.ask_canonical(tag, raw, judged, request, signed, original)
+        auth_info = self.authorizer.identity_for_entry(self.auth_info(), request)
+        auth_fields = entries.auth_header(*auth_info) if auth_info.user else b""
+        authorize = AuthorizedApply(self.authorizer, auth_info, method)
+        return self._parts.proposals.propose_canonical(
+            tag, raw, authorize, request, auth_fields, original
+        )
 
     def _read(self, serializable: bool, answer: Answer, request: Any) -> ReadResponse:
         """Read, and check again if users or roles change while the read waits."""

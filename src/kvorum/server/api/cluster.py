@@ -18,7 +18,7 @@ UNKNOWN_METHOD: Final = "etcdserver: unknown method"
 
 
 class ClusterApi:
-    """Implements `ClusterPort`."""
+    """Implements `ClusterServer`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._state = parts.state
@@ -42,8 +42,8 @@ class ClusterApi:
 
     async def member_promote(self, member_id: int, token: str = "") -> None:
         membership, counters = self._membership, self._counters
-        if not self._node.leads():
-            await membership.leader_calls.promote(member_id, token)  # the leader counts it
+        if not self._node.is_leader():
+            await membership.leader_forwarder.promote(member_id, token)  # the leader counts it
             return
         try:
             # The learner's published attributes may not be applied here yet.

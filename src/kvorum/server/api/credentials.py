@@ -13,10 +13,10 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from kvorum.auth import PASSWORD_BYTES_MAX, hash_password
-from kvorum.auth.jwt_token import SignedTokens, open_signed_tokens
+from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
 from kvorum.auth.options import SIGNED
-from kvorum.auth.passwords import KnownPasswords, hash_of_nobody, is_password
-from kvorum.auth.simple_token import new_letters
+from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password
+from kvorum.auth.simple_token import new_token_secret
 from kvorum.clock import unix_ms
 from kvorum.errors import (
     AuthFailedError,
@@ -36,7 +36,7 @@ from kvorum.proto.raft_auth_pb2 import (
 )
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
-from kvorum.server.api.fair_semaphore import Turns
+from kvorum.server.api.fair_semaphore import FairSemaphore
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.read_index import Reads
@@ -66,13 +66,11 @@ class Credentials:
         self._options = options
         self._state = state
         self._reads = reads
-        self._known = KnownPasswords()
-        self._turns = Turns(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
-        self.signed_tokens: SignedTokens | None = None
+        self._known = PasswordCache()
+        self._turns = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
+        self.jwt_tokens: JwtTokens | None = None
         if options.auth_token.startswith(SIGNED):
-            self.signed_tokens = open_signed_tokens(
-                options.auth_token.removeprefix(SIGNED), unix_ms
-            )
+            self.jwt_tokens = load_jwt_tokens(options.auth_token.removeprefix(SIGNED), unix_ms)
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
         """Verify the password and issue a token.
@@ -99,10 +97,10 @@ class Credentials:
 
     async def log_in(self, user: bytes, revision: int) -> bytes:
         """Return an encoded AuthenticateResponse with a new token."""
-        if self.signed_tokens is not None:
-            token = await self._on_thread(user, self.signed_tokens.make, user, revision)
+        if self.jwt_tokens is not None:
+            token = await self._on_thread(user, self.jwt_tokens.make, user, revision)
             return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)
-        login = InternalAuthenticateRequest(name=user, simple_token=new_letters())
+        login = InternalAuthenticateRequest(name=user, simple_token=new_token_secret())
         # Proposed by the member, not the caller, whose token may have expired.
         return await self._state.propose(entries.AUTHENTICATE, login)
 
@@ -112,7 +110,7 @@ class Credentials:
             user = self._state.auth.user(name)
         except UserNotFoundError:
             cost = self._options.bcrypt_cost
-            await self._on_thread(NOBODY, lambda: is_password(password, hash_of_nobody(cost)))
+            await self._on_thread(NOBODY, lambda: is_password(password, dummy_hash(cost)))
             raise AuthFailedError from None
         if user.options.no_password:
             text = "auth: authentication failed, password was given for no password user"

@@ -16,7 +16,7 @@ from kvorum.errors import TooManyRequestsError
 
 
 @final
-class Turns:
+class FairSemaphore:
     """A fair semaphore with a bounded queue.
 
     Args:

@@ -13,8 +13,8 @@ from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangePieces, check_range_stream
 from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto import capabilities, entries, strict
-from kvorum.proto.fast_path import plain_put
-from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
+from kvorum.proto.fast_path import parse_fast_put
+from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -36,8 +36,8 @@ _TxnEntry = tuple[bytes, ApplyMethod, TxnRequest, bytes]
 """The entry's bytes, its apply method, that method's argument, and the request in an envelope."""
 
 
-class KeysApi:
-    """Implements `KeyValuePort` and `WatchPort`.
+class KvApi:
+    """Implements `KvServer` and `WatchServer`.
 
     What puts and ranges need is bound to attributes, which saves lookups on every request.
     """
@@ -50,17 +50,17 @@ class KeysApi:
         self._rules = state.store.rules
         self._applier = state.applier
         self._header_at = state.headers.at
-        self._has_room = state.quota.has_room
+        self._within_quota = state.quota.within_quota
         self._txn_overhead_bytes = PUT_OVERHEAD_BYTES * options.max_txn_ops
         self._access = access
         self._propose = access.propose
-        self._ask_canonical = access.ask
+        self._propose_canonical = access.propose_canonical
         self._read = access.read
-        self._ask_all = parts.proposals.ask_all
-        self._reading = parts.reading
-        self._preflight = Preflight(state.store, parts.reading)
-        self._get_now = parts.reading.get
-        self._put_alone = state.applier.put_alone
+        self._propose_batch = parts.proposals.propose_batch
+        self._range_reader = parts.range_reader
+        self._preflight = Preflight(state.store, parts.range_reader)
+        self._get_now = parts.range_reader.get
+        self._put_fast = state.applier.put_fast
         self._is_stopping = parts.is_stopping
         self.wait_linearizable = parts.reads.wait_linearizable
 
@@ -69,13 +69,13 @@ class KeysApi:
         return not self._state.auth.enabled
 
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        return self._reading.get_all(raws) if self._is_batching() else []
+        return self._range_reader.get_all(raws) if self._is_batching() else []
 
-    def range(self, request: RangeRequest | PlainGet, raw: bytes = b"") -> ReadResponse:
-        if isinstance(request, PlainGet):
+    def range(self, request: RangeRequest | FastGet, raw: bytes = b"") -> ReadResponse:
+        if isinstance(request, FastGet):
             return self._read(request.serializable, self._get_now, request)
         checks.check_range(request, self._rules)
-        return self._read(request.serializable, self._reading.range, request)
+        return self._read(request.serializable, self._range_reader.range, request)
 
     async def range_stream(self, request: RangeRequest) -> AsyncIterator[bytes]:
         check_range_stream(request, self._rules)
@@ -91,43 +91,48 @@ class KeysApi:
             else:
                 await asyncio.sleep(0)
 
-    def put(self, request: PutRequest | PlainPut, raw: bytes) -> Response:
-        if isinstance(request, PlainPut) and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
-            return self._ask_canonical(entries.PUT, raw, self._put_alone, request)
+    def put(self, request: PutRequest | FastPut, raw: bytes) -> Response:
+        if isinstance(request, FastPut) and self._within_quota(PUT_OVERHEAD_BYTES + len(raw)):
+            return self._propose_canonical(entries.PUT, raw, self._put_fast, request)
         checks.check_put(request)
         # Try the upper bound first, which needs no field access.
-        if not (self._has_room(PUT_OVERHEAD_BYTES + len(raw)) or self._has_room(put_cost(request))):
-            return self._state.quota.refuse_nowait()
+        if not (
+            self._within_quota(PUT_OVERHEAD_BYTES + len(raw))
+            or self._within_quota(put_cost(request))
+        ):
+            return self._state.quota.reject_no_space()
         return self._propose(entries.PUT, raw, self._applier.put, request)
 
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
         cost = sum(map(len, raws)) + PUT_OVERHEAD_BYTES * len(raws)
-        if not (self._is_batching() and self._has_room(cost)):
+        if not (self._is_batching() and self._within_quota(cost)):
             return []
-        return self._ask_all(entries.PUT, raws, self._put_alone, plain_put)
+        return self._propose_batch(entries.PUT, raws, self._put_fast, parse_fast_put)
 
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response:
         checks.check_delete_range(request)
         return self._propose(entries.DELETE_RANGE, raw, self._applier.delete_range, request)
 
-    def txn(self, request: TxnRequest | PlainTxn, raw: bytes) -> Response | ReadResponse:
-        if isinstance(request, PlainTxn):
-            if self._options.max_txn_ops and self._has_room(PUT_OVERHEAD_BYTES + len(raw)):
-                return self._ask_canonical(entries.TXN, raw, self._applier.compare_and_put, request)
+    def txn(self, request: TxnRequest | FastTxn, raw: bytes) -> Response | ReadResponse:
+        if isinstance(request, FastTxn):
+            if self._options.max_txn_ops and self._within_quota(PUT_OVERHEAD_BYTES + len(raw)):
+                return self._propose_canonical(
+                    entries.TXN, raw, self._applier.compare_and_put, request
+                )
             request = request.message()
         looks: list[checks.Look] = []
         nested = len(raw) <= checks.NESTED_INLINE_BYTES_MAX
         does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks, nested)
         if not does:
             serializable = transactions.is_serializable(request)
-            return self._read(serializable, self._reading.txn, request)
+            return self._read(serializable, self._range_reader.txn, request)
         if does == checks.UNCHECKED or (
             looks and not self._preflight.passes_inline(request, looks)
         ):
             admitted_at = self._state.auth.revision
             return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
-        if not self._has_room_for(request, raw):
-            return self._state.quota.refuse_nowait()
+        if not self._within_quota_for(request, raw):
+            return self._state.quota.reject_no_space()
         return self._propose_txn(self._txn_entry(request, raw, does))
 
     async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
@@ -139,23 +144,25 @@ class KeysApi:
             return self._txn_entry(request, raw, does)
 
         entry = await self._preflight.on_thread(prepare)
-        await self._preflight.check_reach(request, looks)
+        await self._preflight.check_read_work(request, looks)
         if self._state.auth.revision != admitted_at:
             await self._access.admit(TXN, request)
-        if not self._has_room_for(request, raw):
-            return await self._state.quota.refuse_nowait()
+        if not self._within_quota_for(request, raw):
+            return await self._state.quota.reject_no_space()
         return await self._propose_txn(entry)
 
     def _propose_txn(self, entry: _TxnEntry) -> asyncio.Future[bytes]:
         raw, method, request, original = entry
-        return self._ask_canonical(entries.TXN, raw, method, request, original=original).future()
+        return self._propose_canonical(
+            entries.TXN, raw, method, request, original=original
+        ).future()
 
-    def _has_room_for(self, request: TxnRequest, raw: bytes) -> bool:
+    def _within_quota_for(self, request: TxnRequest, raw: bytes) -> bool:
         # Try the upper bound first, which needs no walk over the request.
-        if self._has_room(self._txn_overhead_bytes + len(raw)):
+        if self._within_quota(self._txn_overhead_bytes + len(raw)):
             return True
         cost = txn_cost(request)
-        return not cost or self._has_room(cost)
+        return not cost or self._within_quota(cost)
 
     def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
         """Return the bytes to propose and how to apply them. Thread-safe."""

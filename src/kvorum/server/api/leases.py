@@ -11,12 +11,12 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.apply.quota import LEASE_BYTES
-from kvorum.server.interfaces.clients import LeaseLife, Response
+from kvorum.server.interfaces.clients import LeaseTtl, Response
 from kvorum.server.workers.steps import in_steps, sorted_in_steps
 
 
 class LeasesApi:
-    """Implements `LeasePort`."""
+    """Implements `LeaseServer`."""
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self._state = parts.state
@@ -24,12 +24,12 @@ class LeasesApi:
         self._proposals = parts.proposals
         self._access = access
         self._propose = access.propose
-        self._leases = parts.upkeep.leases
-        self._leader_calls = parts.membership.leader_calls
+        self._leases = parts.maintenance.leases
+        self._leader_forwarder = parts.membership.leader_forwarder
 
     def lease_grant(self, request: LeaseGrantRequest) -> Response:
-        if not self._state.quota.has_room(LEASE_BYTES):
-            return self._state.quota.refuse_nowait()
+        if not self._state.quota.within_quota(LEASE_BYTES):
+            return self._state.quota.reject_no_space()
         if request.ID == 0:
             request.ID = self._proposals.next_id() & (2**63 - 1)
         raw, applier = request.SerializeToString(), self._state.applier
@@ -58,23 +58,23 @@ class LeasesApi:
 
     async def _renew_at_leader(self, lease_id: int) -> int:
         try:
-            return await self._leader_calls.lease_renew(lease_id)
+            return await self._leader_forwarder.lease_renew(lease_id)
         except LeaseNotFoundError:
             return 0
 
-    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         life = await self._time_to_live(lease_id, with_keys=with_keys)
         await self._access.check_keys(life.keys)  # the leader may know more keys than the gate saw
         return life
 
-    async def _time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+    async def _time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         try:
-            if self._node.leads():
+            if self._node.is_leader():
                 with contextlib.suppress(NotLeaderError):  # leadership was lost meanwhile
                     return await self._leases.time_to_live(lease_id, with_keys=with_keys)
-            return await self._leader_calls.lease_time_to_live(lease_id, with_keys=with_keys)
+            return await self._leader_forwarder.lease_time_to_live(lease_id, with_keys=with_keys)
         except LeaseNotFoundError:
-            return LeaseLife(0, -1)
+            return LeaseTtl(0, -1)
 
     async def lease_ids(self) -> list[int]:
         """Return the lease IDs, by expiry on the leader and in arbitrary order on a follower."""

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class LocalClient:
-    """Implements `ConcurrencyPort` with the permissions of the caller of `api`."""
+    """Implements `ConcurrencyClient` with the permissions of the caller of `api`."""
 
     def __init__(self, api: MemberApi) -> None:
         guarded = api.access.guarded

@@ -34,7 +34,7 @@ class MaintenanceApi:
         self._node = parts.node
         self._propose = access.propose
         self._reads = parts.reads
-        self._upkeep = parts.upkeep
+        self._maintenance = parts.maintenance
         self._snapshots = parts.snapshots
         self._log = parts.log
 
@@ -43,7 +43,7 @@ class MaintenanceApi:
             self._state.v2.check()
         except ConfigError as error:
             raise StatusError(Code.FAILED_PRECONDITION, str(error)) from None
-        self._upkeep.exports_on_shutdown = True
+        self._maintenance.exports_on_shutdown = True
         self._log.info("the data directory will be exported to stock etcd's format at shutdown")
 
     # Alarms.
@@ -78,17 +78,17 @@ class MaintenanceApi:
     async def defragment(self) -> None:
         self._log.info("starting defragment")
         try:
-            await self._upkeep.defragmenter.defragment()
+            await self._maintenance.defragmenter.defragment()
         except WireError as error:
             self._log.warn("failed to defragment", error=error)
             raise
         self._log.info("finished defragment")
 
     async def hash_database(self) -> int:
-        return await self._upkeep.hash_database()
+        return await self._maintenance.hash_database()
 
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
-        hashed = await self._upkeep.key_hashes.at(revision)
+        hashed = await self._maintenance.key_hashes.at(revision)
         # The hash revision is reported since 3.6.
         told = hashed.revision if self._options.version >= STORAGE_VERSION_SINCE else 0
         return hashed.value, hashed.compact_revision, told
@@ -101,10 +101,10 @@ class MaintenanceApi:
 
     def is_serving(self) -> bool:
         stops = self._options.stop_grpc_service_on_defrag
-        return not (stops and self._upkeep.defragmenter.is_running)
+        return not (stops and self._maintenance.defragmenter.is_running)
 
     def on_serving_changed(self, told: Callable[[], None]) -> Callable[[], None]:
-        listeners = self._upkeep.defragmenter.listeners
+        listeners = self._maintenance.defragmenter.listeners
         listeners.append(told)
         return lambda: listeners.remove(told)
 

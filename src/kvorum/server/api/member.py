@@ -14,19 +14,19 @@ from kvorum.proto.rpc_pb2 import AuthenticateResponse
 from kvorum.server.api.auth import AuthApi
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.cluster import ClusterApi
-from kvorum.server.api.kv import KeysApi
+from kvorum.server.api.kv import KvApi
 from kvorum.server.api.leases import LeasesApi
 from kvorum.server.api.local_client import LocalClient
 from kvorum.server.api.maintenance import MaintenanceApi
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.concurrency.interface import ConcurrencyPort
+from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.metrics.family import Values
 
 NO_LEASE: Final = -1
 """An ID that is never granted."""
 
 
-class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
+class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     """Combines the handlers. They are base classes, so a request needs no delegation.
 
     Args:
@@ -36,7 +36,7 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
 
     def __init__(self, parts: MemberParts, access: Access) -> None:
         self.access = access
-        KeysApi.__init__(self, parts, access)
+        KvApi.__init__(self, parts, access)
         LeasesApi.__init__(self, parts, access)
         ClusterApi.__init__(self, parts)
         AuthApi.__init__(self, parts, access)
@@ -57,11 +57,11 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     def metrics(self) -> Values:
         return self._parts.figures.collect()
 
-    def local_client(self) -> ConcurrencyPort:
+    def local_client(self) -> ConcurrencyClient:
         return LocalClient(self)
 
     async def member_promote(self, member_id: int, token: str = "") -> None:
-        if not self.access.is_open and not self._parts.node.leads():
+        if not self.access.is_open and not self._parts.node.is_leader():
             token = await self._root_token()
         await super().member_promote(member_id, token)
 
@@ -71,5 +71,5 @@ class MemberApi(KeysApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         response = await parts.credentials.log_in(ROOT, parts.state.auth.revision)
         with suppress(LeaseNotFoundError):
             # The leader responds only after it has applied everything, the login included.
-            await parts.membership.leader_calls.lease_time_to_live(NO_LEASE, with_keys=False)
+            await parts.membership.leader_forwarder.lease_time_to_live(NO_LEASE, with_keys=False)
         return AuthenticateResponse.FromString(response).token

@@ -23,7 +23,7 @@ from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
 
 
-class Figures:
+class MetricsCollector:
     """Collects one member's values for `families.MEMBER_FAMILIES`."""
 
     def __init__(
@@ -86,7 +86,7 @@ class Figures:
         raft, counters, proposals = self._node.raw.raft, self._counters, self._proposals
         return {
             "etcd_server_has_leader": int(raft.lead != 0),
-            "etcd_server_is_leader": int(self._node.leads()),
+            "etcd_server_is_leader": int(self._node.is_leader()),
             "etcd_server_is_learner": int(raft.is_learner),
             "etcd_server_leader_changes_seen_total": counters.leader_changes,
             "etcd_server_heartbeat_send_failures_total": counters.heartbeat_send_failures,
@@ -116,7 +116,7 @@ class Figures:
             },
             "etcd_server_slow_apply_total": counters.slow_applies,
             "kvorum_event_loop_stall_seconds": {
-                (by,): times for by, times in counters.loop_held_s.items()
+                (by,): times for by, times in counters.loop_stalls_s.items()
             },
             "etcd_server_slow_read_indexes_total": counters.slow_reads,
             "etcd_server_read_indexes_failed_total": counters.reads_failed,
@@ -169,7 +169,7 @@ class Figures:
         statistics = self._state.hub.statistics()
         return {
             "etcd_debugging_mvcc_events_total": statistics.events_total,
-            "etcd_debugging_mvcc_pending_events_total": self._state.hub.revisions_owed(),
+            "etcd_debugging_mvcc_pending_events_total": self._state.hub.pending_revisions(),
             "etcd_debugging_mvcc_slow_watcher_total": statistics.unsynced + statistics.stalled,
             "etcd_debugging_mvcc_watch_stream_total": statistics.streams,
             "etcd_debugging_mvcc_watcher_total": statistics.watchers,
@@ -191,7 +191,7 @@ class Figures:
             "etcd_debugging_mvcc_db_total_size_in_bytes": backend.size(),
             "etcd_mvcc_db_total_size_in_use_in_bytes": backend.size_in_use(),
             "etcd_disk_backend_defrag_duration_seconds": counters.defrag_s,
-            "etcd_disk_defrag_inflight": counters.defrags_under_way,
+            "etcd_disk_defrag_inflight": counters.defrags_in_flight,
             "etcd_disk_backend_snapshot_duration_seconds": counters.db_snapshot_s,
             "etcd_debugging_snap_save_marshalling_duration_seconds": snapshots.encodings_s,
             "etcd_debugging_snap_save_total_duration_seconds": snapshots.saves_s,

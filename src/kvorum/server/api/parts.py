@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from kvorum.logs.logger import Logger
 from kvorum.server.api.credentials import Credentials
-from kvorum.server.api.metrics import Figures
-from kvorum.server.api.range import Reading
+from kvorum.server.api.metrics import MetricsCollector
+from kvorum.server.api.range import RangeReader
 from kvorum.server.apply.state import State
-from kvorum.server.maintenance.maintenance import Upkeep
+from kvorum.server.maintenance.maintenance import Maintenance
 from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
@@ -29,12 +29,12 @@ class MemberParts:
     node: Node
     proposals: Proposals
     reads: Reads
-    reading: Reading
+    range_reader: RangeReader
     credentials: Credentials
     membership: ClusterMembership
-    upkeep: Upkeep
+    maintenance: Maintenance
     snapshots: SnapshotSources
-    figures: Figures
+    figures: MetricsCollector
     counters: MemberCounters
     is_stopping: Callable[[], bool]
     log: Logger

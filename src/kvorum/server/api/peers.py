@@ -6,26 +6,31 @@ Source: docs/facts/peer.md, "Endpoints".
 from __future__ import annotations
 
 from kvorum.errors import NotLeaderError
-from kvorum.server.api.authentication import Callers
+from kvorum.server.api.authentication import Authenticator
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.policy import MEMBER_PROMOTE
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason
-from kvorum.server.maintenance.maintenance import Upkeep
+from kvorum.server.maintenance.maintenance import Maintenance
 from kvorum.server.replication.node import Node
 
 
 class PeerApi:
-    """Implements `PeerInfoPort`."""
+    """Implements `PeerApiHandler`."""
 
     def __init__(
-        self, state: State, node: Node, upkeep: Upkeep, api: MemberApi, callers: Callers
+        self,
+        state: State,
+        node: Node,
+        maintenance: Maintenance,
+        api: MemberApi,
+        callers: Authenticator,
     ) -> None:
         self._state = state
         self._node = node
-        self._leases = upkeep.leases
-        self._upkeep = upkeep
+        self._leases = maintenance.leases
+        self._maintenance = maintenance
         self._api = api
         self._callers = callers
         self.members = api.members
@@ -49,19 +54,19 @@ class PeerApi:
         return self._state.store.revision, value, compact_revision, hashed
 
     async def lease_renew_here(self, lease_id: int) -> int:
-        self._check_leads()
+        self._check_is_leader()
         await self._api.wait_linearizable()
         renewed = self._leases.renew(lease_id)
         return renewed if isinstance(renewed, int) else await renewed
 
-    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
-        self._check_leads()
+    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
+        self._check_is_leader()
         return await self._leases.time_to_live(lease_id, with_keys=with_keys)
 
     def database(self, reason: DefragReason | None) -> DatabaseState:
-        own = self._upkeep.own_database
+        own = self._maintenance.own_database
         return own.state() if reason is None else own.begin(reason)
 
-    def _check_leads(self) -> None:
-        if not self._node.leads():
+    def _check_is_leader(self) -> None:
+        if not self._node.is_leader():
             raise NotLeaderError

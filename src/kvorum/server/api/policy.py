@@ -14,12 +14,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
-from kvorum.auth import AuthInfo, AuthStore, Guard
+from kvorum.auth import AuthInfo, Authorizer, AuthStore
 from kvorum.errors import Code, PermissionDeniedError, StatusError, WireError
 from kvorum.mvcc import checks
 from kvorum.mvcc.range_stream import check_range_stream
 from kvorum.mvcc.version_compat import Rules
-from kvorum.proto.fast_requests import PlainGet, PlainTxn
+from kvorum.proto.fast_requests import FastGet, FastTxn
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest
 from kvorum.proto.txns import txn_parts
@@ -42,12 +42,12 @@ class Subject(Protocol):
     """The caller, as a rule sees it."""
 
     auth: AuthStore
-    guard: Guard
+    authorizer: Authorizer
     options: ServerOptions
     rules: Rules
 
-    def who(self) -> AuthInfo:
-        """Return the identity, which may be `NOBODY`. Raises InvalidAuthTokenError."""
+    def auth_info(self) -> AuthInfo:
+        """Return the identity, which may be `ANONYMOUS`. Raises InvalidAuthTokenError."""
         ...
 
     def user(self) -> AuthInfo:
@@ -89,9 +89,9 @@ def rule_of(path: str) -> Rule:
 
 
 def _range(subject: Subject, request: Any) -> None:
-    if not isinstance(request, PlainGet):
+    if not isinstance(request, FastGet):
         checks.check_range(request, subject.rules)
-    subject.guard.check_read(subject.key_user(), request.key, request.range_end)
+    subject.authorizer.check_read(subject.key_user(), request.key, request.range_end)
 
 
 def _range_stream(subject: Subject, request: Any) -> None:
@@ -101,49 +101,53 @@ def _range_stream(subject: Subject, request: Any) -> None:
 
 def _put(subject: Subject, request: Any) -> None:
     checks.check_put(request)
-    subject.guard.check_put(subject.key_user(), request)
+    subject.authorizer.check_put(subject.key_user(), request)
 
 
 def _delete_range(subject: Subject, request: Any) -> None:
     checks.check_delete_range(request)
-    subject.guard.check_delete_range(subject.key_user(), request)
+    subject.authorizer.check_delete_range(subject.key_user(), request)
 
 
 def _txn(subject: Subject, request: Any) -> None:
-    if not isinstance(request, PlainTxn):
+    if not isinstance(request, FastTxn):
         validate = partial(checks.check_txn, request, subject.rules, subject.options.max_txn_ops)
         if validate(nested=False) == checks.UNCHECKED:
             if request.ByteSize() > checks.NESTED_INLINE_BYTES_MAX:
                 raise LongCheck
             validate()
-    who = subject.key_user()
-    if who.user and who.revision < subject.auth.revision:
-        subject.guard.rights(who)  # a stale token is denied even if no key is named
-    subject.guard.check_txn(who, request)
+    auth_info = subject.key_user()
+    if auth_info.user and auth_info.revision < subject.auth.revision:
+        subject.authorizer.permissions_of(
+            auth_info
+        )  # a stale token is denied even if no key is named
+    subject.authorizer.check_txn(auth_info, request)
 
 
 async def _long_txn(subject: Subject, request: Any) -> None:
-    who = subject.key_user()
+    auth_info = subject.key_user()
     async for parts in in_steps(txn_parts(request)):
-        subject.guard.check_txn_parts(who, parts)
-    subject.guard.rights(who)  # raises if users or roles changed between two steps
+        subject.authorizer.check_txn_parts(auth_info, parts)
+    subject.authorizer.permissions_of(
+        auth_info
+    )  # raises if users or roles changed between two steps
 
 
 def _watch(subject: Subject, create: Any) -> None:
-    subject.guard.check_read(subject.who(), create.key or b"\0", create.range_end)
+    subject.authorizer.check_read(subject.auth_info(), create.key or b"\0", create.range_end)
 
 
 # Leases.
 
 
 def _lease_write(subject: Subject, request: Any) -> None:
-    subject.guard.check_lease_write(subject.user(), request.ID)
+    subject.authorizer.check_lease_write(subject.user(), request.ID)
 
 
 def _lease_time_to_live(subject: Subject, request: Any) -> None:
-    who = subject.user()
+    auth_info = subject.user()
     if request.keys:
-        subject.guard.check_lease_read(who, request.ID)
+        subject.authorizer.check_lease_read(auth_info, request.ID)
 
 
 # Locks and elections. Each request that they make internally passes the gate as well.
@@ -151,12 +155,12 @@ def _lease_time_to_live(subject: Subject, request: Any) -> None:
 
 def _reads_name(subject: Subject, request: Any) -> None:
     prefix = request.name + b"/"
-    subject.guard.check_read(subject.key_user(), prefix, prefix_end(prefix))
+    subject.authorizer.check_read(subject.key_user(), prefix, prefix_end(prefix))
 
 
 def _writes_leader_key(subject: Subject, request: Any) -> None:
     if request.leader.key:  # else the method rejects the request as malformed
-        subject.guard.check_write(subject.key_user(), request.leader.key)
+        subject.authorizer.check_write(subject.key_user(), request.leader.key)
 
 
 def _as_unknown(error: WireError, _: Version) -> WireError:
@@ -179,7 +183,7 @@ def _user(subject: Subject, _: Any) -> None:
 
 
 def _root(subject: Subject, _: Any) -> None:
-    subject.guard.check_admin(subject.who())
+    subject.authorizer.check_admin(subject.auth_info())
 
 
 def _member_add(subject: Subject, request: Any) -> None:
@@ -192,12 +196,12 @@ def _alarm(subject: Subject, request: Any) -> None:
 
 
 def _user_get(subject: Subject, request: Any) -> None:
-    if request.name != subject.who().user:
+    if request.name != subject.auth_info().user:
         _root(subject, request)
 
 
 def _role_get(subject: Subject, request: Any) -> None:
-    if not subject.auth.has_role(subject.who().user, request.role):
+    if not subject.auth.has_role(subject.auth_info().user, request.role):
         _root(subject, request)
 
 
@@ -260,7 +264,7 @@ POLICY: Final[Mapping[str, Rule]] = {
     "/etcdserverpb.Auth/RoleRevokePermission": _ROOT,
     "/v3lockpb.Lock/Lock": Rule(_reads_name, _as_unknown),
     "/v3lockpb.Lock/Unlock": Rule(
-        lambda subject, request: subject.guard.check_write(subject.key_user(), request.key),
+        lambda subject, request: subject.authorizer.check_write(subject.key_user(), request.key),
         _as_unknown,
     ),
     "/v3electionpb.Election/Campaign": Rule(_reads_name, _as_unknown),

@@ -11,7 +11,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.proto.rpc_pb2 import TxnRequest
-from kvorum.server.api.range import Reading
+from kvorum.server.api.range import RangeReader
 
 _T = TypeVar("_T")
 
@@ -19,39 +19,39 @@ _T = TypeVar("_T")
 class Preflight:
     """Checks one transaction at a time, so that a burst of them costs the loop no more than one."""
 
-    def __init__(self, store: Store, reading: Reading) -> None:
+    def __init__(self, store: Store, range_reader: RangeReader) -> None:
         self._store = store
-        self._reading = reading
+        self._range_reader = range_reader
 
     async def on_thread(self, check: Callable[[], _T]) -> _T:
         """Run a check that reads only the request."""
-        async with self._reading.preflight_lock:
+        async with self._range_reader.preflight_lock:
             return await asyncio.to_thread(check)
 
     def passes_inline(self, request: TxnRequest, looks: Sequence[checks.Look]) -> bool:
-        """Return whether `check_reach` passes in one step. If not, that method has to decide.
+        """Return whether `check_read_work` passes in one step. If not, that method has to decide.
 
         Raises:
             TooManyKeysError
         """
         if checks.is_small(looks):
             return True
-        if self._reading.is_busy:
+        if self._range_reader.is_busy:
             return False
         work = self._store.work
         try:
             with closing(DryRun(self._store, request, looks)) as dry_run:
                 return dry_run.step()
         finally:
-            self._reading.charge(self._store.work - work)
+            self._range_reader.charge(self._store.work - work)
 
-    async def check_reach(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
+    async def check_read_work(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
         """Reject a transaction whose compares and ranges would block apply for too long.
 
         Raises:
             TooManyKeysError
         """
-        async with self._reading.preflight_lock:
+        async with self._range_reader.preflight_lock:
             with closing(DryRun(self._store, request, looks)) as dry_run:
                 passed = not looks
                 while not passed:

@@ -134,7 +134,7 @@ class RaftApi:
                 await self._installer.take(Path(path), index)
                 self._v2.note_snapshot(message.snapshot.data)
             self._node.step(message)
-            self._installer.forget_unused(self._node.snapshots_under_way())
+            self._installer.forget_unused(self._node.snapshots_in_flight())
 
     @asynccontextmanager
     async def snapshot_bytes(self, message: Message) -> AsyncIterator[OutgoingSnapshot]:

@@ -10,10 +10,10 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import AnswerTooLargeError, WireError
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
-from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_briefly
+from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_inline
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import BYTES_PER_WORK, INLINE_WORK_MAX
-from kvorum.proto.fast_requests import PlainGet
+from kvorum.proto.fast_requests import FastGet
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
@@ -30,7 +30,7 @@ SMALL_GET_BYTES_MAX: Final = 4096
 """Gets up to this size cost no more than their request, and are not counted."""
 
 
-class Reading:
+class RangeReader:
     """Each method returns the encoded response, or a `LongRead` that builds it in steps.
 
     One socket read or one read index can release thousands of reads. Those beyond `TURN_WORK_MAX`
@@ -65,28 +65,28 @@ class Reading:
     def _end_turn(self) -> None:
         self._turn_work = 0
 
-    def get(self, request: PlainGet) -> bytes | LongRead:
+    def get(self, request: FastGet) -> bytes | LongRead:
         """Read one key at the current revision (fast path)."""
         if self._turn_work > TURN_WORK_MAX:
             return self.range(RangeRequest(key=request.key, serializable=request.serializable))
-        store, begun_s = self._store, monotonic_s()
-        response = requests.get_alone(store, request.key, self._headers.at(store.revision))
+        store, started_s = self._store, monotonic_s()
+        response = requests.get_fast(store, request.key, self._headers.at(store.revision))
         if len(response) > SMALL_GET_BYTES_MAX:
             self.charge(len(response) // BYTES_PER_WORK)
-        took_s = monotonic_s() - begun_s
+        took_s = monotonic_s() - started_s
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
         return response
 
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        store, begun_s = self._store, monotonic_s()
+        store, started_s = self._store, monotonic_s()
         if self.is_busy or not self._reads.is_new_enough():
             return []
         header = self._headers.at(store.revision)
         responses = []
         for raw in raws:
-            response = requests.get_alone(store, raw[2 : 2 + raw[1]], header)
+            response = requests.get_fast(store, raw[2 : 2 + raw[1]], header)
             responses.append(response)
             if len(response) > SMALL_GET_BYTES_MAX:
                 self.charge(len(response) // BYTES_PER_WORK)
@@ -94,31 +94,31 @@ class Reading:
                     store.counters.ranges -= len(responses)  # each is retried separately
                     return []
         count = len(raws)
-        self._ranges_s.observe_all((monotonic_s() - begun_s) / count, count)
+        self._ranges_s.observe_all((monotonic_s() - started_s) / count, count)
         return responses
 
     def range(self, request: RangeRequest) -> bytes | LongRead:
-        store, begun_s = self._store, monotonic_s()
+        store, started_s = self._store, monotonic_s()
         if self._turn_work > TURN_WORK_MAX:
             store.counters.ranges += 1
             return self._long_read(request, (request,), long_range)
         work = store.work
         try:
-            response = requests.range_briefly(store, request, self._headers.at(store.revision))
+            response = requests.range_inline(store, request, self._headers.at(store.revision))
         except WireError:
-            self._failed_s.observe(monotonic_s() - begun_s)
+            self._failed_s.observe(monotonic_s() - started_s)
             raise
         self.charge(store.work - work)
         if response is None:
             return self._long_read(request, (request,), long_range)
-        took_s = monotonic_s() - begun_s
+        took_s = monotonic_s() - started_s
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
         return response
 
     def txn(self, request: TxnRequest) -> bytes | LongRead:
-        begun_s, work = monotonic_s(), self._store.work
+        started_s, work = monotonic_s(), self._store.work
         try:
             response = None if self.is_busy else self._txn_inline(request)
         finally:
@@ -127,7 +127,7 @@ class Reading:
             operations = (*request.success, *request.failure)
             ranges = (operation.request_range for operation in operations)
             return self._long_read(request, ranges, long_txn)
-        took_s = monotonic_s() - begun_s
+        took_s = monotonic_s() - started_s
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
         return response
@@ -139,7 +139,7 @@ class Reading:
                 return self._applier.read_txn(request)
             except AnswerTooLargeError:
                 return None
-        body = txn_briefly(store, request)
+        body = txn_inline(store, request)
         return None if body is None else self._headers.at(store.revision) + body
 
     def _long_read(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvorum.auth import NOBODY, AuthInfo, Guard
+from kvorum.auth import ANONYMOUS, AuthInfo, Authorizer
 from kvorum.auth.permissions import is_range
 from kvorum.cluster import v2requests
 from kvorum.cluster.ids import hex_id
@@ -33,12 +33,12 @@ from kvorum.mvcc import requests
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.txn_envelope import enveloped, ignore_lease_targets
 from kvorum.mvcc.txn_fast_path import compare_and_put
-from kvorum.mvcc.write import put_alone
+from kvorum.mvcc.write import put_fast
 from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
-from kvorum.proto.fast_requests import PlainPut, PlainTxn
+from kvorum.proto.fast_requests import FastPut, FastTxn
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
     ClusterVersionSetRequest,
@@ -73,21 +73,21 @@ LONG_ANSWERS = ("put", "delete_range", "txn")
 """Requests whose response may hold many keys. It is only built if a client waits for it."""
 
 
-class Judged:
+class AuthorizedApply:
     """Wraps an apply method in an RBAC check.
 
     The check runs at apply time, so all members reach the same result.
     """
 
-    __slots__ = ("_guard", "_method", "_who")
+    __slots__ = ("_authorizer", "_method", "_who")
 
-    def __init__(self, guard: Guard, who: AuthInfo, method: ApplyMethod) -> None:
-        self._guard = guard
-        self._who = who
+    def __init__(self, authorizer: Authorizer, auth_info: AuthInfo, method: ApplyMethod) -> None:
+        self._authorizer = authorizer
+        self._who = auth_info
         self._method = method
 
     def __call__(self, request: Any) -> bytes:
-        self._guard.check_entry(self._who, request)
+        self._authorizer.check_entry(self._who, request)
         return self._method(request)
 
 
@@ -150,8 +150,8 @@ class Applier:
             if found is not None:
                 if self._auth.enabled:
                     header = request.header
-                    who = AuthInfo(header.username, header.auth_revision)
-                    return Judged(self._state.guard, who, found), value
+                    auth_info = AuthInfo(header.username, header.auth_revision)
+                    return AuthorizedApply(self._state.authorizer, auth_info, found), value
                 return found, value
         names = [field.name for field, _ in request.ListFields()]
         raise DecodeError(f"a Raft entry has the unsupported request {names}")
@@ -168,13 +168,13 @@ class Applier:
         self._note_growth()
         return self._headers.at(self._store.revision) + body if awaited else b""
 
-    def put_alone(self, request: PlainPut) -> bytes:
+    def put_fast(self, request: FastPut) -> bytes:
         """Apply a put with only a key and a value (fast path)."""
         alarms = self._alarms
         if alarms.corrupt or alarms.no_space:
             self._check_alarms(grows=True)
         store = self._store
-        put_alone(store, request.key, request.value)
+        put_fast(store, request.key, request.value)
         self._note_growth()
         return self._headers.at(store.revision)
 
@@ -198,7 +198,7 @@ class Applier:
         no_space = self._alarms.no_space
         self._check_alarms(grows=no_space and has_put(request, nested=self._state.is_strict()))
 
-    def compare_and_put(self, request: PlainTxn) -> bytes:
+    def compare_and_put(self, request: FastTxn) -> bytes:
         """Apply kube-apiserver's compare-and-put transaction (fast path)."""
         self._check_alarms(grows=True)
         body = compare_and_put(self._store, request)
@@ -222,7 +222,7 @@ class Applier:
         compaction = requests.apply_compaction(self._store, request)
         compaction.on_done = on_done
         self._log.info("compact tree index", revision=request.revision)
-        self._state.go_on_compacting()
+        self._state.schedule_compaction_step()
         return self._headers.at(self._store.revision)
 
     # Leases.
@@ -270,14 +270,14 @@ class Applier:
             if request.alarm != NONE:
                 self._alarms.activate(alarm)
                 found = [alarm]
-                self._tell_alarm("alarm raised", alarm)
+                self._log_alarm("alarm raised", alarm)
         elif request.action == AlarmRequest.DEACTIVATE and self._alarms.deactivate(alarm):
             found = [alarm]
-            self._tell_alarm("alarm disarmed", alarm)
+            self._log_alarm("alarm disarmed", alarm)
         response = AlarmResponse(alarms=map(alarm_member, found))
         return self._headers.at(self._store.revision) + response.SerializeToString()
 
-    def _tell_alarm(self, message: str, alarm: Alarm) -> None:
+    def _log_alarm(self, message: str, alarm: Alarm) -> None:
         member_id, kind = alarm
         self._log.warn(message, alarm=alarm_name(kind), from_=hex_id(member_id))
 
@@ -299,24 +299,24 @@ class Applier:
     def _auth_enable(self, request: AuthEnableRequest) -> bytes:
         if not self._auth.enabled:
             self._auth.enable(request)
-            self.judge_unsigned()
+            self.authorize_anonymous_proposals()
             self._state.on_auth_enabled()
             self._log.info("enabled authentication")
         return self._nothing(request)
 
-    def judge_unsigned(self) -> None:
+    def authorize_anonymous_proposals(self) -> None:
         """Add the RBAC check to anonymous proposals, now that authentication is enabled.
 
         This covers pending proposals and those that earlier requests have yet to make. Other
         members check them as anonymous, and this one must reach the same result.
         """
 
-        def judged(method: ApplyMethod) -> ApplyMethod:
-            known = isinstance(method, Judged)
-            return method if known else Judged(self._state.guard, NOBODY, method)
+        def authorize(method: ApplyMethod) -> ApplyMethod:
+            known = isinstance(method, AuthorizedApply)
+            return method if known else AuthorizedApply(self._state.authorizer, ANONYMOUS, method)
 
-        self._state.proposals.judged = judged
-        self._state.proposals.pending.change_methods(judged)
+        self._state.proposals.authorize = authorize
+        self._state.proposals.pending.change_methods(authorize)
 
     def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
         """Register the token of a login, so that it is valid on every member."""

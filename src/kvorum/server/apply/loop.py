@@ -21,7 +21,7 @@ from kvorum.server.interfaces.proposal import Proposal, end_all
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.snapshot_trigger import Snapshotter
+from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.storage import Backend, CommitFailedError
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META, TERM
 
@@ -46,7 +46,7 @@ class ApplyLoop:
         self,
         state: State,
         proposals: Proposals,
-        snapshotter: Snapshotter,
+        snapshotter: SnapshotTrigger,
         *,
         conf_changed: Callable[[ConfChange], ConfState],
         conf_applied: Callable[[ConfChange, Member | None, Exception | None], None],
@@ -95,20 +95,20 @@ class ApplyLoop:
                 # A local proposal is found by the entry's bytes, and is already parsed.
                 pending = pop(data, None)
                 if pending is None or pending.is_over:
-                    now_s = self._apply_foreign(data, now_s)
+                    now_s = self._apply_without_waiter(data, now_s)
                     continue
-                request, begun_s = pending.request, now_s
+                request, started_s = pending.request, now_s
                 try:
                     pending.response = response = pending.method(request)
                 except WireError as error:
-                    now_s = self._refused(data, request, error, begun_s)
+                    now_s = self._refused(data, request, error, started_s)
                     # The traceback would keep this whole batch in memory.
                     pending.error = error.with_traceback(None)
                 else:
                     now_s = monotonic_s()
-                    applied[request.__class__].observe(now_s - begun_s)
-                    if now_s - begun_s > limit_s:
-                        self._slow.applied(now_s - begun_s, data, response)
+                    applied[request.__class__].observe(now_s - started_s)
+                    if now_s - started_s > limit_s:
+                        self._slow.applied(now_s - started_s, data, response)
                 answered.append(pending)
         if self._term != last.term:
             self._begin_term(last.term)
@@ -128,7 +128,7 @@ class ApplyLoop:
         self._term = term
         self._proposals.note_term(term)
 
-    def _apply_foreign(self, data: bytes, begun_s: float) -> float:
+    def _apply_without_waiter(self, data: bytes, started_s: float) -> float:
         """Apply an entry without a local waiter: another member's, or an abandoned one.
 
         Returns:
@@ -144,22 +144,22 @@ class ApplyLoop:
             response = method(request)
         except WireError as refusal:
             # Rejection is deterministic: every member rejects it.
-            return self._refused(data, request, refusal, begun_s)
+            return self._refused(data, request, refusal, started_s)
         now_s = monotonic_s()
-        self._counters.applied[request.__class__].observe(now_s - begun_s)
-        if now_s - begun_s > self._slow.limit_s:
-            self._slow.applied(now_s - begun_s, data, response)
+        self._counters.applied[request.__class__].observe(now_s - started_s)
+        if now_s - started_s > self._slow.limit_s:
+            self._slow.applied(now_s - started_s, data, response)
         return now_s
 
-    def _refused(self, data: bytes, request: Any, error: WireError, begun_s: float) -> float:
+    def _refused(self, data: bytes, request: Any, error: WireError, started_s: float) -> float:
         """Record a rejected request and return the monotonic time."""
         now_s = monotonic_s()
         counters = self._counters
         # A compaction of compacted revisions counts as a success. Source: 3.5.
         times = counters.applied if isinstance(error, CompactedError) else counters.refused
-        times[request.__class__].observe(now_s - begun_s)
-        if now_s - begun_s > self._slow.limit_s:
-            self._slow.applied(now_s - begun_s, data, error)
+        times[request.__class__].observe(now_s - started_s)
+        if now_s - started_s > self._slow.limit_s:
+            self._slow.applied(now_s - started_s, data, error)
         return now_s
 
     def _apply_conf_change(self, entry: Entry) -> None:

@@ -24,7 +24,7 @@ from kvorum.errors import NoSpaceError, WireError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
-from kvorum.proto.fast_requests import PlainPut
+from kvorum.proto.fast_requests import FastPut
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, PutRequest, RequestOp, TxnRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.server.apply.alarms import Alarms
@@ -64,10 +64,10 @@ class Quota:
         self._log = log
         self._raising: asyncio.Future[bytes] | None = None
 
-    def has_room(self, cost_bytes: int) -> bool:
+    def within_quota(self, cost_bytes: int) -> bool:
         return self._size() + cost_bytes < self._limit_bytes
 
-    def refuse_nowait(self) -> asyncio.Future[bytes]:
+    def reject_no_space(self) -> asyncio.Future[bytes]:
         """Return a Future that raises NoSpaceError once the alarm is replicated."""
         return asyncio.ensure_future(self._refuse())
 
@@ -117,7 +117,7 @@ class Quota:
             future.exception()
 
 
-def put_cost(request: PutRequest | PlainPut) -> int:
+def put_cost(request: PutRequest | FastPut) -> int:
     """Return etcd's estimate of the bytes that a put adds to the database."""
     return PUT_OVERHEAD_BYTES + len(request.key) + len(request.value)
 

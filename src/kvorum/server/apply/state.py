@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.auth import ROOT, AuthInfo, AuthStore, Guard
+from kvorum.auth import ROOT, AuthInfo, Authorizer, AuthStore
 from kvorum.auth.simple_token import SimpleTokens
 from kvorum.clock import monotonic_s
 from kvorum.cluster.versions import DOWNGRADES_SINCE, check_not_downgraded
@@ -36,7 +36,7 @@ from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
 from kvorum.proto.raftpb import Snapshot
 from kvorum.proto.versions import Version
 from kvorum.server.apply.alarms import Alarms
-from kvorum.server.apply.applier import Applier, Judged
+from kvorum.server.apply.applier import Applier, AuthorizedApply
 from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
@@ -44,7 +44,7 @@ from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
-from kvorum.server.replication.snapshot_trigger import Snapshotter
+from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.snapshots.receiver import use_database
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
@@ -72,7 +72,7 @@ class State:
         options: ServerOptions,
         opened: OpenedMember,
         proposals: Proposals,
-        snapshotter: Snapshotter,
+        snapshotter: SnapshotTrigger,
         *,
         guarded: Callable[[Callable[[], object]], None],
         before_long_change: Callable[[], None],
@@ -137,7 +137,7 @@ class State:
         self.store.on_events, self.store.watched = self.hub.notify, self.hub.index.groups
         self.applier = Applier(self, log)
         if self.auth.enabled:
-            self.applier.judge_unsigned()
+            self.applier.authorize_anonymous_proposals()
 
     def _open_users(self, options: ServerOptions, *, emulates_36: bool) -> None:
         self.on_auth_enabled: Callable[[], None] = lambda: None
@@ -148,7 +148,7 @@ class State:
             bcrypt_cost=options.bcrypt_cost,
             logged_out=self.tokens.forget,
         )
-        self.guard = Guard(
+        self.authorizer = Authorizer(
             self.auth,
             self.lessor,
             is_strict=self.is_strict,
@@ -178,12 +178,19 @@ class State:
             tag: the request's field tag, from `entries`.
             request: the message. The Future gets the encoded response.
         """
-        method, signed = self.applier.own_method(tag), b""
+        method, auth_fields = self.applier.own_method(tag), b""
         if self.auth.enabled:
             # Revoking a lease deletes its keys, which needs permission: act as root.
-            who = self.guard.signer(AuthInfo(ROOT, self.auth.revision), request)
-            method, signed = Judged(self.guard, who, method), entries.signature(*who)
-        return self.proposals.propose(tag, request.SerializeToString(), method, request, signed)
+            auth_info = self.authorizer.identity_for_entry(
+                AuthInfo(ROOT, self.auth.revision), request
+            )
+            method, auth_fields = (
+                AuthorizedApply(self.authorizer, auth_info, method),
+                entries.auth_header(*auth_info),
+            )
+        return self.proposals.propose(
+            tag, request.SerializeToString(), method, request, auth_fields
+        )
 
     def add_token(self, user: bytes, letters: bytes) -> bytes:
         """Register a replicated simple token and return its full form."""
@@ -210,11 +217,11 @@ class State:
         was_enabled = self.auth.enabled
         self.auth.reload(self.backend)
         if self.auth.enabled and not was_enabled:
-            self.applier.judge_unsigned()
+            self.applier.authorize_anonymous_proposals()
             self.on_auth_enabled()
         self.lessor.reload(self.backend)
         self.store.reload(self.backend, stored)  # after the lessor, as at startup
-        self.go_on_compacting()  # the leader may have been compacting
+        self.schedule_compaction_step()  # the leader may have been compacting
         self.hub.resync(self.store)
         return keys
 
@@ -239,7 +246,7 @@ class State:
 
     # Compactions.
 
-    def go_on_compacting(self) -> None:
+    def schedule_compaction_step(self) -> None:
         """Schedule the next compaction step, if there is one."""
         if self.store.compactions and not self._compaction_scheduled:
             self._compaction_scheduled = True
@@ -254,7 +261,7 @@ class State:
         has_written = counters.rows_compacted > removed
         pause_s = self._options.compaction_sleep_interval_s
         self._compaction_pause_s = pause_s if has_written else HASH_PAUSE_S
-        self.go_on_compacting()
+        self.schedule_compaction_step()
 
     def _compacted(self, compaction: Compaction) -> None:
         """Log a finished compaction as the emulated version does."""

@@ -31,7 +31,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.proto.wire import delimited
 from kvorum.server.concurrency.interface import (
-    ConcurrencyPort,
+    ConcurrencyClient,
     first_created,
     header_field,
     prefix_of,
@@ -46,7 +46,7 @@ LEADER_TAG = KV_TAG = b"\x12"
 class Elections:
     """The unary Election RPCs. They return encoded responses and raise `WireError`s."""
 
-    def __init__(self, server: ConcurrencyPort, sessions: Sessions) -> None:
+    def __init__(self, server: ConcurrencyClient, sessions: Sessions) -> None:
         self._server = server
         self._sessions = sessions
 
@@ -71,7 +71,7 @@ class Elections:
         try:
             await self._proclaim(leader, value)
         except BaseException:
-            self._sessions.take_back(entered)
+            self._sessions.delete_key(entered)
             raise
 
     async def proclaim(self, request: ProclaimRequest) -> bytes:

@@ -15,12 +15,12 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.proto.wire import delimited
-from kvorum.server.interfaces.clients import ReadResponse, Response, WatchPort
+from kvorum.server.interfaces.clients import ReadResponse, Response, WatchServer
 from kvorum.server.interfaces.read_scheduler import answered
 
 
-class ConcurrencyPort(WatchPort, Protocol):
-    """The in-process client; see `KeyValuePort` and `LeasePort`."""
+class ConcurrencyClient(WatchServer, Protocol):
+    """The in-process client; see `KvServer` and `LeaseServer`."""
 
     def range(self, request: RangeRequest, /) -> ReadResponse: ...
     def delete_range(self, request: DeleteRangeRequest, raw: bytes, /) -> Response: ...
@@ -42,17 +42,17 @@ async def settled(response: Response | ReadResponse) -> bytes:
     return bytes(await answered(response, settled))
 
 
-def send_txn(server: ConcurrencyPort, request: TxnRequest) -> Response:
+def send_txn(server: ConcurrencyClient, request: TxnRequest) -> Response:
     """Propose a writing transaction."""
     return cast("Response", server.txn(request, request.SerializeToString()))
 
 
-def local_range(server: ConcurrencyPort, **fields: Any) -> ReadResponse:
+def local_range(server: ConcurrencyClient, **fields: Any) -> ReadResponse:
     """Start a serializable range read."""
     return server.range(RangeRequest(serializable=True, **fields))
 
 
-async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse:
+async def first_created(server: ConcurrencyClient, prefix: bytes) -> RangeResponse:
     """Read the key with the lowest create revision under `prefix`. Linearizable."""
     request = RangeRequest(
         key=prefix,
@@ -64,7 +64,7 @@ async def first_created(server: ConcurrencyPort, prefix: bytes) -> RangeResponse
     return RangeResponse.FromString(await settled(server.range(request)))
 
 
-async def key_of(server: ConcurrencyPort, key: bytes) -> KeyValue | None:
+async def key_of(server: ConcurrencyClient, key: bytes) -> KeyValue | None:
     """Read one key. Serializable."""
     found = RangeResponse.FromString(await settled(local_range(server, key=key))).kvs
     return found[0] if found else None

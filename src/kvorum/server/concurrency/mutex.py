@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvorum.proto.lock_pb2 import LockRequest, UnlockRequest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, DeleteRangeResponse
 from kvorum.proto.wire import delimited
-from kvorum.server.concurrency.interface import ConcurrencyPort, header_field, prefix_of, settled
+from kvorum.server.concurrency.interface import ConcurrencyClient, header_field, prefix_of, settled
 from kvorum.server.concurrency.session import Sessions
 
 _KEY_TAG = b"\x12"
@@ -14,7 +14,7 @@ _KEY_TAG = b"\x12"
 class Mutexes:
     """The Lock RPCs. They return encoded responses and raise `WireError`s."""
 
-    def __init__(self, server: ConcurrencyPort, sessions: Sessions) -> None:
+    def __init__(self, server: ConcurrencyClient, sessions: Sessions) -> None:
         self._server = server
         self._sessions = sessions
 

@@ -13,7 +13,7 @@ from kvorum.proto.rpc_pb2 import ResponseHeader
 from kvorum.proto.wire import delimited
 from kvorum.server.concurrency.election import KV_TAG
 from kvorum.server.concurrency.interface import (
-    ConcurrencyPort,
+    ConcurrencyClient,
     first_created,
     header_field,
     prefix_end,
@@ -22,7 +22,7 @@ from kvorum.server.concurrency.interface import (
 from kvorum.server.concurrency.watch_reader import WatchReader
 
 
-async def observe(server: ConcurrencyPort, name: bytes) -> AsyncGenerator[bytes, None]:
+async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[bytes, None]:
     """Yield encoded LeaderResponses until closed (`aclosing`).
 
     Raises:
@@ -56,7 +56,7 @@ async def observe(server: ConcurrencyPort, name: bytes) -> AsyncGenerator[bytes,
 
 
 async def _first_put(
-    server: ConcurrencyPort, prefix: bytes, start_revision: int
+    server: ConcurrencyClient, prefix: bytes, start_revision: int
 ) -> tuple[ResponseHeader, KeyValue] | None:
     """Wait for the first put under `prefix`. Returns None if the watch was compacted."""
     reader = WatchReader(server, prefix, prefix_end(prefix), start_revision)

@@ -26,7 +26,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from kvorum.server.concurrency.interface import ConcurrencyPort, local_range, prefix_end
+from kvorum.server.concurrency.interface import ConcurrencyClient, local_range, prefix_end
 from kvorum.server.interfaces.read_scheduler import answered
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ Turn = asyncio.Future[bool]
 class Queues:
     """A member's wait queues. Each exists while it has waiters."""
 
-    def __init__(self, server: ConcurrencyPort) -> None:
+    def __init__(self, server: ConcurrencyClient) -> None:
         self._server = server
         self._by_prefix: dict[bytes, Queue] = {}
         self._ended: WireError | None = None
@@ -81,7 +81,7 @@ class Queues:
 class Queue:
     """The waiters of one lock or election. It is the sink of its own watch."""
 
-    def __init__(self, server: ConcurrencyPort, prefix: bytes) -> None:
+    def __init__(self, server: ConcurrencyClient, prefix: bytes) -> None:
         self._server = server
         self._prefix = prefix
         self._loop = asyncio.get_running_loop()

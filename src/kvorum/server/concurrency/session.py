@@ -24,7 +24,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvorum.server.concurrency.interface import ConcurrencyPort, key_of, send_txn
+from kvorum.server.concurrency.interface import ConcurrencyClient, key_of, send_txn
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
 
@@ -49,7 +49,7 @@ class Entered:
 class Sessions:
     """Creates and deletes participants' keys."""
 
-    def __init__(self, server: ConcurrencyPort) -> None:
+    def __init__(self, server: ConcurrencyClient) -> None:
         self._server = server
         self._queues = Queues(server)
 
@@ -88,7 +88,7 @@ class Sessions:
 
         try:
             raw = await _see_through(
-                send_txn(self._server, request), lambda raw: self.take_back(entered(raw))
+                send_txn(self._server, request), lambda raw: self.delete_key(entered(raw))
             )
         except WireError:
             if own_lease:
@@ -128,11 +128,11 @@ class Sessions:
                 if kv is None or kv.create_revision != entered.created:
                     raise SessionExpiredError
         except BaseException:
-            self.take_back(entered)
+            self.delete_key(entered)
             raise
         return waited
 
-    def take_back(self, entered: Entered) -> None:
+    def delete_key(self, entered: Entered) -> None:
         """Delete the key in the background, unless it was recreated since."""
         if entered.own_lease:
             self.revoke(entered.lease)

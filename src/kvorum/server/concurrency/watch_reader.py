@@ -10,7 +10,7 @@ from collections import deque
 from typing import Final
 
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from kvorum.server.interfaces.clients import WatchPort
+from kvorum.server.interfaces.clients import WatchServer
 
 HELD_MAX: Final = 64
 
@@ -21,7 +21,7 @@ class WatchReader:
     __slots__ = ("_came", "_full", "_held", "_stream")
 
     def __init__(
-        self, server: WatchPort, key: bytes, range_end: bytes, start_revision: int
+        self, server: WatchServer, key: bytes, range_end: bytes, start_revision: int
     ) -> None:
         self._held: deque[bytes] = deque()
         self._came = asyncio.Event()

@@ -15,7 +15,7 @@ from kvorum.server.interfaces.read_scheduler import LongRead
 
 if TYPE_CHECKING:
     from kvorum.auth import AuthStore
-    from kvorum.proto.fast_requests import PlainGet, PlainPut, PlainTxn
+    from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
     from kvorum.proto.raft_auth_pb2 import (
         AuthUserAddRequest,
         AuthUserChangePasswordRequest,
@@ -41,10 +41,10 @@ ReadResponse = bytes | LongRead | asyncio.Future[bytes | LongRead]
 """An encoded response, an awaitable of one, or a `LongRead` that the caller must start."""
 
 
-class KeyValuePort(Protocol):
+class KvServer(Protocol):
     """The KV service. `raw` is the encoded form of `request`."""
 
-    def range(self, request: RangeRequest | PlainGet, raw: bytes = b"") -> ReadResponse: ...
+    def range(self, request: RangeRequest | FastGet, raw: bytes = b"") -> ReadResponse: ...
     def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
         """Serve a batch of fast-path gets.
 
@@ -61,7 +61,7 @@ class KeyValuePort(Protocol):
         """
         ...
 
-    def put(self, request: PutRequest | PlainPut, raw: bytes) -> Response: ...
+    def put(self, request: PutRequest | FastPut, raw: bytes) -> Response: ...
     def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
         """Propose a batch of fast-path puts.
 
@@ -71,11 +71,11 @@ class KeyValuePort(Protocol):
         ...
 
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response: ...
-    def txn(self, request: TxnRequest | PlainTxn, raw: bytes) -> Response | ReadResponse: ...
+    def txn(self, request: TxnRequest | FastTxn, raw: bytes) -> Response | ReadResponse: ...
     def compact(self, request: CompactionRequest, raw: bytes) -> Response: ...
 
 
-class LeasePort(Protocol):
+class LeaseServer(Protocol):
     """The Lease service."""
 
     def lease_grant(self, request: LeaseGrantRequest) -> Response: ...
@@ -88,12 +88,12 @@ class LeasePort(Protocol):
         """
         ...
 
-    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife: ...
+    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl: ...
     async def lease_ids(self) -> list[int]: ...
 
 
 @dataclass(frozen=True, slots=True)
-class LeaseLife:
+class LeaseTtl:
     """A lease's TTL. An unknown lease has `remaining_s` -1 and `granted_s` 0."""
 
     granted_s: int
@@ -101,7 +101,7 @@ class LeaseLife:
     keys: Sequence[bytes] = ()
 
 
-class AuthPort(Protocol):
+class AuthServer(Protocol):
     """The Auth service."""
 
     def header(self) -> bytes: ...
@@ -130,7 +130,7 @@ class Caller(NamedTuple):
     """False if the token is invalid or expired."""
 
 
-class GatePort(Protocol):
+class AuthGate(Protocol):
     """The authorization gate of one caller. `path` names an RPC: `/etcdserverpb.KV/Put`."""
 
     def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
@@ -150,17 +150,17 @@ class GatePort(Protocol):
         ...
 
 
-class GatedPort(Protocol):
+class GatedApi(Protocol):
     """An API object, which acts for one caller."""
 
     @property
-    def access(self) -> GatePort: ...
+    def access(self) -> AuthGate: ...
 
 
 ApiT_co = TypeVar("ApiT_co", covariant=True)
 
 
-class UsersPort(Protocol):
+class AuthState(Protocol):
     """The part of the auth store that every RPC reads."""
 
     enabled: bool
@@ -171,7 +171,7 @@ class CallersPort(Protocol[ApiT_co]):
     """Authenticates callers and creates their API objects."""
 
     @property
-    def users(self) -> UsersPort: ...
+    def users(self) -> AuthState: ...
 
     def caller(self, token: bytes | None, common_name: bytes) -> Caller:
         """Identify the caller by token, or else by certificate common name. Renews the token."""
@@ -204,7 +204,7 @@ class WatchHandle(Protocol):
     def close(self) -> None: ...
 
 
-class WatchPort(Protocol):
+class WatchServer(Protocol):
     """The Watch service."""
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle: ...
@@ -224,7 +224,7 @@ class SnapshotReading(Protocol):
     async def close(self) -> None: ...
 
 
-class SnapshotPort(Protocol):
+class SnapshotServer(Protocol):
     """The Snapshot RPC."""
 
     async def snapshot(self) -> SnapshotReading:
@@ -236,7 +236,7 @@ class SnapshotPort(Protocol):
         ...
 
 
-class MaintenancePort(Protocol):
+class MaintenanceServer(Protocol):
     """Maintenance of one member's database."""
 
     def header(self) -> bytes: ...
@@ -253,7 +253,7 @@ class MaintenancePort(Protocol):
         ...
 
 
-class ServingPort(Protocol):
+class ServingStatusSource(Protocol):
     """The serving status that gRPC health checks report."""
 
     def is_serving(self) -> bool: ...
@@ -262,7 +262,7 @@ class ServingPort(Protocol):
         ...
 
 
-class InfoPort(Protocol):
+class StatusSource(Protocol):
     """Status of the member and its cluster."""
 
     def header(self) -> bytes:
@@ -299,7 +299,7 @@ class InfoPort(Protocol):
     def cluster_id(self) -> int: ...
 
 
-class ClusterPort(Protocol):
+class ClusterServer(Protocol):
     """The Cluster service, with stock etcd's checks and error texts."""
 
     def header_without_revision(self) -> bytes: ...
@@ -314,7 +314,7 @@ class ClusterPort(Protocol):
     async def member_promote(self, member_id: int) -> None: ...
 
 
-class LeaderPort(Protocol):
+class LeadershipServer(Protocol):
     """Leadership transfer and downgrade."""
 
     def is_learner(self) -> bool: ...

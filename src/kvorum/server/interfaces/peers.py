@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from kvorum.proto.raftpb import Message
 from kvorum.rules.defrag import Sizes
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 
 
 class RemovedSenderError(Exception):
@@ -120,7 +120,7 @@ class RaftPort(Protocol):
         ...
 
 
-class PeerInfoPort(Protocol):
+class PeerApiHandler(Protocol):
     """The peer HTTP API other than Raft messages."""
 
     def members(self) -> list[dict[str, Any]]: ...
@@ -146,7 +146,7 @@ class PeerInfoPort(Protocol):
         """
         ...
 
-    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Return a lease's TTL. This member must be the leader."""
         ...
 
@@ -155,7 +155,7 @@ class PeerInfoPort(Protocol):
         ...
 
 
-class PeerTransportPort(Protocol):
+class RaftTransport(Protocol):
     """The peer transport, as the server uses it."""
 
     def send(self, messages: list[Message]) -> None: ...
@@ -163,7 +163,7 @@ class PeerTransportPort(Protocol):
         """Write buffered messages now, before a long event loop iteration."""
         ...
 
-    def send_beside(self, messages: list[Message]) -> None:
+    def send_from_thread(self, messages: list[Message]) -> None:
         """Send from another thread's event loop, while the member's loop is blocked."""
         ...
 
@@ -187,7 +187,7 @@ class NoPeers:
     def send(self, messages: list[Message]) -> None:
         assert not messages, messages
 
-    def send_beside(self, messages: list[Message]) -> None:
+    def send_from_thread(self, messages: list[Message]) -> None:
         """Do nothing."""
 
     def flush(self) -> None:
@@ -208,7 +208,7 @@ class NoPeers:
         """Do nothing."""
 
 
-class PeerQueriesPort(Protocol):
+class PeerApiClient(Protocol):
     """The client of the peer HTTP API. Methods try each peer URL and raise `PeerError`."""
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]: ...
@@ -222,9 +222,9 @@ class PeerQueriesPort(Protocol):
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int: ...
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
-    ) -> LeaseLife: ...
+    ) -> LeaseTtl: ...
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
-        """Call `PeerInfoPort.database`. A stock member responds with 404."""
+        """Call `PeerApiHandler.database`. A stock member responds with 404."""
         ...
 
     def close(self) -> None:
@@ -236,8 +236,8 @@ class Network(Protocol):
     """The factory of a server's peer transport and peer API client."""
 
     @property
-    def queries(self) -> PeerQueriesPort: ...
+    def queries(self) -> PeerApiClient: ...
 
-    def connect(self, port: RaftPort) -> PeerTransportPort:
+    def connect(self, port: RaftPort) -> RaftTransport:
         """Return a transport that delivers received messages to `port`."""
         ...

@@ -2,8 +2,8 @@
 
 Reading 400,000 keys takes a second of CPU. Done at once, it would block all requests and cost the
 member its leadership. So a read of more than a few hundred keys runs in steps (`mvcc.long_reads`),
-for at most `TURN_S` per event loop iteration. Peer messages, writes, leases and small reads go
-first.
+for at most `TIME_SLICE_S` per event loop iteration. Peer messages, writes, leases and small reads
+go first.
 
     client ──▶ its queue ──▶ running, at most RUNNING_MAX ──▶ response, buffered until sent
                └ round-robin by client          └ round-robin by read
@@ -37,7 +37,7 @@ from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
 from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.mvcc.store import Store
 
-TURN_S: Final = 0.002
+TIME_SLICE_S: Final = 0.002
 """The time slice of all large reads in one event loop iteration."""
 RUNNING_MAX: Final = 4
 """Concurrent reads in each class (few keys, many keys)."""
@@ -54,7 +54,7 @@ MESSAGE_BYTES_MAX: Final = 2**31 - 1
 """The largest response, as in stock."""
 
 
-class LongAnswer:
+class LongResponse:
     """An encoded response in parts. It counts against the budget until it is unreferenced.
 
     Args:
@@ -103,14 +103,18 @@ class LongRead:
     __slots__ = ("begin", "keys", "reads", "request")
 
     def __init__(
-        self, reads: LongReads, request: Any, keys: int, begin: Callable[[], tuple[bytes, Steps]]
+        self,
+        reads: ReadScheduler,
+        request: Any,
+        keys: int,
+        begin: Callable[[], tuple[bytes, Steps]],
     ) -> None:
         self.reads = reads
         self.request = request
         self.keys = keys
         self.begin = begin
 
-    def start(self, client: object) -> asyncio.Future[LongAnswer]:
+    def start(self, client: object) -> asyncio.Future[LongResponse]:
         """Queue the read. Cancel the Future to abandon it.
 
         Args:
@@ -122,7 +126,7 @@ class LongRead:
         return self.reads.start(self, client)
 
 
-async def answered(response: Any, client: object) -> bytes | LongAnswer:
+async def answered(response: Any, client: object) -> bytes | LongResponse:
     """Resolve any return value of an API method to a response, for an in-process caller.
 
     Args:
@@ -160,7 +164,7 @@ class _Job:
         self.lane = lane
         """The lane that its memory is charged to."""
         self.has_few_keys = lane[1]
-        self.futures: list[asyncio.Future[LongAnswer]] = []
+        self.futures: list[asyncio.Future[LongResponse]] = []
         self.asked_s = now_s
         self.moved_s = now_s
         """The time of its last step."""
@@ -180,7 +184,7 @@ class _Job:
                 future.set_exception(error)
 
 
-class LongReads:
+class ReadScheduler:
     """Runs large reads in steps, fairly between clients and within a memory budget.
 
     Args:
@@ -192,7 +196,7 @@ class LongReads:
     def __init__(
         self,
         store: Store,
-        ended: Callable[[float, Any, LongAnswer | WireError], None],
+        ended: Callable[[float, Any, LongResponse | WireError], None],
         bytes_max: int = BYTES_MAX,
     ) -> None:
         self._store = store
@@ -222,7 +226,7 @@ class LongReads:
         """Return the number of queued and running reads."""
         return len(self._running) + len(self._alike)
 
-    def start(self, read: LongRead, client: object) -> asyncio.Future[LongAnswer]:
+    def start(self, read: LongRead, client: object) -> asyncio.Future[LongResponse]:
         """Queue a read, or join an equal queued one."""
         name, lane = _name(read), (client, read.keys <= FEW_KEYS)
         job = self._alike.get(name)
@@ -235,7 +239,7 @@ class LongReads:
         if job not in queue:
             queue[job] = None
             self._lanes.setdefault(job, []).append(lane)
-        future: asyncio.Future[LongAnswer] = self._loop.create_future()
+        future: asyncio.Future[LongResponse] = self._loop.create_future()
         job.futures.append(future)
         self._schedule()
         return future
@@ -294,7 +298,7 @@ class LongReads:
 
     def _turn(self) -> None:
         self._scheduled = False
-        until_s = monotonic_s() + TURN_S
+        until_s = monotonic_s() + TIME_SLICE_S
         while (job := self._next()) is not None:
             self._step(job)
             if monotonic_s() >= until_s:
@@ -395,7 +399,7 @@ class LongReads:
 
     def _answer(self, job: _Job, pieces: Pieces) -> None:
         parts = [job.head, *pieces.parts]
-        answer = LongAnswer(parts, pieces.keys, partial(self._freed, job.lane), self.is_short)
+        answer = LongResponse(parts, pieces.keys, partial(self._freed, job.lane), self.is_short)
         self._hold(job.lane, len(answer))
         for future in job.futures:
             if not future.done():

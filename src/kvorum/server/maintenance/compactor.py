@@ -32,10 +32,10 @@ REVISION_INTERVAL_NS: Final = 300 * NS_PER_S
 
 
 class Rule(Protocol):
-    """A compaction policy. `note` and `due` are called alternately, `look_s` apart."""
+    """A compaction policy. `note` and `due` are called alternately, `poll_interval_s` apart."""
 
     mode: str
-    look_s: float
+    poll_interval_s: float
 
     def note(self, revision: int) -> None:
         """Sample the current revision."""
@@ -67,7 +67,7 @@ class Periodic:
         interval_ns = min(period_ns, LONG_PERIOD_NS)
         look_ns = interval_ns // LOOKS_PER_INTERVAL
         assert look_ns > 0, period_ns
-        self.look_s = look_ns / NS_PER_S
+        self.poll_interval_s = look_ns / NS_PER_S
         self._clock_ns = clock_ns
         self._period_ns = period_ns
         self._interval_ns = interval_ns
@@ -110,7 +110,7 @@ class ByRevision:
     """Retains the last `retention` revisions."""
 
     mode = REVISION
-    look_s = REVISION_INTERVAL_NS / NS_PER_S
+    poll_interval_s = REVISION_INTERVAL_NS / NS_PER_S
 
     def __init__(self, retention: int) -> None:
         assert retention > 0, retention
@@ -147,7 +147,7 @@ class Compactor:
     Args:
         rule: the policy.
         revision: returns the current revision.
-        leads: returns whether this member is the leader, which alone compacts.
+        is_leader: returns whether this member is the leader, which alone compacts.
         compact: proposes a compaction; raises WireError.
         sleep: waits for a number of seconds.
         clock_ns: a monotonic clock, for logged durations.
@@ -158,7 +158,7 @@ class Compactor:
         rule: Rule,
         *,
         revision: Callable[[], int],
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         compact: Callable[[int], Awaitable[object]],
         sleep: Callable[[float], Awaitable[None]],
         clock_ns: Callable[[], int],
@@ -166,7 +166,7 @@ class Compactor:
     ) -> None:
         self._rule = rule
         self._revision = revision
-        self._leads = leads
+        self._is_leader = is_leader
         self._compact = compact
         self._sleep = sleep
         self._clock_ns = clock_ns
@@ -177,8 +177,8 @@ class Compactor:
         rule = self._rule
         while True:
             rule.note(self._revision())
-            await self._sleep(rule.look_s)
-            if not self._leads():
+            await self._sleep(rule.poll_interval_s)
+            if not self._is_leader():
                 continue
             target = rule.due(self._revision())
             if target is not None:
@@ -194,7 +194,7 @@ class Compactor:
         except CompactedError:
             pass  # by a client or a previous leader
         except WireError as error:
-            retry = duration_text(rule.look_s)
+            retry = duration_text(rule.poll_interval_s)
             log.warn(
                 f"failed auto {rule.mode} compaction", **fields, retry_interval=retry, error=error
             )

@@ -23,7 +23,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.errors import KvorumError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
-from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort
+from kvorum.server.interfaces.peers import PeerApiClient, PeerError
 from kvorum.server.maintenance.key_hashes import Hashed
 
 
@@ -58,7 +58,7 @@ class CorruptionChecker:
         self,
         member_id: int,
         cluster: Cluster,
-        queries: PeerQueriesPort | None,
+        queries: PeerApiClient | None,
         hashes: CompactionHashes,
         *,
         hash_here: Callable[[int], Awaitable[Hashed]],
@@ -265,16 +265,16 @@ class CheckRound:
     """Runs a check periodically on the leader, one at a time."""
 
     def __init__(
-        self, check: Callable[[], Awaitable[None]], leads: Callable[[], bool], log: Logger
+        self, check: Callable[[], Awaitable[None]], is_leader: Callable[[], bool], log: Logger
     ) -> None:
         self._check = check
-        self._leads = leads
+        self._is_leader = is_leader
         self._log = log
         self._task: asyncio.Task[None] | None = None
 
     def round(self) -> None:
         """Start the check, unless one is running."""
-        if self._leads() and (self._task is None or self._task.done()):
+        if self._is_leader() and (self._task is None or self._task.done()):
             self._task = asyncio.ensure_future(self._run())
 
     def stop(self) -> None:

@@ -63,7 +63,7 @@ class Defragmenter:
 
     @property
     def is_running(self) -> bool:
-        return self._counters.defrags_under_way > 0
+        return self._counters.defrags_in_flight > 0
 
     async def defragment(self) -> None:
         """Wait for a defragmentation that starts after this call.
@@ -93,7 +93,7 @@ class Defragmenter:
         await self._run()
 
     async def _run(self) -> None:
-        backend, begun_s = self._backend, monotonic()
+        backend, started_s = self._backend, monotonic()
         before, in_use = backend.size(), backend.size_in_use()
         self._log.info(
             "defragmenting",
@@ -119,7 +119,7 @@ class Defragmenter:
             ) from None
         finally:
             self._note_running(-1)
-        took_s = monotonic() - begun_s
+        took_s = monotonic() - started_s
         self._counters.defrag_s.observe(took_s)
         after, in_use = backend.size(), backend.size_in_use()
         self._log.info(
@@ -135,7 +135,7 @@ class Defragmenter:
         )
 
     def _note_running(self, more: int) -> None:
-        self._counters.defrags_under_way += more
+        self._counters.defrags_in_flight += more
         for told in tuple(self.listeners):
             told()
 

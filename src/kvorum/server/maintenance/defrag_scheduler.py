@@ -18,14 +18,14 @@ from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DefragReason, PeerError
 from kvorum.server.maintenance.remote_defrag import Databases
 
-LOOK_S: Final = 5.0
+POLL_INTERVAL_S: Final = 5.0
 
 
 def utc_now() -> datetime:
     return datetime.fromtimestamp(unix_ms() / 1000, UTC)
 
 
-class DefragRounds:
+class DefragScheduler:
     """Follows the schedule on every member, since any may be the leader when it is due."""
 
     def __init__(
@@ -33,13 +33,13 @@ class DefragRounds:
         schedule: Schedule,
         databases: Databases,
         *,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         now: Callable[[], datetime] = utc_now,
         log: Logger,
     ) -> None:
         self._schedule = schedule
         self._databases = databases
-        self._leads = leads
+        self._is_leader = is_leader
         self._now = now
         self._log = log
         self._looked = now()
@@ -55,7 +55,7 @@ class DefragRounds:
         if now < self._due:
             return
         self._due = self._schedule.next(now)
-        if self._leads() and (self._task is None or self._task.done()):
+        if self._is_leader() and (self._task is None or self._task.done()):
             self._task = asyncio.ensure_future(self.round())
 
     def stop(self) -> None:
@@ -68,7 +68,7 @@ class DefragRounds:
         left: list[str] = []
         try:
             for member in await self._databases.look():
-                if not self._leads():
+                if not self._is_leader():
                     return  # the next leader continues at the next scheduled time
                 label = member.name or f"{member.id:x}"
                 did = await self._databases.defragment(member, DefragReason.SCHEDULE)

@@ -118,19 +118,19 @@ class IndexSaver:
             await self._save(is_last=True)
 
     async def _run(self) -> None:
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         try:
             await self._save()
         except Exception as error:
             self._failed(error)
         finally:
             now_s = monotonic_s()
-            self._rests_until_s = now_s + max((now_s - begun_s) * PAUSE_FACTOR, PAUSE_S_MIN)
+            self._rests_until_s = now_s + max((now_s - started_s) * PAUSE_FACTOR, PAUSE_S_MIN)
             self._task = None
 
     async def _save(self, *, is_last: bool = False) -> None:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
-        store, begun_s = self._store, monotonic_s()
+        store, started_s = self._store, monotonic_s()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()
@@ -163,7 +163,7 @@ class IndexSaver:
             "saved the key index",
             revision=saving.revision,
             keys=len(store.index.live) + len(store.index.dead),
-            took=duration_text(monotonic_s() - begun_s),
+            took=duration_text(monotonic_s() - started_s),
         )
 
     async def _write(self, saving: Saving, work: Path) -> None:

@@ -59,7 +59,7 @@ class KeyHashes:
             made = store.compaction_hashes.at(revision)
             if made is not None:
                 return Hashed(made.value, made.compact_revision, made.revision)
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         wanted = (revision or store.revision, store.compact_revision, store.reloads)
         run = self._runs.get(wanted)
         if run is None:
@@ -78,7 +78,7 @@ class KeyHashes:
                 del self._runs[wanted]
         if not run.is_done:
             return await self.at(revision)
-        self._counters.hash_kv_s.observe(monotonic_s() - begun_s)
+        self._counters.hash_kv_s.observe(monotonic_s() - started_s)
         return Hashed(job.result(), job.compact_revision, job.revision, job.is_settled)
 
 

@@ -35,7 +35,7 @@ from kvorum.lease import Lessor
 from kvorum.lease.lessor import CHECKPOINTS_PER_BATCH_MAX, REVOKES_PER_S_MAX
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.options import ServerOptions
 from kvorum.server.workers.steps import sorted_in_steps
 
@@ -53,7 +53,7 @@ class LeaseKeeper:
     Args:
         lessor: the leases.
         propose: proposes a request of the member's own.
-        leads_surely: returns whether leadership is certain without asking peers.
+        is_confirmed_leader: returns whether leadership is certain without asking peers.
         wait_linearizable: the linearizable read barrier. If this member is the leader afterwards,
             its leadership was confirmed.
     """
@@ -64,12 +64,12 @@ class LeaseKeeper:
         propose: ProposeOwn,
         options: ServerOptions,
         *,
-        leads_surely: Callable[[], bool],
+        is_confirmed_leader: Callable[[], bool],
         wait_linearizable: Callable[[], Awaitable[None]],
     ) -> None:
         self._lessor = lessor
         self._propose = propose
-        self._leads_surely = leads_surely
+        self._is_confirmed_leader = is_confirmed_leader
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
         self._held_up_s = options.election_timeout_s
@@ -79,7 +79,7 @@ class LeaseKeeper:
         """When a round last detected a pause."""
         self._confirmed_s = 0.0
         """When the last successful leadership confirmation started."""
-        self._under_way = 0
+        self._in_flight = 0
         self._revoking: asyncio.Task[None] | None = None
         self._stopped = False
         self.expired_total = 0
@@ -90,7 +90,7 @@ class LeaseKeeper:
     def round(self) -> None:
         """Propose the revokes and checkpoints that are due."""
         now_s = since_boot_s()
-        if now_s - self._round_s > self._held_up_s and not self._leads_surely():
+        if now_s - self._round_s > self._held_up_s and not self._is_confirmed_leader():
             self._resumed_s = now_s  # or it was just elected, which costs one more confirmation
         self._round_s = now_s
         revoking = self._revoking
@@ -98,7 +98,7 @@ class LeaseKeeper:
             self._revoking = None
             revoking.result()  # a bug is fatal
         if self._lessor.has_due_expiries and self._revoking is None:
-            if self._leads_surely():
+            if self._is_confirmed_leader():
                 self._revoke()
             else:
                 self._revoking = asyncio.ensure_future(self._revoke_if_leading())
@@ -119,7 +119,7 @@ class LeaseKeeper:
             self._revoke()
 
     def _revoke(self) -> None:
-        room = REVOKES_PER_ROUND_MAX - self._under_way
+        room = REVOKES_PER_ROUND_MAX - self._in_flight
         if room > 0:
             for lease_id in self._lessor.expired(room):
                 self._send(entries.LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), self._expired)
@@ -140,7 +140,7 @@ class LeaseKeeper:
         asks = (
             is_held_up or self._resumed_s > self._confirmed_s or not self._lessor.exists(lease_id)
         )
-        if asks and not self._leads_surely():
+        if asks and not self._is_confirmed_leader():
             return self._renew_if_leading(lease_id)
         return self._renew(lease_id)
 
@@ -149,13 +149,13 @@ class LeaseKeeper:
         ttl_s = self._renew(lease_id)
         return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
-    async def time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+    async def time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Return a lease's granted and remaining TTL. Raises the errors of `renew`."""
         await self._wait_linearizable()
         lessor = self._lessor
         granted_s, remaining_s = lessor.time_to_live(lease_id)
         keys = await sorted_in_steps(lessor.keys(lease_id)) if with_keys else ()
-        return LeaseLife(granted_s, remaining_s, keys)
+        return LeaseTtl(granted_s, remaining_s, keys)
 
     async def _confirm_lead(self) -> None:
         """Confirm leadership by ReadIndex, and apply everything committed before.
@@ -225,7 +225,7 @@ class LeaseKeeper:
             future = self._propose(tag, request)
         except WireError:
             return None  # the queue is full; the lessor returns the lease again
-        self._under_way += 1
+        self._in_flight += 1
         future.add_done_callback(self._done)
         if done is not None:
             future.add_done_callback(done)
@@ -236,7 +236,7 @@ class LeaseKeeper:
             self.expired_total += 1
 
     def _done(self, future: asyncio.Future[bytes]) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1
         if future.cancelled():
             return
         error = future.exception()

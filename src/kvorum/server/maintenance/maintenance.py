@@ -16,19 +16,19 @@ from kvorum.mvcc.gc_untrack import untrack
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, AlarmRequest, CompactionRequest
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.peers import PeerQueriesPort
+from kvorum.server.interfaces.peers import PeerApiClient
 from kvorum.server.maintenance.compactor import Compactor, Rule, rule_of
 from kvorum.server.maintenance.corruption import CheckRound, CorruptionChecker
 from kvorum.server.maintenance.defrag import Defragmenter
-from kvorum.server.maintenance.defrag_scheduler import LOOK_S as DEFRAG_LOOK_S
-from kvorum.server.maintenance.defrag_scheduler import DefragRounds
+from kvorum.server.maintenance.defrag_scheduler import POLL_INTERVAL_S as DEFRAG_POLL_INTERVAL_S
+from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.index_saver import IndexSaver
 from kvorum.server.maintenance.key_hashes import KeyHashes
 from kvorum.server.maintenance.lease_expiry import LeaseKeeper
-from kvorum.server.maintenance.nospace import LOOK_S as CURE_LOOK_S
-from kvorum.server.maintenance.nospace import NospaceCure
-from kvorum.server.maintenance.quota_forecast import LOOK_S as SPACE_LOOK_S
-from kvorum.server.maintenance.quota_forecast import SpaceWatch
+from kvorum.server.maintenance.nospace import POLL_INTERVAL_S as RECOVERY_POLL_INTERVAL_S
+from kvorum.server.maintenance.nospace import NospaceRecovery
+from kvorum.server.maintenance.quota_forecast import POLL_INTERVAL_S as FORECAST_POLL_INTERVAL_S
+from kvorum.server.maintenance.quota_forecast import QuotaForecast
 from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.options import ServerOptions
@@ -44,7 +44,7 @@ Every = Callable[[float, Callable[[], object]], None]
 """Runs a callback at an interval in seconds, until the member stops."""
 
 
-class Upkeep:
+class Maintenance:
     """A member's maintenance components, driven by timers and by client requests.
 
     Args:
@@ -60,7 +60,7 @@ class Upkeep:
         node: Node,
         reads: Reads,
         workers: DatabaseWorkers,
-        queries: PeerQueriesPort | None,
+        queries: PeerApiClient | None,
         *,
         failed: Callable[[BaseException], None],
         counters: MemberCounters,
@@ -77,7 +77,7 @@ class Upkeep:
             state.lessor,
             state.propose,
             options,
-            leads_surely=lambda: node.read_index_nowait() is not None,
+            is_confirmed_leader=lambda: node.read_index_nowait() is not None,
             wait_linearizable=reads.wait_linearizable,
         )
         self.exports_on_shutdown = False
@@ -93,8 +93,8 @@ class Upkeep:
         self.own_database = OwnDatabase(options, state.store, self.defragmenter)
         databases = Databases(state.member_id, state.cluster, self.own_database, queries)
         self.defrag_rounds = self._make_rounds(databases)
-        self.nospace_cure = self._make_cure(databases)
-        self._space = SpaceWatch(lambda: self.own_database.state().sizes, log)
+        self.nospace_recovery = self._make_nospace_recovery(databases)
+        self._space = QuotaForecast(lambda: self.own_database.state().sizes, log)
         counters.sources.append(self._space.values)
         self.key_hashes = KeyHashes(state.store, counters)
         self.corruption = CorruptionChecker(
@@ -108,24 +108,24 @@ class Upkeep:
             raise_alarm=self._raise_corrupt,
             log=log,
         )
-        self._keys_round = CheckRound(self.corruption.check_now, node.leads, log)
-        self._compactions_round = CheckRound(self.corruption.check_compactions, node.leads, log)
+        self._keys_round = CheckRound(self.corruption.check_now, node.is_leader, log)
+        self._compactions_round = CheckRound(self.corruption.check_compactions, node.is_leader, log)
         self._compactor: asyncio.Task[None] | None = None
         self._compaction_rule: Rule | None = None
 
-    def _make_rounds(self, databases: Databases) -> DefragRounds | None:
+    def _make_rounds(self, databases: Databases) -> DefragScheduler | None:
         schedule = self._options.defrag_schedule
         if schedule is None:
             return None
-        return DefragRounds(schedule, databases, leads=self._node.leads, log=self._log)
+        return DefragScheduler(schedule, databases, is_leader=self._node.is_leader, log=self._log)
 
-    def _make_cure(self, databases: Databases) -> NospaceCure | None:
+    def _make_nospace_recovery(self, databases: Databases) -> NospaceRecovery | None:
         if not self._options.kvorum_nospace_cure:
             return None
-        return NospaceCure(
+        return NospaceRecovery(
             self._state.alarms,
             databases,
-            leads=self._node.leads,
+            is_leader=self._node.is_leader,
             permitted=self._permitted_compaction,
             compact=self._propose_compaction,
             disarm=self._disarm_nospace,
@@ -139,11 +139,11 @@ class Upkeep:
         every(INDEX_ROUND_S, lambda: untrack(self._state.store.index))
         # LMDB reuses no page while a killed process's reader is in its lock table.
         every(READER_CHECK_INTERVAL_S, self._state.backend.forget_dead_readers)
-        every(SPACE_LOOK_S, self._space.look)
+        every(FORECAST_POLL_INTERVAL_S, self._space.look)
         if self.defrag_rounds is not None:
-            every(DEFRAG_LOOK_S, self.defrag_rounds.look)
-        if self.nospace_cure is not None:
-            every(CURE_LOOK_S, self.nospace_cure.look)
+            every(DEFRAG_POLL_INTERVAL_S, self.defrag_rounds.look)
+        if self.nospace_recovery is not None:
+            every(RECOVERY_POLL_INTERVAL_S, self.nospace_recovery.look)
         if options.corrupt_check_time_s:
             every(options.corrupt_check_time_s, self._keys_round.round)
         if options.compact_hash_check:
@@ -151,7 +151,7 @@ class Upkeep:
 
     def start_compacting(self) -> None:
         """Resume an interrupted compaction and start auto-compaction."""
-        self._state.go_on_compacting()
+        self._state.schedule_compaction_step()
         if self._options.retention is not None:
             self._compaction_rule = rule_of(self._options.retention, monotonic_ns)
             self._compactor = asyncio.ensure_future(self._compact(self._compaction_rule))
@@ -159,7 +159,7 @@ class Upkeep:
     def stop(self) -> None:
         if self._compactor is not None:
             self._compactor.cancel()
-        for chore in (self.defrag_rounds, self.nospace_cure):
+        for chore in (self.defrag_rounds, self.nospace_recovery):
             if chore is not None:
                 chore.stop()
         self._keys_round.stop()
@@ -169,10 +169,10 @@ class Upkeep:
 
     async def hash_database(self) -> int:
         """Hash all buckets, except rows that may differ between consistent members."""
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         ignored = sorted(name.decode() for name in self._state.store.rules.hash_ignored_meta)
         value = int(await self._workers.run(HASH_WORKER, *ignored))
-        self._counters.hash_s.observe(monotonic_s() - begun_s)
+        self._counters.hash_s.observe(monotonic_s() - started_s)
         return value
 
     async def _compact(self, rule: Rule) -> None:
@@ -180,7 +180,7 @@ class Upkeep:
         compactor = Compactor(
             rule,
             revision=lambda: self._state.store.revision,
-            leads=self._node.leads,
+            is_leader=self._node.is_leader,
             compact=self._propose_compaction,
             sleep=asyncio.sleep,
             clock_ns=monotonic_ns,

@@ -29,8 +29,8 @@ from kvorum.server.apply.alarms import Alarms
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
 from kvorum.server.maintenance.remote_defrag import Databases
 
-LOOK_S: Final = 5.0
-TOLD_AGAIN_S: Final = 3600.0
+POLL_INTERVAL_S: Final = 5.0
+LOG_REPEAT_INTERVAL_S: Final = 3600.0
 RETRY_S: Final = 60.0
 """The delay after a defragmentation that freed too little."""
 DATA_MAX: Final = 0.85
@@ -44,8 +44,8 @@ _FILLED: Final = (
 _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"
 
 
-class NospaceCure:
-    """Recovers from NOSPACE on the leader. Call `look` every `LOOK_S`.
+class NospaceRecovery:
+    """Recovers from NOSPACE on the leader. Call `look` every `POLL_INTERVAL_S`.
 
     Args:
         permitted: returns the revision that the retention allows to compact to, or 0.
@@ -58,7 +58,7 @@ class NospaceCure:
         alarms: Alarms,
         databases: Databases,
         *,
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         permitted: Callable[[], int],
         compact: Callable[[int], Awaitable[object]],
         disarm: Callable[[int], Awaitable[object]],
@@ -66,7 +66,7 @@ class NospaceCure:
     ) -> None:
         self._alarms = alarms
         self._databases = databases
-        self._leads = leads
+        self._is_leader = is_leader
         self._permitted = permitted
         self._compact = compact
         self._disarm = disarm
@@ -78,7 +78,7 @@ class NospaceCure:
         self._told_s = -math.inf
 
     def look(self) -> None:
-        if not (self._alarms.no_space and self._leads()):
+        if not (self._alarms.no_space and self._is_leader()):
             self._told = ""
         elif self._task is None or self._task.done():
             self._task = asyncio.ensure_future(self._try())
@@ -93,22 +93,22 @@ class NospaceCure:
             if revision:
                 with suppress(CompactedError):  # a client compacted meanwhile
                     await self._compact(revision)
-            await self._go_on(await self._databases.look())
+            await self._next_step(await self._databases.look())
         except PeerError as error:
-            self._tell(f"a member is unreachable: {error}", "restart it, or remove it")
+            self._log_once(f"a member is unreachable: {error}", "restart it, or remove it")
         except WireError as error:
-            self._tell(f"the cluster rejects proposals: {error}", _BY_HAND)
+            self._log_once(f"the cluster rejects proposals: {error}", _BY_HAND)
 
-    async def _go_on(self, found: Mapping[Member, DatabaseState | None]) -> None:
+    async def _next_step(self, found: Mapping[Member, DatabaseState | None]) -> None:
         """Take the next step that the sizes call for."""
         states = {member: state for member, state in found.items() if state is not None}
         stock = [member.name for member in found if member not in states]
         if stock:
-            self._tell(f"{stock[0]} is a stock member", _BY_HAND)
+            self._log_once(f"{stock[0]} is a stock member", _BY_HAND)
             return
         full = {one: at for one, at in states.items() if at.sizes.usage >= USAGE_DISARMED}
         if not full:
-            await self._take_back()
+            await self._disarm_all()
             return
         compacted = {state.compacted for state in states.values()}
         if len(compacted) > 1 or 0 in compacted:
@@ -116,29 +116,31 @@ class NospaceCure:
         for member, state in full.items():
             part = state.in_use / state.quota
             if part >= DATA_MAX:
-                self._tell(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
+                self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
                 return
         if monotonic_s() < self._tried_s + RETRY_S:
-            self._tell("defragmentation freed no space; see the members' logs", _BY_HAND)
+            self._log_once("defragmentation freed no space; see the members' logs", _BY_HAND)
             return
         for member in full:
-            if not self._leads():
+            if not self._is_leader():
                 return  # the next leader continues
             if not await self._databases.defragment(member, DefragReason.FULL):
-                self._tell(f"{member.name} runs without --kvorum-nospace-cure", _BY_HAND)
+                self._log_once(f"{member.name} runs without --kvorum-nospace-cure", _BY_HAND)
         self._tried_s = monotonic_s()
 
-    async def _take_back(self) -> None:
+    async def _disarm_all(self) -> None:
         for member_id, _ in self._alarms.active(NOSPACE):
             await self._disarm(member_id)
         self._tried_s = -math.inf
         self._log.info("disarmed the NOSPACE alarm: enough space was freed")
 
-    def _tell(self, reason: str, cure: str) -> None:
+    def _log_once(self, reason: str, remediation: str) -> None:
         """Log why the alarm stays active, at most hourly for the same reason."""
-        if reason == self._told and monotonic_s() < self._told_s + TOLD_AGAIN_S:
+        if reason == self._told and monotonic_s() < self._told_s + LOG_REPEAT_INTERVAL_S:
             return
         self._told, self._told_s = reason, monotonic_s()
         self._log.warn(
-            "cannot recover from NOSPACE; writes are rejected", reason=reason, remediation=cure
+            "cannot recover from NOSPACE; writes are rejected",
+            reason=reason,
+            remediation=remediation,
         )

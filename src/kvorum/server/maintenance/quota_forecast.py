@@ -17,17 +17,17 @@ from kvorum.logs.logger import Logger
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 from kvorum.server.metrics.family import Values
 
-LOOK_S: Final = 60.0
+POLL_INTERVAL_S: Final = 60.0
 LOOKS_MAX: Final = 360
 """Samples kept: 6 hours."""
 LOOKS_MIN: Final = 10
 """Samples needed for a forecast."""
-TOLD_AGAIN_S: Final = 86_400.0
+LOG_REPEAT_INTERVAL_S: Final = 86_400.0
 HOUR_S: Final = 3600.0
 
 
-class SpaceWatch:
-    """Samples the database size. Call `look` every `LOOK_S`.
+class QuotaForecast:
+    """Samples the database size. Call `look` every `POLL_INTERVAL_S`.
 
     Args:
         sizes: returns the current sizes.
@@ -46,7 +46,7 @@ class SpaceWatch:
         hours = self.hours_until_full()
         if sizes.usage < USAGE_WARNED and (hours is None or hours >= HOURS_WARNED):
             self._told_s = -math.inf
-        elif monotonic_s() >= self._told_s + TOLD_AGAIN_S:
+        elif monotonic_s() >= self._told_s + LOG_REPEAT_INTERVAL_S:
             self._told_s = monotonic_s()
             self._log.warn(
                 "the database is nearing its quota, at which writes are rejected (NOSPACE)",
@@ -68,7 +68,7 @@ class SpaceWatch:
         growth = highest - max(seen[:-half])
         if growth <= 0:
             return math.inf
-        return max(0.0, quota - highest) / growth * half * LOOK_S / HOUR_S
+        return max(0.0, quota - highest) / growth * half * POLL_INTERVAL_S / HOUR_S
 
     def values(self) -> Values:
         hours = self.hours_until_full()

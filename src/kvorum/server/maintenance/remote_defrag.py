@@ -17,8 +17,8 @@ from kvorum.mvcc.store import Store
 from kvorum.server.interfaces.peers import (
     DatabaseState,
     DefragReason,
+    PeerApiClient,
     PeerError,
-    PeerQueriesPort,
     PeerRefusedError,
 )
 from kvorum.server.maintenance.defrag import Defragmenter
@@ -89,7 +89,7 @@ class Databases:
     """
 
     def __init__(
-        self, member_id: int, cluster: Cluster, own: OwnDatabase, queries: PeerQueriesPort | None
+        self, member_id: int, cluster: Cluster, own: OwnDatabase, queries: PeerApiClient | None
     ) -> None:
         self._member_id = member_id
         self._cluster = cluster

@@ -39,14 +39,14 @@ REFUSED_PRECONDITION_SINCE = Version(3, 6)
 Versions = Callable[[], Awaitable[Iterable[Version | None]]]
 
 
-class Downgrading:
+class DowngradeManager:
     """Enables a downgrade, and disables it once all members run the target version.
 
     Args:
         version: this member's version.
         propose: proposes a request of the member's own.
         wait_linearizable: the linearizable read barrier.
-        leads: returns whether this member is the leader.
+        is_leader: returns whether this member is the leader.
         member_versions: fetches each member's server version; None if unavailable.
     """
 
@@ -57,7 +57,7 @@ class Downgrading:
         *,
         propose: Callable[[bytes, Any], Awaitable[bytes]],
         wait_linearizable: Callable[[], Awaitable[None]],
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         member_versions: Versions,
         log: Logger,
     ) -> None:
@@ -65,7 +65,7 @@ class Downgrading:
         self._cluster = cluster
         self._propose = propose
         self._wait_linearizable = wait_linearizable
-        self._leads = leads
+        self._is_leader = is_leader
         self._member_versions = member_versions
         self._log = log
         self._looking: asyncio.Task[None] | None = None
@@ -142,7 +142,7 @@ class Downgrading:
     def round(self) -> None:
         """On the leader, check whether all members run the target version."""
         idle = self._looking is None or self._looking.done()
-        if idle and self._leads() and self._cluster.downgrade_target is not None:
+        if idle and self._is_leader() and self._cluster.downgrade_target is not None:
             self._looking = asyncio.ensure_future(self._end_when_reached())
 
     def stop(self) -> None:
@@ -153,7 +153,7 @@ class Downgrading:
         members = self._cluster.members()
         versions = await self._member_versions()
         target = self._cluster.downgrade_target
-        if target is None or not self._leads():
+        if target is None or not self._is_leader():
             return
         if self._cluster.version != target:
             return  # the version is only lowered while the downgrade is enabled

@@ -26,8 +26,8 @@ from kvorum.errors import (
     StoppedError,
     WireError,
 )
-from kvorum.server.interfaces.clients import LeaseLife
-from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort, PeerRefusedError
+from kvorum.server.interfaces.clients import LeaseTtl
+from kvorum.server.interfaces.peers import PeerApiClient, PeerError, PeerRefusedError
 
 RETRY_S: Final = 0.05
 """The delay between attempts. Source: etcd (LeaseRenew)."""
@@ -37,7 +37,7 @@ ATTEMPT_ELECTIONS: Final = 2
 T = TypeVar("T")
 
 
-class LeaderCalls:
+class LeaderForwarder:
     """Calls the leader, with retries until the request timeout.
 
     Args:
@@ -49,7 +49,7 @@ class LeaderCalls:
     def __init__(
         self,
         cluster: Cluster,
-        queries: PeerQueriesPort | None,
+        queries: PeerApiClient | None,
         *,
         leader_id: Callable[[], int],
         stopping: asyncio.Event,
@@ -77,7 +77,7 @@ class LeaderCalls:
             self._attempt_s,
         )
 
-    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseLife:
+    async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Fetch a lease's TTL from the leader. Raises the errors of `lease_renew`."""
         return await self._ask(
             lambda queries, leader: queries.lease_time_to_live(
@@ -107,7 +107,7 @@ class LeaderCalls:
 
     async def _ask(
         self,
-        question: Callable[[PeerQueriesPort, Member], Awaitable[T]],
+        question: Callable[[PeerApiClient, Member], Awaitable[T]],
         refusal: Callable[[PeerRefusedError], WireError | None],
         attempt_s: float,
     ) -> T:

@@ -36,7 +36,7 @@ Reopening them is expensive. Source: etcd api/v3rpc (maxNoLeaderCnt).
 TRANSFER_TOOK_TOO_LONG: Final = "etcdserver: request timed out, leader transfer took too long"
 
 
-class LeadershipPort(Protocol):
+class LeadershipNode(Protocol):
     """The part of the Raft node that `Leadership` uses."""
 
     def leader_id(self) -> int:
@@ -66,7 +66,7 @@ class Leadership:
         options: ServerOptions,
         cluster: Cluster,
         connectivity: Connectivity,
-        port: LeadershipPort,
+        port: LeadershipNode,
         *,
         ended: Callable[[], bool],
         log: Logger,
@@ -113,17 +113,17 @@ class Leadership:
 
     # The cause of a timeout.
 
-    def timeout_error(self, begun_s: float) -> WireError:
-        """Return the most specific timeout error for a request that started at `begun_s`."""
+    def timeout_error(self, started_s: float) -> WireError:
+        """Return the most specific timeout error for a request that started at `started_s`."""
         elected_s, window_s = self._elected_s, 2 * self._options.election_timeout_s
-        if elected_s - window_s < begun_s < elected_s:
+        if elected_s - window_s < started_s < elected_s:
             return TimeoutLeaderFailError()
         leader_id = self._port.leader_id()
         connectivity = self._connectivity
         if leader_id == self._own_id:
-            connected = connectivity.has_quorum_since(self._cluster.voters(), begun_s)
+            connected = connectivity.has_quorum_since(self._cluster.voters(), started_s)
         else:
-            connected = not leader_id or connectivity.since(leader_id, begun_s)
+            connected = not leader_id or connectivity.since(leader_id, started_s)
         return RequestTimeoutError() if connected else TimeoutConnectionLostError()
 
     # Leadership transfer.
@@ -144,21 +144,21 @@ class Leadership:
         if not await self._transfer(target_id):
             raise StatusError(Code.UNKNOWN, TRANSFER_TOOK_TOO_LONG)
 
-    async def hand_over(self) -> None:
+    async def transfer_on_shutdown(self) -> None:
         """Before shutdown, transfer leadership to the longest-connected voter."""
         if self._port.leader_id() != self._own_id:
             return
-        heir = self._connectivity.longest(self._cluster.voters())
-        if heir is None:
+        transferee = self._connectivity.longest(self._cluster.voters())
+        if transferee is None:
             return
-        if not await self._transfer(heir.id):
+        if not await self._transfer(transferee.id):
             self._log.warn(
                 "leadership transfer failed",
                 local_member_id=hex_id(self._own_id),
                 error=TRANSFER_TOOK_TOO_LONG,
             )
 
-    def give_way_if_stuck(self, waited_s: float) -> None:
+    def transfer_if_disk_stalled(self, waited_s: float) -> None:
         """Transfer leadership if the WAL's disk is stalled. Called on each tick of a leader.
 
         Nothing can be proposed meanwhile, yet heartbeats continue, so no other member would
@@ -173,22 +173,22 @@ class Leadership:
         if self._port.is_transferring():
             return  # Raft aborts it after an election timeout
         matched = self._port.matched()
-        heirs = [
+        candidates = [
             member.id
             for member in self._cluster.voters()
             if member.id != self._own_id and self._connectivity.is_reachable(member.id)
         ]
-        if not heirs:
+        if not candidates:
             return
         # A member whose disk is stalled too has a lower match index.
-        heir = max(heirs, key=lambda member_id: matched.get(member_id, 0))
+        transferee = max(candidates, key=lambda member_id: matched.get(member_id, 0))
         self._log.warn(
             "WAL writes are stalled; transferring leadership",
             waited=duration_text(waited_s),
             local_member_id=hex_id(self._own_id),
-            transferee_member_id=hex_id(heir),
+            transferee_member_id=hex_id(transferee),
         )
-        self._port.transfer_leader(heir)
+        self._port.transfer_leader(transferee)
 
     async def _transfer(self, target_id: int) -> bool:
         """Transfer leadership and wait. Returns False on a timeout or an unreachable target."""
@@ -202,10 +202,10 @@ class Leadership:
             current_leader_member_id=own,
             transferee_member_id=target,
         )
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         self._port.transfer_leader(target_id)
         while self._port.leader_id() != target_id and not self._ended():
-            late = monotonic_s() - begun_s > self._options.request_timeout_s
+            late = monotonic_s() - started_s > self._options.request_timeout_s
             if late or not self._connectivity.is_reachable(target_id):
                 return False  # it may be shutting down too
             await asyncio.sleep(self._options.heartbeat_interval_s)
@@ -214,7 +214,7 @@ class Leadership:
             local_member_id=own,
             old_leader_member_id=own,
             new_leader_member_id=target,
-            took=duration_text(monotonic_s() - begun_s),
+            took=duration_text(monotonic_s() - started_s),
         )
         return True
 

@@ -10,12 +10,12 @@ from kvorum.errors import StoppedError
 from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import ConfChange
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.peers import PeerQueriesPort, PeerTransportPort
+from kvorum.server.interfaces.peers import PeerApiClient, RaftTransport
 from kvorum.server.membership.connectivity import Connectivity
-from kvorum.server.membership.downgrade import Downgrading
-from kvorum.server.membership.leader_forwarding import LeaderCalls
+from kvorum.server.membership.downgrade import DowngradeManager
+from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import Leadership
-from kvorum.server.membership.publish import Announcer
+from kvorum.server.membership.publish import Publisher
 from kvorum.server.membership.reconfiguration import Reconfiguration
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
@@ -44,8 +44,8 @@ class ClusterMembership:
         node: Node,
         proposals: Proposals,
         reads: Reads,
-        transport: PeerTransportPort,
-        queries: PeerQueriesPort | None,
+        transport: RaftTransport,
+        queries: PeerApiClient | None,
         *,
         client_urls: tuple[str, ...],
         stopping: asyncio.Event,
@@ -57,14 +57,14 @@ class ClusterMembership:
         self._transport = transport
         own_id = state.member_id
         connectivity = Connectivity(own_id, transport.active_since)
-        self.announcer = Announcer(
+        self.publisher = Publisher(
             own_id,
             options,
             client_urls,
             cluster,
             state,
             proposals,
-            leads=node.leads,
+            is_leader=node.is_leader,
             queries=queries,
             log=log,
         )
@@ -82,7 +82,7 @@ class ClusterMembership:
             timeout_error=self.leadership.timeout_error,
             log=log,
         )
-        self.leader_calls = LeaderCalls(
+        self.leader_forwarder = LeaderForwarder(
             cluster,
             queries,
             leader_id=node.leader_id,
@@ -90,13 +90,13 @@ class ClusterMembership:
             election_timeout_s=options.election_timeout_s,
             timeout_s=options.request_timeout_s,
         )
-        self.downgrading = Downgrading(
+        self.downgrading = DowngradeManager(
             options.version,
             cluster,
             propose=state.propose,
             wait_linearizable=reads.wait_linearizable,
-            leads=node.leads,
-            member_versions=self.announcer.member_versions,
+            is_leader=node.is_leader,
+            member_versions=self.publisher.member_versions,
             log=log,
         )
         for member in cluster.members():
@@ -109,10 +109,10 @@ class ClusterMembership:
             every(self._options.downgrade_check_time_s, self.downgrading.round)
 
     def stop(self) -> None:
-        self.announcer.stop()
+        self.publisher.stop()
         self.downgrading.stop()
         self.reconfiguration.fail_all(StoppedError())
-        self.leader_calls.stop()
+        self.leader_forwarder.stop()
 
     def changed(self, change: ConfChange, before: Member | None, refusal: Exception | None) -> None:
         """Update the transport after a configuration change was applied or rejected.
@@ -136,7 +136,7 @@ class ClusterMembership:
             self._reach(member)
         for member_id in self._cluster.removed_ids():
             self._transport.remove_peer(member_id)
-        self.announcer.restored()
+        self.publisher.restored()
 
     def _reach(self, member: Member) -> None:
         self._transport.add_peer(member.id, member.peer_urls)

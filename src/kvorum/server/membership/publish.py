@@ -28,7 +28,7 @@ from kvorum.proto.membership_pb2 import (
 )
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, Version, parse_version
 from kvorum.server.apply.state import State
-from kvorum.server.interfaces.peers import PeerError, PeerQueriesPort
+from kvorum.server.interfaces.peers import PeerApiClient, PeerError
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.proposals import Proposals
 
@@ -42,12 +42,12 @@ VERSION_INTERVAL_S: Final = 4.0
 """How often the leader polls member versions. Source: etcd (monitorVersionInterval)."""
 
 
-class Announcer:
+class Publisher:
     """Publishes this member's attributes and, on the leader, the cluster version.
 
     Args:
         state: proposes and applies the requests.
-        leads: returns whether this member is the leader.
+        is_leader: returns whether this member is the leader.
         queries: the peer API client; None without a network.
     """
 
@@ -60,8 +60,8 @@ class Announcer:
         state: State,
         proposals: Proposals,
         *,
-        leads: Callable[[], bool],
-        queries: PeerQueriesPort | None,
+        is_leader: Callable[[], bool],
+        queries: PeerApiClient | None,
         log: Logger,
     ) -> None:
         self._member_id = member_id
@@ -70,7 +70,7 @@ class Announcer:
         self._cluster = cluster
         self._state = state
         self._proposals = proposals
-        self._leads = leads
+        self._is_leader = is_leader
         self._queries = queries
         self._log = log
         self._publishing: asyncio.Future[bytes] | None = None
@@ -143,12 +143,14 @@ class Announcer:
 
     # The cluster version.
 
-    def start_agreeing(self) -> None:
+    def start_version_monitor(self) -> None:
         """Start monitoring the cluster version. Called when this member becomes the leader."""
         if self._round is not None:
             self._round.cancel()
-        self._round = asyncio.get_running_loop().call_later(VERSION_INTERVAL_S, self.start_agreeing)
-        if self._leads() and (self._agreeing is None or self._agreeing.done()):
+        self._round = asyncio.get_running_loop().call_later(
+            VERSION_INTERVAL_S, self.start_version_monitor
+        )
+        if self._is_leader() and (self._agreeing is None or self._agreeing.done()):
             self._agreeing = asyncio.ensure_future(self._agree())
 
     def stop(self) -> None:
@@ -162,7 +164,7 @@ class Announcer:
         versions = await self.member_versions()
         current = self._cluster.version
         version = next_cluster_version(current, versions, self._cluster.downgrade_target)
-        if version is None or not self._leads():
+        if version is None or not self._is_leader():
             return
         if current is None:
             self._log.info("setting up initial cluster version", cluster_version=version.short)

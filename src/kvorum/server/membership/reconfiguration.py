@@ -64,7 +64,7 @@ _RAFT_NAMES: Final[dict[int, str]] = {
 }
 
 
-class ReconfigurationPort(Protocol):
+class ReconfigurationNode(Protocol):
     """The part of the Raft node that `Reconfiguration` uses."""
 
     def propose_conf_change(self, change: ConfChange) -> None: ...
@@ -91,7 +91,7 @@ class Reconfiguration:
         own_id: int,
         cluster: Cluster,
         connectivity: Connectivity,
-        port: ReconfigurationPort,
+        port: ReconfigurationNode,
         *,
         strict: bool,
         version: Version,
@@ -185,7 +185,7 @@ class Reconfiguration:
             error: the error if it was rejected.
         """
         if error is None and change.node_id:
-            self._tell(change, before)
+            self._log_change(change, before)
         self._end(change.id, error)
 
     def fail_all(self, error: WireError) -> None:
@@ -202,7 +202,7 @@ class Reconfiguration:
         else:
             future.set_exception(error)
 
-    def _tell(self, change: ConfChange, before: Member | None) -> None:
+    def _log_change(self, change: ConfChange, before: Member | None) -> None:
         """Log a change. Source: the log lines of 3.5.1 and 3.6.16."""
         log = self._log.bound(
             cluster_id=hex_id(self._cluster.id), local_member_id=hex_id(self._own_id)
@@ -235,13 +235,13 @@ class Reconfiguration:
         CONF_CHANGES.get(change.type, BASELINE).require(self._cluster.usable_version(self._version))
         future = asyncio.get_running_loop().create_future()
         self._waiting[change.id] = future
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         try:
             async with asyncio.timeout(self._timeout_s):
                 await self._propose(change)
                 await future
         except TimeoutError:
-            raise self._timeout_error(begun_s) from None
+            raise self._timeout_error(started_s) from None
         finally:
             self._waiting.pop(change.id, None)
         self._log.info(

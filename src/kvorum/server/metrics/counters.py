@@ -36,13 +36,13 @@ class MemberCounters:
         "applied",
         "db_snapshot_s",
         "defrag_s",
-        "defrags_under_way",
+        "defrags_in_flight",
         "hash_kv_s",
         "hash_s",
         "heartbeat_send_failures",
         "last_leader",
         "leader_changes",
-        "loop_held_s",
+        "loop_stalls_s",
         "promote_failures",
         "promote_successes",
         "ranges_failed_s",
@@ -71,7 +71,7 @@ class MemberCounters:
         self.promote_failures: dict[str, int] = {}
         """By reason."""
         self.snapshots_being_applied = 0
-        self.defrags_under_way = 0
+        self.defrags_in_flight = 0
         self.applied = ApplyTimes()
         self.refused = ApplyTimes()
         """Apply latency of rejected requests."""
@@ -83,7 +83,7 @@ class MemberCounters:
         self.db_snapshot_s = Histogram(SNAPSHOT_SECONDS)
         self.snap_db_fsync_s = Histogram(SECONDS)
         self.snap_db_save_s = Histogram(TRANSFER_SECONDS)
-        self.loop_held_s: defaultdict[str, Histogram] = defaultdict(
+        self.loop_stalls_s: defaultdict[str, Histogram] = defaultdict(
             partial(Histogram, STALL_SECONDS)
         )
         """Event loop stalls, by source; see `server.replication.heartbeat_thread`."""

@@ -16,10 +16,10 @@ from kvorum.errors import WireError
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Level, Logger
 from kvorum.proto import entries
-from kvorum.proto.fast_requests import PlainGet
+from kvorum.proto.fast_requests import FastGet
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.request_text import compact, entry_text, txn_text
 
@@ -42,25 +42,27 @@ class SlowRequests:
 
     def applied(self, took_s: float, data: bytes, response: bytes | BaseException) -> None:
         """Log a slow apply, with its response or error."""
-        self._tell(took_s, "", lambda: _entry_text(data), response, _size_text)
+        self._log_slow(took_s, "", lambda: _entry_text(data), response, _size_text)
 
     def read(
         self,
         took_s: float,
-        request: RangeRequest | PlainGet | TxnRequest,
-        response: bytes | LongAnswer | BaseException,
+        request: RangeRequest | FastGet | TxnRequest,
+        response: bytes | LongResponse | BaseException,
     ) -> None:
         """Log a slow range or read-only transaction. `took_s` includes waiting."""
-        if isinstance(request, RangeRequest | PlainGet):
-            self._tell(took_s, READ_RANGE, lambda: compact(request), response, range_response_text)
+        if isinstance(request, RangeRequest | FastGet):
+            self._log_slow(
+                took_s, READ_RANGE, lambda: compact(request), response, range_response_text
+            )
         else:
-            self._tell(took_s, READ_TXN, lambda: txn_text(request), response, txn_response_text)
+            self._log_slow(took_s, READ_TXN, lambda: txn_text(request), response, txn_response_text)
 
     def long_read(
         self,
         took_s: float,
         request: RangeRequest | TxnRequest,
-        answer: LongAnswer | WireError,
+        answer: LongResponse | WireError,
     ) -> None:
         """Record a finished large read, and log it if it was slow."""
         failed = isinstance(answer, WireError)
@@ -70,7 +72,7 @@ class SlowRequests:
 
     def held(self, took_s: float, by: str) -> None:
         """Record and log an event loop stall."""
-        self._counters.loop_held_s[by].observe(took_s)
+        self._counters.loop_stalls_s[by].observe(took_s)
         self._log.warn("the event loop was blocked", took=duration_text(took_s), by=by)
 
     def no_read_index(self, waited_s: float, *, has_leader: bool) -> None:
@@ -84,13 +86,13 @@ class SlowRequests:
             timeout=duration_text(waited_s),
         )
 
-    def _tell(
+    def _log_slow(
         self,
         took_s: float,
         prefix: str,
         request: Callable[[], str],
-        response: bytes | LongAnswer | BaseException,
-        describe: Callable[[bytes | LongAnswer], str],
+        response: bytes | LongResponse | BaseException,
+        describe: Callable[[bytes | LongResponse], str],
     ) -> None:
         self._counters.slow_applies += 1
         if not self._log.takes(Level.WARN, MESSAGE):
@@ -116,20 +118,20 @@ def _entry_text(data: bytes) -> str:
         return "txn:<nested too deep to be shown>"
 
 
-def _size_text(response: bytes | LongAnswer) -> str:
+def _size_text(response: bytes | LongResponse) -> str:
     return f"size:{len(response)}"
 
 
-def range_response_text(response: bytes | LongAnswer) -> str:
-    if isinstance(response, LongAnswer):
+def range_response_text(response: bytes | LongResponse) -> str:
+    if isinstance(response, LongResponse):
         count = response.keys
     else:
         count = len(RangeResponse.FromString(response).kvs)
     return f"range_response_count:{count} size:{len(response)}"
 
 
-def txn_response_text(response: bytes | LongAnswer) -> str:
-    if isinstance(response, LongAnswer):  # too large to parse for a log line
+def txn_response_text(response: bytes | LongResponse) -> str:
+    if isinstance(response, LongResponse):  # too large to parse for a log line
         return range_response_text(response)
     parts = [
         f"range_response_count:{len(one.response_range.kvs)}"

@@ -16,8 +16,8 @@ which Raft tolerates:
 - They confirm no ReadIndex request.
 - A leader that was replaced or removed meanwhile cannot keep others from following the new one.
 
-The thread stops sending when the member cannot make progress: after `HOLD_S_MAX`, or at once if the
-loop waits for a WAL fsync. The others then elect a new leader. It counts its own wake-ups, not
+The thread stops sending when the member cannot make progress: after `STALL_S_MAX`, or at once if
+the loop waits for a WAL fsync. The others then elect a new leader. It counts its own wake-ups, not
 clock time: if the whole process was paused, the loop was not busy and nothing is sent.
 
 The thread also samples the loop's stack to attribute the stall, at no cost to requests.
@@ -35,7 +35,7 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Message
 
-HOLD_S_MAX: Final = 20.0
+STALL_S_MAX: Final = 20.0
 """The longest stall that is bridged.
 
 Deleting 300,000 keys takes one second, or nine on an overloaded machine. A loop that is blocked
@@ -43,7 +43,7 @@ much longer will not recover.
 """
 MISSED_TICKS: Final = 2
 """Missed ticks before the thread starts to send."""
-TOLD_S: Final = 0.1
+REPORT_THRESHOLD_S: Final = 0.1
 """The shortest stall that is reported, unless the heartbeat interval is longer."""
 UNSEEN: Final = "unseen"
 """The source of a stall during which the thread did not run either: the process was paused, or a C
@@ -55,14 +55,14 @@ _LOOP: Final = frozenset({"_run_once", "run_forever"})
 """asyncio's own frames. Those above them belong to whoever started the loop."""
 
 
-class Pulse:
+class HeartbeatThread:
     """Sends heartbeats from a thread while the event loop is blocked.
 
     All methods but `_run` and `_watch` are called on the watched loop.
 
     Args:
         interval_s: the interval at which `beat` is called.
-        signs: builds the messages; see `RawNode.signs_of_life`.
+        signs: builds the messages; see `RawNode.heartbeat_messages`.
         send: sends messages; called on the thread, in its own event loop.
         is_idle: returns whether the member cannot make progress, so that another should lead.
         stopping: set when ticks stop because of a shutdown.
@@ -85,7 +85,7 @@ class Pulse:
         self._is_idle = is_idle
         self._stopping = stopping
         self._told = told
-        self._told_s = max(TOLD_S, interval_s)
+        self._told_s = max(REPORT_THRESHOLD_S, interval_s)
         self._loop_thread = threading.get_ident()
         self._signs: list[Message] = []
         """Replaced, never mutated: the thread may read it at any time."""
@@ -109,7 +109,9 @@ class Pulse:
         self._beat_s = now_s
         if late_s >= self._told_s:
             looked_s = len(seen) * self._interval_s
-            is_seen = looked_s > min(late_s, HOLD_S_MAX) / 4  # the thread may have been delayed too
+            is_seen = (
+                looked_s > min(late_s, STALL_S_MAX) / 4
+            )  # the thread may have been delayed too
             self._told(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
 
     def renew(self) -> None:
@@ -129,14 +131,14 @@ class Pulse:
                 missed, beats = 0, self._beats
                 continue
             missed += 1
-            if missed * self._interval_s > HOLD_S_MAX:
+            if missed * self._interval_s > STALL_S_MAX:
                 continue
-            self._seen.append(work_of(sys._current_frames().get(self._loop_thread)))
+            self._seen.append(stall_source(sys._current_frames().get(self._loop_thread)))
             if missed >= MISSED_TICKS and not self._is_idle() and not self._stopping.is_set():
                 self._send(self._signs)
 
 
-def work_of(frame: FrameType | None) -> str:
+def stall_source(frame: FrameType | None) -> str:
     """Name the code that a stack is in: the innermost Kvorum module, such as `mvcc.compaction`.
 
     While an entry is applied, name the request instead, such as `apply.delete_range`.

@@ -12,7 +12,7 @@ A HardState that only advances the commit index (each batch has one) is not wort
 thread. It is written with the next entries, or at the next tick. Losing it is harmless: the commit
 index is relearned after a restart.
 
-Everything here runs on the event loop, except `DiskWriter`.
+Everything here runs on the event loop, except `WalWriter`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.pending import PendingTable
-from kvorum.server.replication.wal_thread import AppendJob, DiskJob, DiskWriter, nothing
+from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, nothing
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
@@ -116,7 +116,7 @@ class Node:
         self,
         raw: RawNode,
         storage: MemoryStorage,
-        disk: DiskWriter,
+        disk: WalWriter,
         pending: PendingTable,
         *,
         next_id: Callable[[], int],
@@ -157,7 +157,7 @@ class Node:
         self._reads: list[IndexWaiter] = []
         self._reads_asked: dict[bytes, _Round] = {}
         self.read_rounds = 0
-        self._appends_under_way = 0
+        self._appends_in_flight = 0
         """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
         self._late_state: HardState | None = None
         self._saving: set[int] = set()
@@ -168,7 +168,7 @@ class Node:
 
     # Leadership.
 
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Return whether this member considers itself the leader."""
         return self.raw.raft.role is StateRole.LEADER
 
@@ -321,7 +321,7 @@ class Node:
         self.raw.campaign()
         self._schedule()
 
-    def snapshots_under_way(self) -> set[int]:
+    def snapshots_in_flight(self) -> set[int]:
         """Return the indexes of received snapshots that are about to replace the Raft log."""
         snapshot = self.raw.raft.log.unstable.snapshot
         return self._saving if snapshot is None else self._saving | {snapshot.metadata.index}
@@ -366,7 +366,7 @@ class Node:
     def _may_propose(self) -> bool:
         """Return False while there is no leader, or while the leader's WAL write is in flight."""
         raft = self.raw.raft
-        if not self._proposals or (self._appends_under_way and raft.role is StateRole.LEADER):
+        if not self._proposals or (self._appends_in_flight and raft.role is StateRole.LEADER):
             return False
         if raft.lead == 0:
             self._leaderless = True
@@ -472,10 +472,10 @@ class Node:
             self._late_state = state
             if not message.responses:
                 return
-            if not self._appends_under_way:
+            if not self._appends_in_flight:
                 self._stored(message)
                 return
-            self._appends_under_way += 1
+            self._appends_in_flight += 1
             self.disk.submit(AppendJob((), None, False, lambda: self._appended(message)))
             return
         self._late_state = None
@@ -484,7 +484,7 @@ class Node:
         if len(entries) == 1 and self.disk.write_now(entries, state, is_alone=is_alone):
             self._stored(message)
             return
-        self._appends_under_way += 1
+        self._appends_in_flight += 1
         self.disk.submit(AppendJob(entries, state, must_sync, lambda: self._appended(message)))
 
     def _append_snapshot(
@@ -506,19 +506,19 @@ class Node:
             self._saving.discard(snapshot.metadata.index)
             self._appended(message)
 
-        self._appends_under_way += 2
+        self._appends_in_flight += 2
         self._saving.add(snapshot.metadata.index)
-        self.disk.submit(DiskJob(lambda: self._save_snapshot(snapshot), self._part_appended))
+        self.disk.submit(WalJob(lambda: self._save_snapshot(snapshot), self._part_appended))
         self.disk.submit(AppendJob(message.entries, state, True, stored))
 
     def _part_appended(self) -> None:
-        self._appends_under_way -= 1
-        assert self._appends_under_way > 0, "the log's record of a snapshot comes behind it"
+        self._appends_in_flight -= 1
+        assert self._appends_in_flight > 0, "the log's record of a snapshot comes behind it"
 
     def _appended(self, message: Message) -> None:
         """Handle the completed write of `message`, on the event loop."""
-        self._appends_under_way -= 1
-        assert self._appends_under_way >= 0, "a write was finished twice"
+        self._appends_in_flight -= 1
+        assert self._appends_in_flight >= 0, "a write was finished twice"
         if self._stopped:
             return
         try:

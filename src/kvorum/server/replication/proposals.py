@@ -48,7 +48,7 @@ class Proposals:
         self._size_max = options.max_request_bytes
         self._timeout_s = options.request_timeout_s
         self._ids = ids
-        self.judged: Callable[[ApplyMethod], ApplyMethod] | None = None
+        self.authorize: Callable[[ApplyMethod], ApplyMethod] | None = None
         """Wraps the method of an anonymous proposal in the RBAC check, once auth is enabled."""
         self.limit_to(options.version)
 
@@ -71,25 +71,27 @@ class Proposals:
         raw: bytes,
         method: ApplyMethod,
         request: Any,
-        signed: bytes = b"",
+        auth_fields: bytes = b"",
     ) -> asyncio.Future[bytes]:
         """Propose a request. The Future gets the result of `method(request)` at apply.
 
-        `signed` is the encoded auth header (`entries.signature`).
+        `auth_fields` is the encoded auth header (`entries.auth_header`).
 
         Raises:
             RequestTooLargeError, TooManyRequestsError: nothing was proposed.
             StatusError: other members cannot parse the request, or are too old for it.
         """
-        return self.ask_canonical(tag, canonical(request, raw), method, request, signed).future()
+        return self.propose_canonical(
+            tag, canonical(request, raw), method, request, auth_fields
+        ).future()
 
-    def ask_canonical(
+    def propose_canonical(
         self,
         tag: bytes,
         raw: bytes,
         method: ApplyMethod,
         request: Any,
-        signed: bytes = b"",
+        auth_fields: bytes = b"",
         original: bytes = b"",
     ) -> Proposal:
         """Propose a canonically encoded request, without allocating a Future.
@@ -97,21 +99,22 @@ class Proposals:
         If `raw` is an envelope, the size limit applies to the `original` request inside it.
         """
         request_id = self._ids.next()
-        data = entries.encode(tag, raw, request_id, signed)
+        data = entries.encode(tag, raw, request_id, auth_fields)
         if len(data) > self._size_max and (
-            not original or len(entries.encode(tag, original, request_id, signed)) > self._size_max
+            not original
+            or len(entries.encode(tag, original, request_id, auth_fields)) > self._size_max
         ):
             raise RequestTooLargeError
         if tag in self._checked_tags:
             capabilities.needed_by(entries.decode(data)).require(self._version)
-        if self.judged is not None and not signed:
-            method = self.judged(method)
+        if self.authorize is not None and not auth_fields:
+            method = self.authorize(method)
         self.node.propose(data)
         proposal = Proposal(method, request, monotonic_s() + self._timeout_s)
         self.pending.add(data, proposal)
         return proposal
 
-    def ask_all(
+    def propose_batch(
         self,
         tag: bytes,
         raws: Sequence[bytes],
@@ -126,7 +129,7 @@ class Proposals:
         node, next_id, add = self.node, self._ids.next, self.pending.add
         batch = [entries.encode(tag, raw, next_id()) for raw in raws]
         if (
-            self.judged is not None
+            self.authorize is not None
             or max(map(len, batch)) > self._size_max
             or not node.propose_all(batch)
         ):

@@ -15,7 +15,7 @@ from typing import Any
 from kvorum.clock import monotonic_s
 from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.interfaces.clients import ReadResponse
-from kvorum.server.interfaces.read_scheduler import LongRead, LongReads
+from kvorum.server.interfaces.read_scheduler import LongRead, ReadScheduler
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.node import Node
@@ -64,7 +64,7 @@ class Reads:
         applied: AppliedIndex,
         timeout_s: float,
         slow: SlowRequests,
-        long: LongReads,
+        long: ReadScheduler,
     ) -> None:
         self._node = node
         self._applied = applied
@@ -163,7 +163,7 @@ class Reads:
         future, request = read.future, read.request
         if future.done():
             return  # cancelled or timed out
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
         try:
             response = read.answer(request)
         except Exception as error:
@@ -172,7 +172,7 @@ class Reads:
         future.set_result(response)
         ended_s, limit_s = monotonic_s(), self._slow.limit_s
         if (
-            ended_s - read.asked_s > limit_s >= ended_s - begun_s
+            ended_s - read.asked_s > limit_s >= ended_s - started_s
             and request is not None
             and isinstance(response, bytes)  # a long read logs itself
         ):

@@ -9,8 +9,8 @@ for older versions; keys stay in `member/snap/db`. Crash safety needs this order
     4. release the WAL segments that hold only entries before I
 
 The committer does step 1 in its normal round: the snapshot's metadata is captured when the batch is
-sealed (`sealing`) and used once that batch is durable (`go_on`). Steps 2 to 4 run on the WAL thread
-and delay appends, which is why the backend's fsync must not happen there.
+sealed (`sealing`) and used once that batch is durable (`advance`). Steps 2 to 4 run on the WAL
+thread and delay appends, which is why the backend's fsync must not happen there.
 
 Source: docs/facts/disk.md, "Reading the log" and "Raft snapshots".
 """
@@ -27,7 +27,7 @@ from kvorum.proto.versions import Version
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
-from kvorum.server.replication.wal_thread import DiskJob
+from kvorum.server.replication.wal_thread import WalJob
 from kvorum.wal import WalSnapshot
 
 TRIMMED_SINCE: Final = Version(3, 6)
@@ -49,11 +49,12 @@ class _Sealed(NamedTuple):
     leaves_log: bool
 
 
-class Snapshotter:
+class SnapshotTrigger:
     """Decides when to take a Raft snapshot, and takes it. Called on the event loop.
 
     Args:
-        holds_log: returns whether a member that is catching up needs the Raft log uncompacted.
+        retains_raft_log: returns whether a member that is catching up needs the Raft log
+            uncompacted.
     """
 
     def __init__(
@@ -61,7 +62,7 @@ class Snapshotter:
         options: ServerOptions,
         opened: OpenedMember,
         *,
-        holds_log: Callable[[], bool],
+        retains_raft_log: Callable[[], bool],
         log: Logger,
     ) -> None:
         self._options = options
@@ -72,7 +73,7 @@ class Snapshotter:
         self._storage = opened.storage
         self._backend = opened.backend
         self._log = log
-        self._holds_log = holds_log
+        self._retains_raft_log = retains_raft_log
         self._applied_index = 0
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > SPARE_ENTRIES
         self._wanted = False
@@ -93,9 +94,9 @@ class Snapshotter:
         """Compact the in-memory Raft log between two snapshots."""
         storage, index = self._storage, self._applied_index
         keep_from = index - self._options.snapshot_catchup_entries - SPARE_ENTRIES
-        if node.leads():  # else a slow follower would be sent one snapshot after another
+        if node.is_leader():  # else a slow follower would be sent one snapshot after another
             keep_from = min([keep_from, *node.matched().values()])
-        if keep_from - storage.first_index() < TRIM_ENTRIES or self._holds_log():
+        if keep_from - storage.first_index() < TRIM_ENTRIES or self._retains_raft_log():
             return
         # Stay below `index`: an on-disk snapshot may be taken there and must be the newer one.
         if index - 1 > storage.snapshot().metadata.index:
@@ -127,7 +128,7 @@ class Snapshotter:
         self._index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
 
-    def go_on(self, node: Node) -> None:
+    def advance(self, node: Node) -> None:
         """Write the sealed snapshot once its batch is durable. Called every commit interval."""
         sealed = self._sealed
         if self._trims and sealed is None and not self._writing:
@@ -135,7 +136,7 @@ class Snapshotter:
         if sealed is None or self._backend.settled_count < sealed.batch:
             return
         self._sealed = None
-        if node.snapshots_under_way():
+        if node.snapshots_in_flight():
             return  # an older snapshot must not follow a leader's in the WAL
         assert sealed.last_index >= self._index, (sealed.last_index, self._index)
         self._writing = True
@@ -145,7 +146,7 @@ class Snapshotter:
         node.flush_state()
         metadata = SnapshotMetadata(sealed.conf_state, sealed.last_index, sealed.term)
         snapshot = Snapshot(sealed.data, metadata)
-        node.disk.submit(DiskJob(lambda: self._write(snapshot), lambda: self._written(sealed)))
+        node.disk.submit(WalJob(lambda: self._write(snapshot), lambda: self._written(sealed)))
 
     def _write(self, snapshot: Snapshot) -> None:
         """Save the snapshot and purge old files. Runs on the WAL thread."""
@@ -164,10 +165,10 @@ class Snapshotter:
         self._log.info("saved snapshot to disk", snapshot_index=sealed.last_index)
         kept = 0 if sealed.leaves_log else self._options.snapshot_catchup_entries
         keep_from = sealed.last_index - kept
-        if keep_from > self._storage.first_index() and not self._holds_log():
+        if keep_from > self._storage.first_index() and not self._retains_raft_log():
             self._storage.compact(keep_from)
             self._leaves_log = self._leaves_log and not sealed.leaves_log
             self._log.info("compacted Raft logs", compact_index=keep_from)
 
 
-__all__: Final = ["Snapshotter"]
+__all__: Final = ["SnapshotTrigger"]

@@ -54,7 +54,7 @@ class AppendJob:
         self.done = done
 
 
-class DiskJob:
+class WalJob:
     """Other work on the WAL's files, ordered between appends: a snapshot or a release."""
 
     __slots__ = ("done", "work")
@@ -64,7 +64,7 @@ class DiskJob:
         self.done = done
 
 
-class DiskWriter:
+class WalWriter:
     """Owns the WAL while the member runs.
 
     Args:
@@ -84,19 +84,19 @@ class DiskWriter:
         self._save: Callable[..., None] = wal.save  # tests substitute a slow disk
         self._loop = loop
         self._failed = failed
-        self._queue: SimpleQueue[AppendJob | DiskJob | None] = SimpleQueue()
+        self._queue: SimpleQueue[AppendJob | WalJob | None] = SimpleQueue()
         self._handed_over = 0
         """Jobs whose `done` has not run. While there are any, the thread owns the WAL's files."""
         self.reads_count: Callable[[], int] | None = None
         """Returns the number of reads served. If unset, many are assumed."""
         self._reads_seen = 0
         self._write_s = 2 * LONE_SYNC_S  # use the thread until the disk has proved fast
-        self._begun_s = 0.0
+        self._started_s = 0.0
         """When the current disk operation started; 0 if idle."""
         self._writer = threading.Thread(target=self._run, name="wal", daemon=True)
         self._writer.start()
 
-    def submit(self, job: AppendJob | DiskJob) -> None:
+    def submit(self, job: AppendJob | WalJob) -> None:
         """Queue a job for the thread. Its `done` runs on the loop."""
         self._handed_over += 1
         self._queue.put(job)
@@ -114,12 +114,12 @@ class DiskWriter:
         Raises:
             Exception: the write failed, and the WAL must not be touched again.
         """
-        if self._handed_over or self._write_s > self._patience_s(is_alone):
+        if self._handed_over or self._write_s > self._inline_limit_s(is_alone):
             return False
         self._timed_save(hard_state, entries, True)
         return True
 
-    def _patience_s(self, is_alone: bool) -> float:
+    def _inline_limit_s(self, is_alone: bool) -> float:
         """Return the write latency that the event loop may block for."""
         if not is_alone or self.reads_count is None:
             return QUICK_SYNC_S
@@ -128,23 +128,23 @@ class DiskWriter:
 
     def waited_s(self) -> float:
         """Return how long the current disk operation has been running."""
-        begun_s = self._begun_s
-        return monotonic_s() - begun_s if begun_s else 0.0
+        started_s = self._started_s
+        return monotonic_s() - started_s if started_s else 0.0
 
     def is_stuck(self, limit_s: float) -> bool:
         """Return whether the disk blocks the member. Thread-safe.
 
         It does while the loop waits in `write_now`, and once an operation has taken `limit_s`.
         """
-        return self._begun_s > 0 and (not self._handed_over or self.waited_s() >= limit_s)
+        return self._started_s > 0 and (not self._handed_over or self.waited_s() >= limit_s)
 
     def _timed_save(
         self, hard_state: HardState | None, entries: Sequence[Entry], must_sync: bool
     ) -> None:
-        begun_s = self._begun_s = monotonic_s()
+        started_s = self._started_s = monotonic_s()
         self._save(hard_state, entries, must_sync=must_sync)
-        took_s = monotonic_s() - begun_s
-        self._begun_s = 0.0
+        took_s = monotonic_s() - started_s
+        self._started_s = 0.0
         if took_s > _SLOW_FACTOR * QUICK_SYNC_S:
             self._write_s = took_s
         else:
@@ -160,7 +160,7 @@ class DiskWriter:
     def _run(self) -> None:
         try:
             while (job := self._queue.get()) is not None:
-                if isinstance(job, DiskJob):
+                if isinstance(job, WalJob):
                     self._work(job)
                     continue
                 jobs, other = self._append(job)
@@ -173,13 +173,13 @@ class DiskWriter:
         finally:
             self._wal.close()
 
-    def _work(self, job: DiskJob) -> None:
-        self._begun_s = monotonic_s()
+    def _work(self, job: WalJob) -> None:
+        self._started_s = monotonic_s()
         job.work()
-        self._begun_s = 0.0
+        self._started_s = 0.0
         self._call_on_loop(self._finish, job.done)
 
-    def _append(self, first: AppendJob) -> tuple[list[AppendJob], DiskJob | None]:
+    def _append(self, first: AppendJob) -> tuple[list[AppendJob], WalJob | None]:
         """Write `first` and all appends queued after it, with one fsync.
 
         Returns:

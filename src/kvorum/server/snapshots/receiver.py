@@ -30,7 +30,7 @@ from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.durable import fsync_directory
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.restore import StoredIndex, read_index, take_apart
+from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
@@ -192,4 +192,4 @@ class SnapshotInstaller:
 
     def _let_go(self, index: KeyIndex) -> None:
         """Free a key index in the background."""
-        asyncio.get_running_loop().run_in_executor(None, take_apart, index)
+        asyncio.get_running_loop().run_in_executor(None, free_incrementally, index)

@@ -231,7 +231,7 @@ class SnapshotSources:
             self._members -= 1
             self._log_held_until_s = monotonic_s() + LOG_HELD_S
 
-    def holds_log(self) -> bool:
+    def retains_raft_log(self) -> bool:
         """Return whether a follower that is catching up needs the Raft log uncompacted."""
         return self._members > 0 or monotonic_s() < self._log_held_until_s
 
@@ -267,12 +267,12 @@ class SnapshotSources:
         process, reader, transport = await start_worker(
             _MODULE, os.fspath(self._backend.path), output_bytes_max=PIECE_BYTES
         )
-        begun_s = monotonic_s()
+        started_s = monotonic_s()
 
         def end() -> None:
             transport.close()
             if source.digest and self._times_s is not None:
-                self._times_s.observe(monotonic_s() - begun_s)
+                self._times_s.observe(monotonic_s() - started_s)
             self._open.discard(source)
             if ended is not None:
                 ended()

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.errors import CorruptionError
-from kvorum.server.workers.worker import run_worker, tell_ready, watch_input
+from kvorum.server.workers.worker import run_worker, signal_ready, watch_input
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.files import open_database
 
@@ -28,7 +28,7 @@ def main(arguments: list[str]) -> int:
 
 
 def _convert(received: Path, target: Path) -> None:
-    tell_ready()
+    signal_ready()
     check = watch_input()
     with open_database(received) as database:
         problems = database.check()

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from kvorum.server.workers.worker import run_worker, tell_ready, watch_input
+from kvorum.server.workers.worker import run_worker, signal_ready, watch_input
 from kvorum.storage.buckets import KEY, TABLES
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.lmdb_file import LmdbFile
@@ -33,7 +33,7 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
     check()  # a killed member may have restarted and cleaned up already
     with BulkWriter(copy) as writer:
         with LmdbFile.open(used, live=True) as source:
-            tell_ready()
+            signal_ready()
             _check_room(source)
             newest = _copy_all(source, writer, check)
         for _ in range(PASSES_MAX):

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.mvcc.hashing import hash_buckets
-from kvorum.server.workers.worker import STDOUT, run_worker, tell_ready, watch_input
+from kvorum.server.workers.worker import STDOUT, run_worker, signal_ready, watch_input
 from kvorum.storage.buckets import BUCKETS, META, Bucket
 from kvorum.storage.files import Row
 from kvorum.storage.lmdb_file import LmdbFile
@@ -28,7 +28,7 @@ def main(arguments: list[str]) -> int:
 
 def _print_hash(path: Path, ignored: set[bytes]) -> None:
     with LmdbFile.open(path, live=True) as source:
-        tell_ready()
+        signal_ready()
         value = _hash(source, ignored)
     os.write(STDOUT, b"%d" % value)
 

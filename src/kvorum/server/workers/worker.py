@@ -46,6 +46,6 @@ def watch_input() -> Callable[[], None]:
     return check
 
 
-def tell_ready() -> None:
+def signal_ready() -> None:
     """Signal that the read transaction is open."""
     os.write(STDOUT, READY)

@@ -10,7 +10,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
 from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.server.interfaces.read_scheduler import LongAnswer
+from kvorum.server.interfaces.read_scheduler import LongResponse
 from tests.unit.rpc.peer import LATER, H2Client, grpc_frame
 
 PART_BYTES = 100_000
@@ -34,7 +34,7 @@ class Asked:
 
     async def answer(self, parts: list[bytes] = PARTS) -> None:
         future = self.client.server.methods.futures.pop()
-        future.set_result(LongAnswer(parts, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
+        future.set_result(LongResponse(parts, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
         del future
         await asyncio.sleep(0)
         self.client.exchange()
@@ -73,7 +73,7 @@ async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
 
 
 async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(large_responses, "LOOK_S", 0.01)
+    monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
     await until(lambda: asked.held_bytes == 0)
@@ -83,7 +83,7 @@ async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPa
 
 
 async def test_a_slow_client_loses_it_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(large_responses, "LOOK_S", 0.01)
+    monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
 

@@ -25,7 +25,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.versions import Version
 from kvorum.rpc.app import client_services
 from kvorum.server.api import policy
-from kvorum.server.apply.applier import Judged
+from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import Caller
 from tests.random_requests import METHODS, Requests
 from tests.seeds import seeds
@@ -199,7 +199,9 @@ async def test_apply_follows_the_cluster_version_and_not_the_flag(tmp_path, emul
         state = server.state
         await enable_auth(server)
         state.cluster.set_version(cluster)
-        as_ann = Judged(state.guard, AuthInfo(b"ann", state.auth.revision), state.applier.txn)
+        as_ann = AuthorizedApply(
+            state.authorizer, AuthInfo(b"ann", state.auth.revision), state.applier.txn
+        )
         results = [is_applied(as_ann, nested)]
         state.alarms.activate((1, rpc.NOSPACE))
         results.append(is_applied(state.applier.txn, nested))

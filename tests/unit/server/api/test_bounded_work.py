@@ -12,7 +12,7 @@ import pytest
 from kvorum.errors import DuplicateKeyError, RequestTooLargeError, TooManyKeysError
 from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
-from kvorum.proto.fast_path import plain_get
+from kvorum.proto.fast_path import parse_fast_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from kvorum.server.interfaces.read_scheduler import answered
 from kvorum.server.metrics.request_text import request_text
@@ -32,7 +32,7 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, k
             if kind == "txn":
                 return server.api.txn(txn, txn.SerializeToString())
             prefix = RangeRequest(key=b"k", range_end=b"l")
-            return server.api.range(plain_get(b"\x0a\x01k") if kind == "get" else prefix)
+            return server.api.range(parse_fast_get(b"\x0a\x01k") if kind == "get" else prefix)
 
         responses = [read() for _ in range(60)]
         assert 0 < sum(isinstance(response, bytes) for response in responses) < 20

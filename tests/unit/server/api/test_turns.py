@@ -7,14 +7,14 @@ import asyncio
 import pytest
 
 from kvorum.errors import TooManyRequestsError
-from kvorum.server.api.fair_semaphore import Turns
+from kvorum.server.api.fair_semaphore import FairSemaphore
 
 
 class Work:
     """Places that are held until `go_on`; remembers who had one."""
 
     def __init__(self, waiting_max: int) -> None:
-        self.turns = Turns(1, waiting_max)
+        self.turns = FairSemaphore(1, waiting_max)
         self.had: list[bytes] = []
         self.gate = asyncio.Event()
         self.tasks: list[asyncio.Task[None]] = []

@@ -15,7 +15,7 @@ from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
 from kvorum.mvcc.long_reads import Pieces, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 from kvorum.server.interfaces import read_scheduler
-from kvorum.server.interfaces.read_scheduler import LongAnswer, LongRead, LongReads
+from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse, ReadScheduler
 from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, eventually, running
@@ -53,9 +53,9 @@ def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     )  # one step a turn, however quick the machine is
 
 
-def budget(server: EtcdServer, bytes_max: int) -> LongReads:
+def budget(server: EtcdServer, bytes_max: int) -> ReadScheduler:
     """Let the server's long reads have another budget."""
-    server.reads.long = LongReads(server.state.store, lambda *_: None, bytes_max)
+    server.reads.long = ReadScheduler(server.state.store, lambda *_: None, bytes_max)
     return server.reads.long
 
 
@@ -90,7 +90,7 @@ async def test_who_joins_a_read_that_waits_sees_what_was_put_before(server: Etcd
 async def test_clients_take_turns_however_much_one_of_them_asks(server: EtcdServer) -> None:
     ended: list[str] = []
 
-    def start(client: str, limit: int) -> asyncio.Future[LongAnswer]:
+    def start(client: str, limit: int) -> asyncio.Future[LongResponse]:
         future = read(server, limit=limit).start(client)
         future.add_done_callback(lambda _: ended.append(client))
         return future
@@ -214,7 +214,7 @@ async def test_a_snapshot_that_takes_the_place_of_the_store_begins_the_read_anew
     assert len(response.kvs) == KEYS
 
 
-def sized_read(reads: LongReads, name: int, keys: int, growth: list[int]) -> LongRead:
+def sized_read(reads: ReadScheduler, name: int, keys: int, growth: list[int]) -> LongRead:
     """A read that takes `growth` bytes step by step, and whose answer has what is left."""
 
     def steps() -> Steps:
@@ -224,12 +224,12 @@ def sized_read(reads: LongReads, name: int, keys: int, growth: list[int]) -> Lon
     return LongRead(reads, RangeRequest(limit=name), keys, lambda: (b"", steps()))
 
 
-def scheduler(bytes_max: int) -> LongReads:
+def scheduler(bytes_max: int) -> ReadScheduler:
     store: Any = SimpleNamespace(reloads=0)
-    return LongReads(store, lambda *_: None, bytes_max)
+    return ReadScheduler(store, lambda *_: None, bytes_max)
 
 
-async def until_idle(reads: LongReads) -> None:
+async def until_idle(reads: ReadScheduler) -> None:
     """Return when no read can advance. Freed memory reaches the scheduler a turn later."""
     await asyncio.sleep(0)
     while reads._scheduled:  # noqa: ASYNC110
@@ -273,7 +273,7 @@ async def test_scheduler_progress_with_random_sizes_some_read_can_always_advance
 async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> None:
     """Start, cancel and send reads at random. Nothing expires, so a deadlock would last."""
     reads = scheduler(budget)
-    futures: list[asyncio.Future[LongAnswer]] = []
+    futures: list[asyncio.Future[LongResponse]] = []
     step_max, steps_max = rng.choice([10, 100, 1000]), 20
 
     def start(name: int) -> None:

@@ -32,7 +32,7 @@ class World:
     def __init__(self) -> None:
         self.now_ns = 0
         self.until_ns = 0
-        self.leads = True
+        self.is_leader = True
         self.grows_until_ns = 2**63
         self.error: WireError | None = None
         self.tried: list[tuple[float, int]] = []
@@ -61,7 +61,7 @@ class World:
         compactor = Compactor(
             rule_of(Retention(mode, amount), self.clock_ns),
             revision=self.revision,
-            leads=lambda: self.leads,
+            is_leader=lambda: self.is_leader,
             compact=self.compact,
             sleep=self.sleep,
             clock_ns=self.clock_ns,
@@ -102,20 +102,23 @@ def revision_at(seconds: float) -> int:
     ],
 )
 def test_what_is_younger_than_the_period_is_kept(
-    period_s: float, look_s: float, interval_s: float, notes: int
+    period_s: float, poll_interval_s: float, interval_s: float, notes: int
 ) -> None:
     world = World()
     first_s = (
-        -(-round(period_s * S) // round(look_s * S)) * look_s
+        -(-round(period_s * S) // round(poll_interval_s * S)) * poll_interval_s
     )  # the first look with P behind it
     world.run(PERIODIC, round(period_s * S), first_s + 3.5 * interval_s)
     times = [round(first_s + n * interval_s, 9) for n in range(4)]
     # The newest note is one look old, so the oldest is as many looks old as there are notes.
     assert world.tried == [
-        (at, revision_at(max(0.0, round(at - notes * look_s, 9)))) for at in times
+        (at, revision_at(max(0.0, round(at - notes * poll_interval_s, 9)))) for at in times
     ]
-    assert round(notes * look_s, 9) >= period_s
-    assert rule_of(Retention(PERIODIC, round(period_s * S)), world.clock_ns).look_s == look_s
+    assert round(notes * poll_interval_s, 9) >= period_s
+    assert (
+        rule_of(Retention(PERIODIC, round(period_s * S)), world.clock_ns).poll_interval_s
+        == poll_interval_s
+    )
 
 
 @pytest.mark.parametrize("retention", [1, 10, 1000, 1_000_000, 2**63 - 1])
@@ -153,10 +156,10 @@ def test_nothing_is_compacted_again_while_nothing_is_written(mode: str, amount: 
 
 def test_a_period_that_was_missed_is_made_up_for_by_a_new_leader_at_once() -> None:
     world = World()
-    world.leads = False
+    world.is_leader = False
 
     def elect(now_s: float) -> None:
-        world.leads = now_s >= 3 * HOUR_S
+        world.is_leader = now_s >= 3 * HOUR_S
 
     world.watcher = elect
     world.run(PERIODIC, HOUR_S * S, 3 * HOUR_S + 1)
@@ -167,7 +170,7 @@ def test_a_period_that_was_missed_is_made_up_for_by_a_new_leader_at_once() -> No
 @pytest.mark.parametrize(("mode", "amount"), [(PERIODIC, MINUTE_S * S), (REVISION, 10)])
 def test_only_the_leader_compacts(mode: str, amount: int) -> None:
     world = World()
-    world.leads = False
+    world.is_leader = False
     world.run(mode, amount, 10 * HOUR_S)
     assert world.tried == []
     assert world.events == []

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from kvorum.cluster.member import Member
 from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.maintenance.defrag_scheduler import DefragRounds
+from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.others import Others, recording_log
@@ -47,10 +47,10 @@ async def test_a_round_begins_when_it_is_due_on_the_leader_alone() -> None:
     now, own, leads = Now(), Own(), [False]
     log, _ = recording_log()
     with open_cluster(voter(1)) as cluster:
-        rounds = DefragRounds(
+        rounds = DefragScheduler(
             Schedule("30 * * * *"),
             Databases(1, cluster, own, None),
-            leads=lambda: leads[0],
+            is_leader=lambda: leads[0],
             now=now,
             log=log,
         )
@@ -78,7 +78,7 @@ async def test_nobody_is_defragmented_while_a_member_is_away() -> None:
     log, events = recording_log()
     with open_cluster(*members()) as cluster:
         databases = Databases(1, cluster, own, others)
-        rounds = DefragRounds(Schedule("@daily"), databases, leads=lambda: True, log=log)
+        rounds = DefragScheduler(Schedule("@daily"), databases, is_leader=lambda: True, log=log)
         await rounds.round()
         assert not own.begun
         assert others.reasons == []

@@ -117,7 +117,7 @@ async def test_a_defragmented_database_keeps_its_saved_index(tmp_path: Path) -> 
         await put_many(server, 300)
         revision = server.state.store.revision
     async with running(tmp_path) as server:
-        await server.upkeep.defragmenter.defragment()
+        await server.maintenance.defragmenter.defragment()
         before = rows(server)
     await asyncio.to_thread(defrag, tmp_path)
     async with running(tmp_path) as server:

@@ -28,10 +28,10 @@ async def test_at_a_compacted_revision_it_is_what_the_compaction_makes(tmp_path:
         revision = server.state.store.revision
         await compact(server, revision)
         assert server.state.store.compactions[0].is_hashing
-        early = await server.upkeep.key_hashes.at(revision)
+        early = await server.maintenance.key_hashes.at(revision)
         assert (early.compact_revision, early.revision) == (NEVER_COMPACTED, revision)
         await eventually(lambda: not server.state.store.compactions)
-        assert await server.upkeep.key_hashes.at(revision) == early
+        assert await server.maintenance.key_hashes.at(revision) == early
 
 
 async def test_the_newest_is_hashed_after_a_compaction_at_0(tmp_path: Path) -> None:
@@ -40,15 +40,15 @@ async def test_the_newest_is_hashed_after_a_compaction_at_0(tmp_path: Path) -> N
         await compact(server, 0)
         await eventually(lambda: not server.state.store.compactions)
         revision = await put(server, b"k")
-        hashed = await server.upkeep.key_hashes.at(0)
+        hashed = await server.maintenance.key_hashes.at(0)
         assert hashed.revision == revision
-        assert hashed == await server.upkeep.key_hashes.at(revision)
+        assert hashed == await server.maintenance.key_hashes.at(revision)
 
 
 async def test_who_asks_for_the_same_hash_shares_one_walk_over_the_keys(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 5000)
-        hashes, store = server.upkeep.key_hashes, server.state.store
+        hashes, store = server.maintenance.key_hashes, server.state.store
         wanted = store.hash_kv()[0]
         first, *others = [asyncio.ensure_future(hashes.at(0)) for _ in range(10)]
         await asyncio.sleep(0)  # all have begun

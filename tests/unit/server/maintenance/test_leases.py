@@ -42,8 +42,8 @@ async def grant(server: EtcdServer, lease_id: int, ttl_s: int = TTL_S) -> None:
 async def round_of(server: EtcdServer) -> int:
     """A round of the leader's; returns how many entries it made, once they are applied."""
     before = server.state.applied.index
-    server.upkeep.leases.round()
-    await eventually(lambda: server.upkeep.leases._under_way == 0)
+    server.maintenance.leases.round()
+    await eventually(lambda: server.maintenance.leases._under_way == 0)
     return server.state.applied.index - before
 
 
@@ -172,7 +172,7 @@ def kept(
             lessor,
             log.propose,
             options_of(tmp_path, lease_checkpoint=True),
-            leads_surely=lambda: False,
+            is_confirmed_leader=lambda: False,
             wait_linearizable=log.wait_linearizable,
         )
         yield keeper, lessor, log

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from kvorum.rules.defrag import Sizes
-from kvorum.server.maintenance.quota_forecast import LOOKS_MIN, SpaceWatch
+from kvorum.server.maintenance.quota_forecast import LOOKS_MIN, QuotaForecast
 from tests.unit.server.others import recording_log
 
 GIB = 1 << 30
@@ -24,7 +24,7 @@ class Database:
 def test_the_hours_until_it_is_full_follow_from_how_it_has_grown() -> None:
     log, events = recording_log()
     database = Database(quota=2 * GIB)
-    watch = SpaceWatch(database.sizes, log)
+    watch = QuotaForecast(database.sizes, log)
     assert watch.values() == {}
     for minute in range(120):
         # 6 MiB a minute come, and a compaction frees two thirds of them every five minutes.
@@ -41,7 +41,7 @@ def test_the_hours_until_it_is_full_follow_from_how_it_has_grown() -> None:
 def test_a_database_that_does_not_grow_is_never_full() -> None:
     log, events = recording_log()
     database = Database(quota=GIB)
-    watch = SpaceWatch(database.sizes, log)
+    watch = QuotaForecast(database.sizes, log)
     for _ in range(LOOKS_MIN):
         watch.look()
     assert watch.hours_until_full() == math.inf
@@ -51,7 +51,7 @@ def test_a_database_that_does_not_grow_is_never_full() -> None:
 def test_who_has_taken_most_of_the_quota_is_warned_at_once_and_once() -> None:
     log, events = recording_log()
     database = Database(quota=GIB)
-    watch = SpaceWatch(database.sizes, log)
+    watch = QuotaForecast(database.sizes, log)
     database.in_use = int(0.85 * GIB)
     watch.look()
     watch.look()
@@ -66,7 +66,7 @@ def test_who_has_taken_most_of_the_quota_is_warned_at_once_and_once() -> None:
 def test_without_a_quota_there_is_no_end() -> None:
     log, events = recording_log()
     database = Database(quota=math.inf)
-    watch = SpaceWatch(database.sizes, log)
+    watch = QuotaForecast(database.sizes, log)
     for minute in range(30):
         database.in_use = minute * GIB
         watch.look()

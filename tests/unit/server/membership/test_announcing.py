@@ -19,8 +19,8 @@ from kvorum.errors import (
 from kvorum.proto import entries
 from kvorum.proto.membership_pb2 import DowngradeInfoSetRequest
 from kvorum.proto.versions import Version
-from kvorum.server.membership.downgrade import Downgrading
-from kvorum.server.membership.publish import Announcer
+from kvorum.server.membership.downgrade import DowngradeManager
+from kvorum.server.membership.publish import Publisher
 from kvorum.server.server import EtcdServer
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.members import eventually, running
@@ -29,17 +29,17 @@ from tests.unit.server.others import Events, Others, recording_log
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 
 
-def told(server: EtcdServer, others: Others, cluster: Cluster) -> tuple[Announcer, Events]:
+def told(server: EtcdServer, others: Others, cluster: Cluster) -> tuple[Publisher, Events]:
     """An announcer of `server` that leads this cluster, and its log."""
     log, events = recording_log()
-    announcer = Announcer(
+    announcer = Publisher(
         1,
         server.options,
         server.client_urls,
         cluster,
         server.state,
         server.proposals,
-        leads=lambda: True,
+        is_leader=lambda: True,
         queries=others,
         log=log,
     )
@@ -86,12 +86,12 @@ class Asked:
         self.cluster = cluster
         self.versions: list[Version | None] = [version]
         log, self.events = recording_log()
-        self.downgrading = Downgrading(
+        self.downgrading = DowngradeManager(
             version,
             cluster,
             propose=self._propose,
             wait_linearizable=self._wait,
-            leads=lambda: True,
+            is_leader=lambda: True,
             member_versions=self._versions,
             log=log,
         )
@@ -204,12 +204,12 @@ async def test_a_server_goes_down_and_up_again_and_its_format_with_it(tmp_path: 
         assert highest is not None
         lower = Version(highest.major, highest.minor - 1)
         await server.membership.downgrading.enable(str(lower))
-        server.membership.announcer.start_agreeing()
+        server.membership.publisher.start_version_monitor()
         await eventually(lambda: server.state.cluster.version == lower)
     async with running(tmp_path) as server:  # the permission survives a restart
         assert server.state.cluster.downgrade_target == lower
         await server.membership.downgrading.cancel()
-        server.membership.announcer.start_agreeing()
+        server.membership.publisher.start_version_monitor()
         await eventually(lambda: server.state.cluster.version == highest)
 
 
@@ -217,10 +217,10 @@ async def test_a_server_goes_down_from_3_5_by_being_started_as_3_4(tmp_path: Pat
     async with running(tmp_path, emulated_version="3.5") as server:
         await eventually(lambda: server.state.cluster.version == V3_5)
         await server.membership.downgrading.enable("3.4")
-        server.membership.announcer.start_agreeing()
+        server.membership.publisher.start_version_monitor()
         assert server.state.cluster.downgrade_target == V3_4
     async with running(tmp_path, emulated_version="3.4") as server:
-        server.membership.announcer.start_agreeing()
+        server.membership.publisher.start_version_monitor()
         await eventually(lambda: server.state.cluster.version == V3_4)
         assert server.state.cluster.downgrade_target is None
     async with running(tmp_path, emulated_version="3.4") as server:

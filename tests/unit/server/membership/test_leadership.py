@@ -24,10 +24,10 @@ from kvorum.errors import (
     TimeoutLeaderFailError,
     WireError,
 )
-from kvorum.server.interfaces.clients import LeaseLife
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import PeerError, PeerRefusedError
 from kvorum.server.membership.connectivity import Connectivity
-from kvorum.server.membership.leader_forwarding import LeaderCalls
+from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import options_of
@@ -58,7 +58,7 @@ class Member1:
             ended=lambda: False,
             log=log,
         )
-        self.calls = LeaderCalls(
+        self.calls = LeaderForwarder(
             cluster,
             self.others,
             leader_id=self.leader_id,
@@ -176,7 +176,7 @@ async def test_a_transfer_that_nobody_takes_up_is_given_up(tmp_path: Path) -> No
 
 
 async def test_who_leaves_hands_over_to_whom_it_knows_longest(member: Member1) -> None:
-    await member.leadership.hand_over()
+    await member.leadership.transfer_on_shutdown()
     assert member.transfers == [3]
 
 
@@ -185,27 +185,27 @@ async def test_a_leader_whose_disk_is_stuck_asks_whoever_has_most_of_the_log(
 ) -> None:
     member.takes_over = False
     timeout_s = options_of(Path()).election_timeout_s
-    member.leadership.give_way_if_stuck(timeout_s / 2)
+    member.leadership.transfer_if_disk_stalled(timeout_s / 2)
     assert member.transfers == []
     for _ in range(3):
-        member.leadership.give_way_if_stuck(timeout_s)
+        member.leadership.transfer_if_disk_stalled(timeout_s)
     assert member.transfers == [2], "once: raft waits for an answer"
 
 
 async def test_a_leader_whose_disk_is_stuck_asks_only_who_can_hear_it(member: Member1) -> None:
     del member.connected_s[2]
-    member.leadership.give_way_if_stuck(60.0)
+    member.leadership.transfer_if_disk_stalled(60.0)
     assert member.transfers == [3]
     member.connected_s.clear()
-    member.leadership.give_way_if_stuck(60.0)
+    member.leadership.transfer_if_disk_stalled(60.0)
     assert member.transfers == [3]
 
 
 async def test_who_does_not_lead_or_is_alone_just_leaves(member: Member1) -> None:
     member.connected_s = {}
-    await member.leadership.hand_over()
+    await member.leadership.transfer_on_shutdown()
     member.leader = 2
-    await member.leadership.hand_over()
+    await member.leadership.transfer_on_shutdown()
     assert member.transfers == []
 
 
@@ -221,11 +221,11 @@ async def test_the_leader_is_asked_again_while_it_cannot_be_reached(member: Memb
 
 async def test_the_next_leader_is_asked_when_there_is_another(member: Member1) -> None:
     member.leader = 0
-    member.others.lives = [LeaseLife(60, 59)]
+    member.others.lives = [LeaseTtl(60, 59)]
     asked = asyncio.ensure_future(member.calls.lease_time_to_live(7, with_keys=False))
     await asyncio.sleep(0)
     member.leader = 3
-    assert await asked == LeaseLife(60, 59)
+    assert await asked == LeaseTtl(60, 59)
     assert member.others.asked == [url_of(3)]
 
 

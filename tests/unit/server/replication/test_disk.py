@@ -17,8 +17,8 @@ from kvorum.server.replication.wal_thread import (
     QUICK_SYNC_S,
     READS_BESIDE_MAX,
     AppendJob,
-    DiskJob,
-    DiskWriter,
+    WalJob,
+    WalWriter,
 )
 from kvorum.wal import Wal, WalContents, WalSnapshot
 from tests.unit.server.members import DEADLINE_S, eventually
@@ -34,7 +34,7 @@ class Bench:
         """What each write held."""
         self.done: list[object] = []
         self.failures: list[BaseException] = []
-        self.writer = DiskWriter(self.wal, asyncio.get_running_loop(), self.failures.append)
+        self.writer = WalWriter(self.wal, asyncio.get_running_loop(), self.failures.append)
         self.writer._save = self._save
 
     def _save(self, state: HardState | None, entries: Sequence[Entry], *, must_sync: bool) -> None:
@@ -49,7 +49,7 @@ class Bench:
         """Keep the thread busy until the event is set."""
         go_on = threading.Event()
         self.writer.submit(
-            DiskJob(lambda: void(go_on.wait(DEADLINE_S)), lambda: self.done.append("held"))
+            WalJob(lambda: void(go_on.wait(DEADLINE_S)), lambda: self.done.append("held"))
         )
         return go_on
 
@@ -85,7 +85,7 @@ async def test_other_work_keeps_its_place_between_appends(bench: Bench) -> None:
     seen: list[int] = []
     bench.submit(1)
     bench.writer.submit(
-        DiskJob(lambda: seen.append(len(bench.saved)), lambda: bench.done.append("work"))
+        WalJob(lambda: seen.append(len(bench.saved)), lambda: bench.done.append("work"))
     )
     bench.submit(2)
     go_on.set()

@@ -11,7 +11,12 @@ import pytest
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.replication import heartbeat_thread
-from kvorum.server.replication.heartbeat_thread import TOLD_S, UNSEEN, Pulse, work_of
+from kvorum.server.replication.heartbeat_thread import (
+    REPORT_THRESHOLD_S,
+    UNSEEN,
+    HeartbeatThread,
+    stall_source,
+)
 from tests.unit.server.members import eventually
 
 INTERVAL_S = 0.02
@@ -26,7 +31,7 @@ class Member:
         self.is_idle = False
         self.term = 1
         self.stopping = asyncio.Event()
-        self.pulse = Pulse(
+        self.pulse = HeartbeatThread(
             INTERVAL_S,
             signs=lambda: [Message(MessageType.HEARTBEAT, 2, 1, self.term)],
             send=self.said.extend,
@@ -51,7 +56,7 @@ async def test_a_held_loop_is_spoken_for_until_it_is_back(member: Member) -> Non
     assert {one.term for one in member.said} == {7}
     member.pulse.beat()
     ((took_s, by),) = member.holds
-    assert TOLD_S < took_s < 5.0
+    assert REPORT_THRESHOLD_S < took_s < 5.0
     assert by == "other", "the work was none of ours"
     member.stopping.set()
 
@@ -65,7 +70,7 @@ async def test_a_member_that_can_do_nothing_is_not_spoken_for(member: Member) ->
 
 
 async def test_a_hold_without_end_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heartbeat_thread, "HOLD_S_MAX", 10 * INTERVAL_S)
+    monkeypatch.setattr(heartbeat_thread, "STALL_S_MAX", 10 * INTERVAL_S)
     member = Member()
     member.pulse.beat()
     time.sleep(1.0)  # noqa: ASYNC251
@@ -92,5 +97,5 @@ async def test_a_pause_of_the_whole_process_has_no_cause(member: Member) -> None
 
 
 def test_a_stack_that_is_none_of_ours() -> None:
-    assert work_of(sys._getframe()) == "other"
-    assert work_of(None) == "other"
+    assert stall_source(sys._getframe()) == "other"
+    assert stall_source(None) == "other"
