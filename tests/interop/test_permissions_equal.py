@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.auth.permissions import Rights
+from kvorum.auth.permissions import UserPermissions
 from kvorum.proto.auth_pb2 import Permission
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
@@ -81,7 +81,7 @@ def test_stock_permits_the_same(version: str) -> None:
         }
         gateway.must("/auth/enable")
         for name, permissions in users.items():
-            rights = Rights(permissions, is_root=False)
+            rights = UserPermissions(permissions, is_root=False)
             token = gateway.must("/auth/authenticate", name=name, password="p")["token"]
             for _ in range(ASKED):
                 key, end = chance.choice(KEYS), chance.choice(ENDS)

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum.auth.permissions import Permitted
+from kvorum.auth.permissions import KeyRanges
 from kvorum.lease import Lessor
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend
@@ -67,7 +67,7 @@ def test_all_keys_with_bounds_equals_a_walk_for_any_permissions(lessor):
     for seed in seeds(3):
         random = Random(seed)
         for _ in range(500):
-            permitted = Permitted(
+            permitted = KeyRanges(
                 Permission(
                     key=bytes([random.randrange(30)]), range_end=bytes([random.randrange(70)])
                 )

@@ -153,6 +153,6 @@ async def test_an_answer_that_never_ends_is_given_up() -> None:
 
     async with fake_peer(drips) as url:
         questions = PeerRequests(OPTIONS, timeout_s=0.1)
-        with pytest.raises(PeerHttpError, match="takes too long"):
+        with pytest.raises(PeerHttpError, match="the request timed out"):
             await asyncio.wait_for(questions.versions([url]), DEADLINE_S)
         questions.close()

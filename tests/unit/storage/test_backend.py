@@ -414,7 +414,7 @@ def test_a_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
     backend._environment.sync = fail  # type: ignore[method-assign]
     backend.before_commit = Backend.flush_batch
     backend.put(KEY, b"a", b"1")
-    with pytest.raises(CommitFailedError, match="start the member again"):
+    with pytest.raises(CommitFailedError, match="restart the member"):
         settle(backend)
     assert backend.settled_count == 0
     with pytest.raises(CommitFailedError):
@@ -521,7 +521,7 @@ def test_a_failed_commit_surfaces_at_the_next_call_and_stays(path: Path) -> None
         backend.maybe_commit_nowait,
         backend.commit,
     ):
-        with pytest.raises(CommitFailedError, match="start the member again"):
+        with pytest.raises(CommitFailedError, match="restart the member"):
             call()
     with pytest.raises(CommitFailedError):
         backend.close()

@@ -289,7 +289,7 @@ def test_an_empty_segment_is_damage(tmp_path: Path) -> None:
 def test_a_segment_that_does_not_begin_with_a_checksum_is_damage(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     path.write_bytes(path.read_bytes()[16:])
-    with pytest.raises(CorruptionError, match="no checksum"):
+    with pytest.raises(CorruptionError, match="does not start with a CRC record"):
         contents(tmp_path / "wal")
 
 

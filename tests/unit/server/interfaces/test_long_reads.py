@@ -49,7 +49,7 @@ def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads of 1,500 keys are of few, those of all are not."""
     monkeypatch.setattr(read_scheduler, "FEW_KEYS", FEW)
     monkeypatch.setattr(
-        read_scheduler, "TURN_S", 0
+        read_scheduler, "TIME_SLICE_S", 0
     )  # one step a turn, however quick the machine is
 
 

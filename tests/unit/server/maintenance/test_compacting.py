@@ -82,7 +82,7 @@ def revision_at(seconds: float) -> int:
 
 
 @pytest.mark.parametrize(
-    ("period_s", "look_s", "interval_s", "notes"),
+    ("period_s", "poll_interval_s", "interval_s", "notes"),
     [
         (0.01, 0.001, 0.01, 11),
         (0.1, 0.01, 0.1, 11),

@@ -43,7 +43,7 @@ async def round_of(server: EtcdServer) -> int:
     """A round of the leader's; returns how many entries it made, once they are applied."""
     before = server.state.applied.index
     server.maintenance.leases.round()
-    await eventually(lambda: server.maintenance.leases._under_way == 0)
+    await eventually(lambda: server.maintenance.leases._in_flight == 0)
     return server.state.applied.index - before
 
 

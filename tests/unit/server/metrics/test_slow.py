@@ -73,7 +73,7 @@ async def test_every_request_that_is_slow_is_told(tmp_path: Path) -> None:
     told = Told()
     async with running(tmp_path, warning_apply_duration_s=1e-9) as server:
         api = server.api
-        api._reading._slow = SlowRequests(1e-9, server.counters, told.log)
+        api._range_reader._slow = SlowRequests(1e-9, server.counters, told.log)
         await put(server, b"k", b"12345")
         before = server.counters.slow_applies
         assert before >= 1  # the put; what a start proposes may count, too

@@ -175,7 +175,7 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
             server.node.transport = SimpleNamespace(send=lambda _: None)
             server.node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
         await put_many(server, 200)
-        server._snapshotter.go_on(server.node)
+        server._snapshotter.advance(server.node)
         storage = server.node._storage
         kept = storage.last_index() - storage.first_index() + 1
         assert 30 <= kept <= 35 if is_trimmed else kept > 200
