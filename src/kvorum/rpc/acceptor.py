@@ -1,11 +1,10 @@
-"""Accepting connections, not more of them than there is room for.
+"""Accept loop with a connection limit.
 
-A member needs open files for itself: a segment of the log that cannot be opened ends it. So clients
-get a number of connections, which all listeners for clients share. Once that many are open, further
-clients wait in the system's queue until others leave, as with stock etcd. There each port has the
-whole number.
+A member needs file descriptors for itself: failing to open a WAL segment is fatal. So all client
+listeners share one connection limit. At the limit, further clients wait in the listen backlog until
+others disconnect, as with stock etcd (which applies the whole limit to each port).
 
-The event loops' own servers cannot be told to pause, hence this.
+asyncio's and uvloop's own servers cannot pause accepting, hence this module.
 """
 
 from __future__ import annotations
@@ -29,24 +28,26 @@ from kvorum.tls.handshakes import (
 )
 
 BACKLOG: Final = 4096
-"""Clients that may wait in a port's queue."""
+"""Length of a port's listen backlog."""
 ACCEPTS_AT_ONCE_MAX: Final = 32
-"""As `at_once`, where nobody else accepts on the port."""
+"""Default for `at_once`, for a port on which no other process accepts."""
 HANDSHAKES_MAX: Final = 1024
-"""TLS handshakes under way, of all ports together. One more, and the oldest is given up: whoever
-means it needs some milliseconds."""
+"""TLS handshakes in flight, over all ports.
+
+Above it the oldest is aborted: a legitimate client needs only a few milliseconds.
+"""
 RETRY_S: Final = 1.0
-"""How long nothing is accepted after the system refused to (no file, no memory is left)."""
+"""Pause after `accept` fails (out of file descriptors or memory)."""
 WARNING_S: Final = 60.0
-"""A warning is given at most so often: at the limit each client that leaves lets another in."""
+"""Minimum interval between warnings: at the limit, every disconnect admits another client."""
 
 
 class Acceptor:
-    """Accepts for one or more ports.
+    """Accepts connections on one or more ports.
 
     Args:
-        connections_max: open at a time, of all ports together.
-        at_once: taken from a port in one turn of the event loop.
+        connections_max: limit on open connections, over all ports.
+        at_once: connections accepted per port and event loop iteration.
     """
 
     def __init__(
@@ -62,9 +63,9 @@ class Acceptor:
         self._ports: dict[socket.socket, tuple[Callable[[], asyncio.Protocol], Secured | None]] = {}
         self._opening: set[asyncio.Task[None]] = set()
         self._handshakes: dict[Handshake, socket.socket] = {}
-        """With the port that each came to; the oldest first."""
+        """Handshakes in flight and their listening sockets, oldest first."""
         self._threads: deque[Handshakes] = deque()
-        """The next one is the first."""
+        """Used round-robin; the first is next."""
         self._open = 0
         self._is_paused = False
         self._warned_s = -math.inf
@@ -75,14 +76,14 @@ class Acceptor:
         make_protocol: Callable[[], asyncio.Protocol],
         secured: Secured | None = None,
     ) -> None:
-        """Accept on a listening socket from now on.
+        """Start accepting on a listening socket.
 
-        Each protocol calls `opened` when its connection is made, and `closed` when it is lost.
+        Each protocol must call `opened` when its connection is made, and `closed` when it is lost.
 
         Args:
-            port: the socket.
-            make_protocol: makes what speaks to a client.
-            secured: how TLS is spoken; None: it is not.
+            port: the listening socket.
+            make_protocol: protocol factory, called for each connection.
+            secured: TLS settings, or None for plaintext.
         """
         self._ports[port] = make_protocol, secured
         if secured is not None and not self._threads:
@@ -91,7 +92,7 @@ class Acceptor:
             asyncio.get_running_loop().add_reader(port, self._accept, port)
 
     async def stop(self, port: socket.socket) -> None:
-        """Accept no more on it, and close it. Returns when what was accepted has its protocol."""
+        """Stop accepting on `port`, close it, and wait until accepted sockets have a protocol."""
         if self._ports.pop(port, None) is not None:
             asyncio.get_running_loop().remove_reader(port)
         port.close()
@@ -150,7 +151,7 @@ class Acceptor:
     ) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(make_protocol, accepted)
-        except OSError:  # the client has gone again
+        except OSError:  # the client has already disconnected
             accepted.close()
 
     # Handshakes.
@@ -166,7 +167,7 @@ class Acceptor:
         port = self._handshakes.pop(handshake, None)
         known = self._ports.get(port) if port is not None else None
         if known is None or isinstance(handshake.error, ConnectionError):
-            handshake.client.close()  # one side has given it up
+            handshake.client.close()  # aborted by either side
         elif handshake.error is not None:
             self._refuse(handshake, handshake.error)
         elif handshake.secured.checks_address:
@@ -192,7 +193,7 @@ class Acceptor:
         self._log.warn(handshake.secured.refusal, remote_addr=where, error=refusal_text(error))
 
     def _give_up_handshake(self) -> None:
-        """The oldest makes room for somebody who may mean it."""
+        """Abort the oldest handshake, to free a slot for a legitimate client."""
         oldest = next(iter(self._handshakes))
         del self._handshakes[oldest]
         oldest.give_up()

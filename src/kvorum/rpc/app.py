@@ -1,4 +1,4 @@
-"""The services of the client port, put together."""
+"""Assembly of the client port's gRPC services."""
 
 from __future__ import annotations
 
@@ -59,10 +59,10 @@ class ServerPort(
     GatedApi,
     Protocol,
 ):
-    """Everything that the client port asks of a member."""
+    """The member's interface, as the client port uses it."""
 
     def local_client(self) -> ConcurrencyClient:
-        """The client that the locks and elections of this caller run on."""
+        """Return the in-process client for this caller's locks and elections."""
         ...
 
 
@@ -76,16 +76,16 @@ def client_services(
     callers: CallersPort[ServerPort] | None = None,
     by_certificate: bool = False,
 ) -> GrpcApp:
-    """Every gRPC method that is served.
+    """Build the gRPC application with all client services.
 
     Args:
         server: the member.
         config: its configuration.
-        log: where failures of the server itself are told.
-        figures: counts the calls.
-        tracer: told of each call.
-        callers: knows who asks; None: everybody may do everything.
-        by_certificate: a client without a token is the user whom its certificate names.
+        log: receives internal errors.
+        figures: per-RPC metrics.
+        tracer: gets a span for each call.
+        callers: authenticates callers; None disables authorization.
+        by_certificate: authenticate a client without a token by its certificate's common name.
     """
     figures = figures or CallFigures()
     all_sessions: WeakSet[Sessions] = WeakSet()

@@ -1,12 +1,12 @@
-"""Listening sockets and the connections on them.
+"""Listening sockets and their connections.
 
-gRPC and plain HTTP share a port, as etcd's do: the first bytes of a connection tell HTTP/2 (its
-preface) from HTTP/1.1; on HTTP/2 the content type tells gRPC from plain requests.
+gRPC and HTTP share a port, as in etcd. The connection preface distinguishes HTTP/2 from HTTP/1.1,
+and on HTTP/2 the content type distinguishes gRPC from other requests.
 
-Back-pressure: what is answered collects in one buffer a connection and leaves in one write at the
-end of the event loop's turn; the answer to its only request leaves at once. While the socket does
-not take it, the connection is not read from and its responses wait in their streams
-(`http2.sending`), so a client that does not read cannot make the member's memory grow.
+Backpressure: responses collect in one buffer per connection and are written once, at the end of the
+event loop iteration; the response to a connection's only request is written immediately. While the
+socket is not writable, reading is paused and responses wait in their streams (`http2.sending`), so
+a client that does not read cannot grow the member's memory.
 """
 
 from __future__ import annotations
@@ -40,40 +40,44 @@ from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 from kvorum.tls.handshakes import Secured
 
 WRITE_BUFFER_BYTES_MAX: Final = 1024 * 1024
-"""Bytes that a socket has not taken; above, the connection is not read from."""
+"""High-water mark of the transport's write buffer. Above it, reading is paused."""
 PREFACE_S_MAX: Final = 120.0
-"""A connection that says nothing at first is closed. Source: grpc-go's connection timeout."""
+"""Timeout for a connection's first bytes. Source: grpc-go's connection timeout."""
 DRAIN_S_MAX: Final = 3.0
-"""How long requests under way may go on when the member stops."""
+"""Grace period for in-flight requests at shutdown."""
 JOINED_BYTES_MAX: Final = 256 * 1024
-"""Pieces of so many bytes in all are put together before they are written. To copy more costs more
-than to hand the system a list."""
+"""Output up to this size is joined before it is written.
+
+Above it, the copy costs more than a vectored write.
+"""
 OF_CONNECTIONS: Final = (
     ((socket.IPPROTO_TCP, socket.TCP_NODELAY), 1),
     ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1),
     ((socket.IPPROTO_TCP, socket.TCP_KEEPIDLE), 30),
     ((socket.IPPROTO_TCP, socket.TCP_KEEPINTVL), 30),
 )
-"""Accepted sockets have them from the one that listens. Of a client that only listens, by HTTP/1.1
-or WebSocket, nobody else would see that its machine is gone. Source: etcd's listeners ask every
-30 s."""
+"""Socket options that accepted sockets inherit from the listener.
+
+Only TCP keepalive detects a dead host behind an HTTP/1.1 or WebSocket client that just reads.
+Source: etcd's listeners probe every 30 s.
+"""
 PORT_MAX: Final = 65_535
 STREAM_WINDOW_MIN: Final = 4 * 1024 * 1024
-"""What a client may send ahead on one stream; a whole message at least."""
+"""Minimum receive window of a stream. The window always fits one whole message."""
 CLOSE_S_MAX: Final = 5.0
-"""How long a client that broke the protocol may take to read why its connection ends."""
+"""Time that a client gets to read the GOAWAY frame after a protocol error."""
 
 
 def bind(host: str, port: int, *, reuse_port: bool = False) -> socket.socket:
-    """A bound TCP socket.
+    """Return a bound, listening TCP socket.
 
     Args:
         host: an address; `0.0.0.0` and `::` both serve IPv4 and IPv6.
-        port: 0: any that is free.
-        reuse_port: other processes may listen on the port as well.
+        port: 0 picks a free port.
+        reuse_port: set SO_REUSEPORT, so that other processes can listen on the port too.
 
     Raises:
-        ConfigError: the address cannot be had; worded as Go does.
+        ConfigError: the address cannot be bound. The text is Go's.
     """
     if port > PORT_MAX:
         raise ConfigError(f"listen tcp: address {port}: invalid port")
@@ -99,18 +103,18 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> socket.socket:
 
 
 class Listener:
-    """Serves gRPC and plain HTTP on sockets that are bound already.
+    """Serves gRPC and HTTP on sockets that are already bound.
 
     Args:
         sockets: bound and listening.
-        http: answers plain requests; None: there are none on this port, not even HTTP/1.1.
-        grpc: answers gRPC; None: there is none on this port.
-        gateway: answers plain requests before `http` where it covers them.
-        access: who may send plain requests; None: everybody.
-        config: decides, on a port with gRPC, on the limits and the keep-alive of each connection.
-        limits: others for each connection.
-        acceptor: where it shares the number of connections with others; None: it has no limit.
-        secured: the sockets with TLS, and how it is spoken there.
+        http: handles non-gRPC requests; None disables them, and HTTP/1.1 altogether.
+        grpc: handles gRPC; None disables it on this port.
+        gateway: takes precedence over `http` for the paths that it covers.
+        access: access control for non-gRPC requests; None allows all.
+        config: sets each connection's limits and keepalive, on a port with gRPC.
+        limits: overrides the limits of each connection.
+        acceptor: shares a connection limit with other listeners; None means no limit.
+        secured: TLS settings, for the sockets that use TLS.
     """
 
     def __init__(
@@ -139,21 +143,21 @@ class Listener:
         self._secured = secured or {}
 
     async def start(self) -> None:
-        """Return when connections are accepted."""
+        """Start accepting connections."""
         for listener in self._sockets:
             self._acceptor.start(listener, self.connect, self._secured.get(listener))
 
     def connect(self) -> asyncio.Protocol:
-        """What speaks to a new client."""
+        """Create the protocol for a new connection."""
         return ClientConnection(self)
 
     def answer_with(self, gateway: PathService) -> None:
-        """From now on `gateway` answers plain requests where it covers them."""
+        """Route the HTTP paths that `gateway` covers to it from now on."""
         assert self.front is not None
         self.front.gateway = gateway
 
     async def stop(self) -> None:
-        """Stop accepting; end streams; let unary requests end for `DRAIN_S_MAX` at most."""
+        """Stop accepting, finish streams, and drain unary requests for up to `DRAIN_S_MAX`."""
         for listener in self._sockets:
             remove_file(listener)
             await self._acceptor.stop(listener)
@@ -183,7 +187,7 @@ class Listener:
 
 
 def client_limits(config: RpcConfig) -> Limits:
-    """Bounds of a client's connection with calls of gRPC."""
+    """Return the HTTP/2 limits of a gRPC client connection."""
     return Limits(
         concurrent_streams=config.max_concurrent_streams,
         stream_window=min(
@@ -193,7 +197,7 @@ def client_limits(config: RpcConfig) -> Limits:
 
 
 def client_keep_alive(config: RpcConfig) -> KeepAlive:
-    """How such a connection is kept."""
+    """Return the keepalive settings of a gRPC client connection."""
     return KeepAlive(
         min_time_s=config.grpc_keepalive_min_time_s,
         interval_s=config.grpc_keepalive_interval_s,
@@ -202,10 +206,10 @@ def client_keep_alive(config: RpcConfig) -> KeepAlive:
 
 
 class OldConnection(Protocol):
-    """What speaks HTTP/1.1 on a connection. Its methods are called as the event loop's are."""
+    """The HTTP/1.1 side of a connection. Its methods mirror asyncio's protocol callbacks."""
 
     stuck: bool
-    """The socket does not take what was sent."""
+    """Writing is paused: the transport's buffer is full."""
 
     def receive(self, data: bytes) -> None: ...
     def ended(self) -> bool: ...
@@ -215,7 +219,7 @@ class OldConnection(Protocol):
 
 
 class ClientConnection(asyncio.Protocol):
-    """One accepted connection: finds out what it speaks, moves bytes, keeps it alive."""
+    """An accepted connection: detects the protocol, moves bytes and runs keepalive."""
 
     __slots__ = (
         "_closing",
@@ -244,20 +248,20 @@ class ClientConnection(asyncio.Protocol):
         self._start = b""
         self._flushing = False
         self._closing = False
-        """Close when all requests are answered."""
+        """Close once all requests have been answered."""
         self._over = False
-        """Nothing can be sent any more."""
+        """Closed: nothing more can be sent."""
         self._stuck = False
-        """The socket does not take what was sent."""
+        """Writing is paused: the transport's buffer is full."""
         self._received_s = 0.0
         self._keep_alive: asyncio.TimerHandle | None = None
         self._start_timer: asyncio.TimerHandle | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not an instance with uvloop, whose transports only have its methods.
+        # uvloop's transports have the methods of `Transport` but are not instances of it.
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES_MAX)
@@ -284,12 +288,12 @@ class ClientConnection(asyncio.Protocol):
             self._http1.lost()
         if self._http2 is not None:
             self._http2.lost()
-        # They know this object. In a cycle, all would stay until Python looks for garbage.
+        # Break the reference cycle, which would otherwise wait for the garbage collector.
         self._http1 = self._http2 = None
         self._listener.gone(self)
 
     def eof_received(self) -> bool:
-        # True keeps the transport open: a plain request may be on its way to an answer.
+        # True keeps the transport open: an HTTP/1.1 response may still be pending.
         return self._http1 is not None and self._http1.ended()
 
     def pause_writing(self) -> None:
@@ -308,7 +312,7 @@ class ClientConnection(asyncio.Protocol):
             elif self._http1 is not None:
                 self._http1.writable()
 
-    # The first bytes.
+    # Protocol detection.
 
     def _first_data(self, data: bytes) -> None:
         if self._http1 is not None:
@@ -350,7 +354,7 @@ class ClientConnection(asyncio.Protocol):
         return self if grpc is None else CallsFirst(grpc, self)
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        """Begin a request that is no call."""
+        """Start a non-gRPC request."""
         if self._listener.front is None:
             return refused_plain(stream, headers)
         is_secure = self._transport.get_extra_info(SSL_OBJECT) is not None
@@ -384,7 +388,7 @@ class ClientConnection(asyncio.Protocol):
         if http2.closing or (self._closing and not http2.streams and not http2.output):
             self._close()
 
-    # Keep-alive: a client that has been silent for an interval is asked, and given up in time.
+    # Keepalive: ping a client that was idle for an interval, and disconnect it on timeout.
 
     def _ping_if_quiet(self) -> None:
         keep_alive, http2 = self._listener.keep_alive, self._http2
@@ -405,10 +409,10 @@ class ClientConnection(asyncio.Protocol):
 
         self._keep_alive = self._loop.call_later(keep_alive.timeout_s, judge)
 
-    # The end.
+    # Shutdown.
 
     def go_away(self) -> None:
-        """Tell the client to take further requests elsewhere."""
+        """Send GOAWAY, so that the client takes new requests elsewhere."""
         if self._http2 is not None:
             self._http2.go_away(ErrorCode.NO_ERROR, "graceful_stop")
 
@@ -425,7 +429,7 @@ class ClientConnection(asyncio.Protocol):
         self._transport.abort()
 
     def _close(self) -> None:
-        """Close when the output has gone; a client that does not take it is not waited for."""
+        """Close after flushing the output; abort if the client does not read it in time."""
         self._over = True
         self._transport.close()
         if self._keep_alive is not None:

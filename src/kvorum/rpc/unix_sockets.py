@@ -1,6 +1,6 @@
-"""Unix sockets to listen on, and their files.
+"""Listening Unix sockets and their files.
 
-Source: etcd client/pkg/transport; texts and what becomes of the file checked against 3.5.1 and 3.6.
+Source: etcd client/pkg/transport; error texts and file handling checked against 3.5.1 and 3.6.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from kvorum.rpc.acceptor import BACKLOG
 
 
 def bind_unix(path: str) -> socket.socket:
-    """A bound Unix socket. It takes the place of one that a killed process has left.
+    """Return a bound Unix socket, replacing a stale one that a killed process left.
 
-    Stock takes the place of any file, and of a socket in use: its owner is not reached any more.
+    Stock etcd replaces any file, even a socket in use, whose owner then becomes unreachable.
 
     Raises:
-        ConfigError: somebody listens there, there is another file, or there can be none.
+        ConfigError: the socket is in use, the path is not a socket, or it cannot be created.
     """
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -37,9 +37,9 @@ def bind_unix(path: str) -> socket.socket:
 
 
 def remove_file(listener: socket.socket) -> None:
-    """Remove the file of a Unix socket that is about to be closed; others have none.
+    """Unlink the file of a Unix socket; do nothing for other sockets.
 
-    Not afterwards: then it may be that of the next process already.
+    Call it before closing the socket: afterwards the file may belong to the next process.
     """
     if listener.family == socket.AF_UNIX and listener.fileno() >= 0:
         with contextlib.suppress(OSError):
@@ -47,10 +47,10 @@ def remove_file(listener: socket.socket) -> None:
 
 
 def _remove_left(path: str) -> None:
-    """Remove a socket that nobody listens on.
+    """Unlink a socket that no process listens on.
 
     Raises:
-        OSError: there is a file of another kind.
+        OSError: the file is not a socket.
     """
     try:
         mode = os.stat(path).st_mode

@@ -1,11 +1,11 @@
-"""The audit log: who did what, in a line of JSON for each call.
+"""The audit log: one line of JSON per call.
 
     {"ts":"2026-11-21T10:18:00.123456+00:00","user":"alice","certificate":"laptop",
      "remote":"10.0.0.7:51234","method":"KV/Put","code":"OK","revision":12,"took_ms":1.8,
      "keys":[{"put":"/a"}]}
 
-Told are all calls that change something, those that were refused for lack of permission, and
-snapshots, which have all keys at once. Of the calls that only read, a share is told.
+It records all mutating calls, all calls denied for lack of permission, and snapshots, which expose
+every key. Read-only calls are sampled.
 """
 
 from __future__ import annotations
@@ -39,22 +39,22 @@ KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"
 ALARM: Final = "Maintenance/Alarm"
 TOUCHES_MAX: Final = 128
-"""Ranges of keys in a line, besides those that may have been written: these are all listed."""
+"""Key ranges listed per line. Ranges that may have been written are always listed."""
 _REFUSALS: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
-"""The last is the answer to who shows neither token nor certificate."""
+"""INVALID_ARGUMENT is the code for a client with neither token nor certificate."""
 _NAMES: Final[dict[int, str]] = {code: code.go_name for code in Code}
 _HEADER_TAG: Final = 0x0A
-"""Of the first field of every response."""
+"""Tag of the first field of every response."""
 
 
 class AuditLog:
-    """Writes a line of JSON for each call: who did what.
+    """Writes an audit record for each call.
 
     Args:
         write: takes a line.
-        reads: how many of the calls that only read are told: 0.01 is one in a hundred.
-        prefixes: tell only of keys with one of these; none: of all. Calls that are not about keys
-            are told anyway.
+        reads: sampling rate of read-only calls; 0.01 is one in a hundred.
+        prefixes: record only keys with one of these prefixes; empty means all. Calls without keys
+            are always recorded.
     """
 
     def __init__(
@@ -66,11 +66,11 @@ class AuditLog:
         self.user_of: Callable[[Client], bytes] = _nobody
 
     def wants(self, path: str) -> bool:
-        """Whether calls of this method may be told that went well."""
+        """Return whether successful calls of this method may be recorded."""
         return self._reads > 0 or _method(path) not in READS
 
     def tell(self, path: str, call: EndedCall) -> None:
-        """A call has ended."""
+        """Record a finished call, subject to sampling and the prefix filter."""
         method = _method(path)
         if method in READS and not self._takes_read(call):
             return
@@ -90,7 +90,7 @@ class AuditLog:
         return partial(AuditedStream, method, self, path, client)
 
     def _line(self, method: str, request: Any, touches: Sequence[Touch], call: EndedCall) -> str:
-        """Put together by hand, which takes half the time of an encoder: every put waits for it."""
+        """Format a record by hand, in half the time of a JSON encoder: every put waits for it."""
         client = call.client
         line = f'{{"ts":"{datetime.now(UTC).isoformat(timespec="microseconds")}",'
         user = client.user or self.user_of(client)
@@ -122,12 +122,12 @@ class AuditLog:
 
 
 def _nobody(_: Client) -> bytes:
-    """While it does not matter who asks."""
+    """Return no user: the default for `user_of`."""
     return b""
 
 
 def _method(path: str) -> str:
-    """`KV/Put` of `/etcdserverpb.KV/Put`."""
+    """Shorten `/etcdserverpb.KV/Put` to `KV/Put`."""
     return path.rpartition(".")[2]
 
 
@@ -143,7 +143,7 @@ def _shown(touch: Touch) -> str:
 
 
 def _revision(response: bytes | LongResponse | None) -> int:
-    """The revision in the header of a response; 0: it has none."""
+    """Return the revision in a response's header, or 0 without a header."""
     start = response.parts[0] if isinstance(response, LongResponse) else response
     if not start or start[0] != _HEADER_TAG:
         return 0

@@ -1,4 +1,4 @@
-"""Streaming calls that are told to an audit log: each watch when it begins, others at their end."""
+"""Auditing of streaming calls: each watch at its creation, other calls when they finish."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _REFUSALS = {
     error.text: error.code
     for error in (PermissionDeniedError, InvalidAuthTokenError, UserEmptyError)
 }
-"""Reasons to cancel a watch, and what they are called elsewhere."""
+"""Status codes for the auth errors that appear as a watch's cancel reason."""
 
 
 class AuditedStream:
-    """Stands between a method's handler and its call, and is each to the other."""
+    """Audits between a handler and its call, and implements both interfaces."""
 
     def __init__(
         self,
@@ -39,11 +39,11 @@ class AuditedStream:
         self._audit, self._path, self._client, self._call = audit, path, client, call
         self._begun_s = monotonic_s()
         self._request: Any = None
-        """The first one; None: it has not come, or it is a watch."""
+        """The first request; None before it arrives, and for watches."""
         self._answer: bytes | None = None
-        """To the watch that is being asked for; None: none is."""
+        """Captures the response to the current watch request; None outside of one."""
         self._status = Code.CANCELLED
-        """How it ends unless the method ends it."""
+        """The final status, unless the method finishes the call."""
         self.metadata = call.metadata
         self.start = call.start
         self.has_room = call.has_room
@@ -78,7 +78,7 @@ class AuditedStream:
         self._handler.closed()
 
     def _watch(self, request: WatchRequest) -> None:
-        """A watch is answered at once, and its stream may go on for days."""
+        """Audit a watch request now: its response is immediate, but its stream may last for days."""
         self._answer = b""
         self._handler.message(request)
         answer = WatchResponse.FromString(self._answer[HEAD_BYTES:])

@@ -1,8 +1,6 @@
-"""Unary methods that are told to who listens, for callers in this process: the JSON gateway.
+"""Reports the JSON gateway's unary calls to the audit log and to `kvorum keys busy`.
 
-Who listens is an audit log, or `kvorum keys busy`.
-
-Calls that come by HTTP/2 are told by `rpc.grpc.unary`, which is quicker.
+Calls over HTTP/2 are reported inline by `rpc.grpc.unary`, which is faster.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ def audited_unary(
     client: Client,
     as_wire_error: AsWireError,
 ) -> SettledMethod:
-    """`method` of `path`, as `client` calls it."""
+    """Wrap the method at `path` to report each call by `client`."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         begun_s = monotonic_s()

@@ -1,1 +1,1 @@
-"""The plain HTTP endpoints of the client port and of the metrics port: probes, metrics, insight."""
+"""HTTP endpoints of the client and metrics ports: health probes, metrics, debugging."""

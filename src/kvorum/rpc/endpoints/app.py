@@ -1,4 +1,4 @@
-"""Which plain endpoints a port has.
+"""The HTTP endpoints of each kind of port.
 
 | port | endpoints |
 | --- | --- |
@@ -36,21 +36,21 @@ V2_DEFAULT_BEFORE: Final = Version(3, 4)
 NO_V2_API: Final = HttpResponse(
     501, as_json({"message": "Kvorum does not serve the v2 API; set ETCDCTL_API=3"}), JSON
 )
-"""On a server error a v2 client tries the next member, which may be a stock one."""
+"""On a 5xx status a v2 client tries the next member, which may be a stock one."""
 
 
 class Endpoints:
-    """The plain endpoints of a member.
+    """The HTTP endpoints of a member.
 
-    `client` and `metrics` are the apps of the two kinds of ports.
+    `client` and `metrics` are the apps for the two kinds of port.
 
     Args:
         server: the member.
-        log: told of failed probes; its level can be changed.
-        calls: the figures of gRPC.
-        config: the version that the member presents decides what there is. With `enable_pprof`
-            there is `/debug/pprof`, and the log's level can be changed whatever the version.
-        on_log_level: called with the new level when it was changed.
+        log: receives failed probes; its level can be changed at runtime.
+        calls: source of the gRPC metrics.
+        config: the presented etcd version selects the endpoints. `enable_pprof` adds
+            `/debug/pprof`, and the log level endpoint in every version.
+        on_log_level: called with the new level after a change.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Endpoints:
         self._log_level = LogLevel(log, on_log_level) if changes_level else None
         self.pauses = GcPauses()
         self.fronts_usage: Callable[[], dict[str, float]] = dict
-        """What front processes add to the figures of this one."""
+        """Resource usage of the frontend workers, added to this process's metrics."""
         sources: list[Source] = [server.metrics, calls, self._health.values, self._process]
         if self._checks is not None:
             sources.append(self._checks.values)
@@ -86,7 +86,7 @@ class Endpoints:
         return values
 
     async def client(self, request: HttpRequest) -> HttpResponse:
-        """Answer on a port for clients."""
+        """Handle a request on a client port."""
         path, elsewhere = clean_path(request)
         if elsewhere is not None:
             return elsewhere
@@ -105,7 +105,7 @@ class Endpoints:
         return await self._probe(request, path)
 
     async def metrics(self, request: HttpRequest) -> HttpResponse:
-        """Answer on a port for metrics."""
+        """Handle a request on a metrics port."""
         path, elsewhere = clean_path(request)
         return elsewhere or await self._probe(request, path)
 

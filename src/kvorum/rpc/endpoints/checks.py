@@ -1,4 +1,4 @@
-"""`/livez` and `/readyz`: named checks, one by one or all together, as Kubernetes asks for them.
+"""`/livez` and `/readyz`: Kubernetes-style health checks, individually or combined.
 
     GET /readyz?verbose&exclude=non_learner
     [+]data_corruption ok
@@ -25,7 +25,7 @@ Check = Callable[[ProbePort], Awaitable[None]]
 
 
 class CheckFailedError(KvorumError):
-    """A check did not hold; the text says why."""
+    """A health check failed; the message gives the reason."""
 
 
 async def _data_corruption(server: ProbePort) -> None:
@@ -55,11 +55,11 @@ CHECKS: Final[Mapping[str, Mapping[str, Check]]] = {
         "non_learner": _non_learner,
     },
 }
-"""Checks by their name, by the name of the endpoint."""
+"""Checks by endpoint and name."""
 
 
 class Checks:
-    """Answers `/livez`, `/readyz` and each check below them, and counts the results."""
+    """Serves `/livez`, `/readyz` and their individual checks, and counts the results."""
 
     def __init__(self, server: ProbePort, log: Logger) -> None:
         self._server = server
@@ -68,13 +68,13 @@ class Checks:
         self._counts: dict[tuple[str, ...], int] = {}
 
     def covers(self, path: str) -> bool:
-        """Whether there is such an endpoint."""
+        """Return whether `path` is one of these endpoints."""
         _, kind, *names = path.split("/")
         known = CHECKS.get(kind)
         return known is not None and (not names or (len(names) == 1 and names[0] in known))
 
     async def answer(self, request: HttpRequest, path: str) -> HttpResponse:
-        """The result of the checks at `path`, which `covers` has found good."""
+        """Run the checks at `path`, which `covers` must have accepted."""
         if request.method != "GET":
             self._log.warn("Health request error", path=path, status_code=405)
             return not_allowed("GET")
@@ -90,7 +90,7 @@ class Checks:
         return HttpResponse(200, f"{shown}ok\n".encode(), TEXT, (NOSNIFF,))
 
     async def _run(self, kind: str, names: Iterable[str]) -> tuple[bool, str]:
-        """Whether all hold, and a line for each."""
+        """Run checks. Return whether all passed, and a line for each."""
         succeeded, lines = True, []
         for name in names:
             try:

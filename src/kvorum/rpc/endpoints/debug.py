@@ -1,8 +1,8 @@
 """`/debug/vars`, and `/debug/pprof/` with `--enable-pprof`.
 
-pprof is Go's. Under its paths is what Python has instead: `goroutine` shows the stacks of all
-threads and tasks, `profile` samples stacks and gives them in collapsed form (for flame graphs).
-What Python cannot give is refused with 501 and the reason.
+The pprof paths serve Python's equivalents: `goroutine` dumps the stacks of all threads and tasks,
+and `profile` samples stacks in collapsed format (for flame graphs). Profiles without an equivalent
+return 501 and the reason.
 
 Source: `/debug/vars` of 3.5.1, as Go's expvar writes it.
 """
@@ -50,7 +50,7 @@ _SHOWN: Final = {
 
 
 def debug_vars(request: HttpRequest, server: ProbePort, pauses: GcPauses) -> HttpResponse:
-    """Answer `/debug/vars`."""
+    """Serve `/debug/vars`."""
     if request.method != "GET":
         return not_allowed("GET")
     parts = {
@@ -68,7 +68,7 @@ def command_line() -> list[str]:
 
 
 def _memory(pauses: GcPauses) -> dict[str, Any]:
-    """Go's names for what Python has of it; see `metrics.families.INTERPRETER`."""
+    """Return Python's equivalents of Go's memstats; see `metrics.families.INTERPRETER`."""
     values = memory_values()
     return {
         "Alloc": values.get("go_memstats_alloc_bytes", 0),
@@ -88,7 +88,7 @@ def _memory(pauses: GcPauses) -> dict[str, Any]:
 
 
 class Pprof:
-    """Answers what is below `/debug/pprof`."""
+    """Serves the paths under `/debug/pprof`."""
 
     def __init__(self) -> None:
         self._profiling = False
@@ -123,7 +123,7 @@ class Pprof:
         try:
             return _text(await asyncio.to_thread(sampled_stacks, wait_s, over))
         finally:
-            over.set()  # the client may have left
+            over.set()  # the client may have disconnected
             self._profiling = False
 
 
@@ -142,7 +142,7 @@ def _index() -> HttpResponse:
 
 
 def all_stacks() -> str:
-    """The stack of every thread, and where every task of the running loop waits."""
+    """Dump the stacks of all threads and of the running loop's tasks."""
     out = io.StringIO()
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     for ident, frame in sys._current_frames().items():
@@ -157,9 +157,10 @@ def all_stacks() -> str:
 
 
 def sampled_stacks(wait_s: float, over: threading.Event) -> str:
-    """Stacks of all threads but this one, seen every `SAMPLE_S` for `wait_s`, with their counts.
+    """Sample all other threads every `SAMPLE_S` for `wait_s`; return collapsed stacks with counts.
 
-    Python's own view: what waits in a system call or in C is seen as the line that called it.
+    Only Python frames are visible: time in C or a system call is attributed to the calling
+    function.
     """
     own = threading.get_ident()
     names = {thread.ident: thread.name for thread in threading.enumerate()}

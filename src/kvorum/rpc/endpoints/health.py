@@ -1,4 +1,4 @@
-"""`/health`: whether the member serves, in one word.
+"""The `/health` endpoint.
 
 Source: docs/facts/client.md, "Plain HTTP"; order of the checks, texts and log lines as 3.5.1.
 """
@@ -18,12 +18,12 @@ KNOWN_ALARMS = frozenset({"NOSPACE", "CORRUPT"})
 
 
 class Health:
-    """Answers `/health`, and counts how often it was good.
+    """Serves `/health`, and counts successes and failures.
 
     Args:
         server: the member.
-        reasons: the answer has a field `reason` (from 3.5 on).
-        log: told of what is not good.
+        reasons: include the `reason` field (since 3.5).
+        log: receives failed checks.
     """
 
     def __init__(self, server: ProbePort, log: Logger, *, reasons: bool) -> None:
@@ -54,7 +54,7 @@ class Health:
         return error(503, body.decode())
 
     async def reason(self, *, serializable: bool, excluded: frozenset[str]) -> str:
-        """Why the member is not healthy; empty: it is."""
+        """Return why the member is unhealthy, or empty if it is healthy."""
         server = self._server
         for alarm in server.active_alarms():
             if alarm not in excluded:

@@ -1,8 +1,8 @@
-"""`PUT /config/local/log`: another log level while the member runs.
+"""`PUT /config/local/log`: changes the log level at runtime.
 
     curl -X PUT http://127.0.0.1:2379/config/local/log -d '{"Level":"DEBUG"}'
 
-Source: answers of 3.4.23; etcd has had no such endpoint since 3.5.
+Source: responses of 3.4.23; etcd removed the endpoint in 3.5.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ LEVELS: Final[Mapping[str, Level]] = {
     "NOTICE": Level.INFO,
     "TRACE": Level.DEBUG,
 }
-"""Names that are taken: those of etcd up to 3.4 and those of `--log-level`."""
+"""Accepted names: those of etcd up to 3.4, and those of `--log-level`."""
 
 
 class LogLevel:
-    """Answers requests for another level of `log`.
+    """Serves requests to change the level of `log`.
 
     Args:
         changed: called with the new level.
@@ -58,7 +58,7 @@ class LogLevel:
 
 
 def _member(values: dict[str, Any], name: str) -> Any:
-    """A member by its name in any case, as Go's decoder finds it."""
+    """Look up a JSON object's member case-insensitively, as Go's decoder does."""
     return next((value for key, value in values.items() if key.lower() == name), "")
 
 

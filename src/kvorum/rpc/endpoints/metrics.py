@@ -12,16 +12,16 @@ from kvorum.rpc.metrics.families import FAMILIES
 from kvorum.server.metrics.family import Labelled, Value, Values
 
 GZIP_LEVEL: Final = 1
-"""The text is a hundred kilobytes and mostly zeros: the quickest level makes it a tenth."""
+"""The text is about 100 KB and mostly zeros: the fastest level shrinks it tenfold."""
 _CODES: Final = (200, 500, 503)
 
 Source = Callable[[], Values]
 
 
 class MetricsEndpoint:
-    """Answers `/metrics` with what its sources have to tell.
+    """Serves `/metrics` from its sources.
 
-    Cost: 2 ms for 1,000 rows, 4 for 3,000 (`--metrics=extensive`), compression included.
+    Cost: 2 ms for 1,000 series, 4 ms for 3,000 (`--metrics=extensive`), including compression.
     """
 
     def __init__(self, sources: Sequence[Source]) -> None:

@@ -1,4 +1,4 @@
-"""Answers as Go's HTTP server gives them."""
+"""Standard responses, as Go's net/http writes them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ HTML: Final = "text/html; charset=utf-8"
 
 
 def error(status: int, text: str, *extra: tuple[str, str]) -> HttpResponse:
-    """A refusal: a line of text."""
+    """Return an error response with one line of text."""
     return HttpResponse(status, f"{text}\n".encode(), TEXT, (NOSNIFF, *extra))
 
 
@@ -22,7 +22,7 @@ NOT_FOUND: Final = error(404, "404 page not found")
 
 
 def not_allowed(method: str) -> HttpResponse:
-    """The refusal of another method than `method`."""
+    """Return the 405 response of an endpoint that allows only `method`."""
     return error(405, "Method Not Allowed", ("allow", method))
 
 
@@ -34,9 +34,9 @@ BAD_REQUEST: Final = HttpResponse(400, b"400 Bad Request")
 
 
 def clean_path(request: HttpRequest) -> tuple[str, HttpResponse | None]:
-    """The path that is meant, and the way to it when it was written otherwise (`//health`)."""
+    """Return the decoded path, and a redirect or error if it is not canonical (`//health`)."""
     path = unquote(request.path, errors="replace")
-    if path == "*":  # of OPTIONS, or half a preface of HTTP/2
+    if path == "*":  # OPTIONS, or half of an HTTP/2 preface
         return path, BAD_REQUEST
     cleaned = posixpath.normpath("/" + path.lstrip("/"))
     if path.endswith("/") and cleaned != "/":
@@ -47,7 +47,7 @@ def clean_path(request: HttpRequest) -> tuple[str, HttpResponse | None]:
 
 
 def moved(path: str, method: str) -> HttpResponse:
-    """The way to another path; in words for who only wants to read."""
+    """Return a 301 redirect, with an HTML body for GET and HEAD."""
     where = quote(path)
     if method not in {"GET", "HEAD"}:
         return HttpResponse(301, b"", "", (("location", where),))

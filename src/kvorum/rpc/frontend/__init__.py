@@ -1,8 +1,8 @@
-"""Front processes: they speak TLS, HTTP/2 and gRPC with clients, and the member answers.
+"""Frontend workers: processes that terminate TLS, HTTP/2 and gRPC for the member.
 
-    client ── TLS, HTTP/2 ──▶ front ── calls, many in one write ──▶ member
-                                └──── streams, connections as they are ──▶ its `Listener`
+    client ── TLS, HTTP/2 ──▶ worker ── unary calls, batched ──▶ member
+                                └───── relayed streams and connections ──▶ its `Listener`
 
-A member answers on one thread, so what others can do for it lets it answer more. `front` and what
-it imports run in a front, `member_side` and `supervisor` in the member.
+A member serves requests on one thread, so offloading protocol work raises its throughput. `worker`
+and its imports run in the worker; `member_side` and `supervisor` run in the member.
 """

@@ -1,7 +1,7 @@
-"""How a front hands the member a connection of its own for what is no plain call.
+"""The control socket between a frontend worker and the member, and connection handover.
 
-Each message is a datagram on a socket that the two alone have. One that hands over a connection has
-its socket with it; the member's `Listener` then serves that as if the client had come to it.
+Each message is a datagram on a private socket pair. For traffic other than simple unary calls, the
+worker passes a socket with the message; the member's `Listener` serves it as a client connection.
 """
 
 from __future__ import annotations
@@ -17,27 +17,28 @@ from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024
 HELLO, ALIVE, TAKE, LOG = b"h", b"a", b"t", b"l"
-"""How a front's messages begin: it wants its `Setup` and the ports; it accepts clients; here is a
-connection; write this line into the log."""
+"""Message types from the worker: request the `Setup` and the ports; ready and alive; hand over a
+connection; write a line to the server log.
+"""
 BEAT, STOP = b"b", b"s"
-"""From the member: say `ALIVE` again; stop in order."""
+"""Message types from the member: heartbeat, answered by `ALIVE`; graceful stop."""
 PORTS_MAX: Final = 253
-"""Sockets that one message can have with it. Source: unix(7), SCM_MAX_FD."""
+"""File descriptors that one message can carry. Source: unix(7), SCM_MAX_FD."""
 USAGE: Final = Struct("<dd")
-"""Behind `ALIVE`: the front's processor time in seconds, and its resident bytes."""
+"""Payload of `ALIVE`: the worker's CPU time in seconds, and its resident bytes."""
 BEAT_S: Final = 0.5
-"""Time between two of `BEAT`."""
+"""Heartbeat interval."""
 
 
 class Came(NamedTuple):
-    """Where a client came from, as the transport of its connection tells it."""
+    """A client's address and TLS identity, as its transport reports them."""
 
     peername: tuple[str, int] | None
     common_name: str
     is_secure: bool
 
     def hand_over(self, control: socket.socket, connection: socket.socket) -> None:
-        """Give the member one end of a connection."""
+        """Pass one end of a socket pair to the member."""
         socket.send_fds(control, [TAKE + json.dumps(self).encode()], [connection.fileno()])
         connection.close()
 
@@ -55,7 +56,7 @@ class Came(NamedTuple):
 
 
 def encode_event(event: Event) -> bytes:
-    """A line for the member's log."""
+    """Encode a log event for the member; return empty if it is too large."""
     text = json.dumps(event, default=str).encode()
     return LOG + text if len(text) < MESSAGE_BYTES_MAX else b""
 

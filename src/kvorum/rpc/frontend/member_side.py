@@ -1,6 +1,6 @@
-"""The member's side of a front: unary calls that come as records, answered by the same methods.
+"""The member's side of a frontend worker: dispatches the unary calls that arrive as records.
 
-It does what `rpc.grpc.unary` does, without a stream for each call. Hot.
+The equivalent of `rpc.grpc.unary`, without a stream per call. Hot path.
 """
 
 from __future__ import annotations
@@ -49,29 +49,33 @@ from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead
 
 AT_ONCE_MAX: Final = 100
-"""Plain requests that are answered together: their answers are all in memory then."""
+"""Batch size of fast-path requests. A batch's responses are all in memory at once."""
 EXCESS_BYTES_MAX: Final = 2 * Limits().unsent_bytes
-"""Long answers that one client gets while the link has no room. Further ones are dropped, as on a
-connection to the member; those of other clients are not."""
+"""Bytes of large responses that one client gets while the link is congested.
+
+Further ones are dropped, as on a direct connection; other clients are unaffected.
+"""
 
 _Asked = tuple[int, Client, Any, MethodFigures, bytes, float]
-"""One call: its number, who makes it, class and bytes of the request, when the method was called.
-(An object with names would cost each call 0.3 µs.)"""
+"""A call: number, client, request class, metrics, raw request, start time.
+
+(An object with named fields would cost 0.3 µs per call.)
+"""
 
 
 _Came = tuple[int, tuple[CallHead, Client], bytes]
-"""A request as it came: its number, what its kind says, its bytes."""
+"""A received request: number, parsed headers and client, raw request."""
 
 
 class FrontCalls(Link):
-    """The calls of one front.
+    """The unary calls of one frontend worker.
 
     Args:
-        app: has the methods.
-        server: answers plain requests many at a time.
+        app: provides the methods.
+        server: serves fast-path requests in batches.
 
     Attributes:
-        on_lost: called when the front has gone.
+        on_lost: called when the link to the worker is lost.
     """
 
     def __init__(self, app: GrpcApp, server: KvServer) -> None:
@@ -84,7 +88,7 @@ class FrontCalls(Link):
         self._kinds: dict[int, tuple[CallHead, Client]] = {}
         self._proposals: dict[int, Proposal] = {}
         self._futures: dict[int, tuple[_Asked, asyncio.Future[Any]]] = {}
-        """Calls that wait for their answer, by number."""
+        """In-flight calls, by number."""
 
     def take(self, data: bytes) -> int:
         offset, end, head_bytes, unpack = 0, len(data), ASK.size, ASK.unpack_from
@@ -106,14 +110,14 @@ class FrontCalls(Link):
             elif kind >= FIRST_KIND:
                 ask(number, kinds[kind], data[start:offset])
             else:
-                # It may end a call that is in these lists, or a kind that they need.
+                # The record may cancel a call in these batches, or forget a kind that they use.
                 self._answer_plain(puts, gets)
                 self._control(kind, number, data[start:offset])
         self._answer_plain(puts, gets)
         return offset
 
     def _answer_plain(self, puts: list[_Came], gets: list[_Came]) -> None:
-        """Answer plain requests: all at once where nothing speaks against it."""
+        """Serve fast-path requests in batches where possible, otherwise one by one."""
         for calls, answer in ((puts, self._put), (gets, self._get)):
             for at in range(0, len(calls), AT_ONCE_MAX):
                 part = calls[at : at + AT_ONCE_MAX]
@@ -124,7 +128,7 @@ class FrontCalls(Link):
 
     @property
     def _has_room(self) -> bool:
-        """Whether long answers can be sent, whoever has asked."""
+        """Whether large responses can be sent to any client."""
         return self.unsent_bytes < UNSENT_BYTES_MAX and not self.is_stuck
 
     def _put(self, puts: list[_Came]) -> bool:
@@ -146,7 +150,7 @@ class FrontCalls(Link):
         begun_s = monotonic_s()
         try:
             responses = self._server.get_all(messages)
-        except Exception:  # each by itself gets its answer, or the error that is its own
+        except Exception:  # retried one by one, so that each gets its own response or error
             return False
         if not responses:
             return False
@@ -165,7 +169,7 @@ class FrontCalls(Link):
         return True
 
     def _started(self, path: bytes, calls: list[_Came], messages: list[bytes]) -> MethodFigures:
-        """Count calls that have begun."""
+        """Count a batch of started calls."""
         figures: MethodFigures = self._app.unary_methods[path][2]
         figures.started += len(calls)
         figures.received_bytes += sum(map(len, messages))
@@ -243,7 +247,7 @@ class FrontCalls(Link):
     def _wait(self, asked: _Asked, response: Any) -> None:
         if isinstance(response, LongRead):
             figures = asked[3]
-            figures.started -= 1  # the call will come again
+            figures.started -= 1  # the worker resends the call as a stream
             figures.received_bytes -= len(asked[4])
             self.send(ANSWER.pack(0, asked[0], ASK_AS_STREAM))
             return
@@ -254,7 +258,7 @@ class FrontCalls(Link):
     def _resolved(self, asked: _Asked, future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
         if self._futures.pop(asked[0], None) is None:
-            return  # nobody waits any more
+            return  # cancelled or expired
         if future.cancelled():
             self._refuse(asked, StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
@@ -287,7 +291,7 @@ class FrontCalls(Link):
         self._send_error(asked[0], error)
 
     def _give_up(self, number: int, error: WireError | None = None) -> None:
-        """Nobody waits for a call any more, but perhaps for an `error`."""
+        """Cancel an in-flight call, responding with `error` if one is given."""
         waiting: Proposal | asyncio.Future[Any]
         if (proposal := self._proposals.pop(number, None)) is not None:
             asked, waiting = proposal.asked, proposal
@@ -306,7 +310,7 @@ class FrontCalls(Link):
         self.send(ANSWER.pack(len(text), number, status_of(error)), text)
 
     def _ended(self, asked: _Asked, status: int) -> None:
-        """Count the end of a call that has not gone well."""
+        """Record the end of a failed call."""
         figures, begun_s = asked[3], asked[5]
         if begun_s:
             figures.count_failed(status)
@@ -321,4 +325,4 @@ class FrontCalls(Link):
 
 
 def _nothing() -> None:
-    """Until somebody wants to know."""
+    """Do nothing: the default for `on_lost`."""

@@ -1,9 +1,9 @@
-"""What a front and its member say to each other about unary calls.
+"""The wire format of unary calls between a frontend worker and the member.
 
-Each way is a row of records: a head of fixed size, then `size` bytes. Those that come up in one
-turn of the loop leave in one write.
+Each direction is a sequence of records: a fixed-size header, then `size` bytes. The records of one
+event loop iteration leave in one write.
 
-What calls of a connection have in common (its client, the headers) is said once, by `DEFINE`.
+What a connection's calls share (client and headers) is a `Kind`, sent once with `DEFINE`.
 """
 
 from __future__ import annotations
@@ -17,31 +17,36 @@ from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.listener import JOINED_BYTES_MAX
 
 ASK: Final = Struct("<III")
-"""To the member: size, number of the call, kind."""
+"""Request header: size, call number, kind."""
 CANCEL, EXPIRE, DEFINE, FORGET = 0, 1, 2, 3
-"""Kinds that are no request: nobody waits for the call; the bytes are the kind that has this
-number from now on; that kind is not used any more."""
+"""Control records: cancel a call; expire a call; define the kind with this number; forget that
+kind.
+"""
 FIRST_KIND: Final = 16
 PLAIN_PUT, PLAIN_GET = 1 << 31, 1 << 30
-"""One of them is set in the kind of a request that `proto.fast_path` reads: those of one turn are
-answered together."""
+"""Flags in the kind of a request that `proto.fast_path` can parse.
+
+Those of one event loop iteration are served as a batch.
+"""
 
 PUT_PATH: Final = b"/etcdserverpb.KV/Put"
 GET_PATH: Final = b"/etcdserverpb.KV/Range"
 
 ANSWER: Final = Struct("<III")
-"""To the front: size, number of the call, status. The bytes are the response, or an error's text"""
+"""Response header: size, call number, status. The payload is the response or the error text."""
 ASK_AS_STREAM: Final = 0xFFFF
-"""A status: the answer is too long for a record, ask for it on a stream."""
+"""Status: the response is too large for a record, so resend the call as a stream."""
 
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What may wait for the other process to read. Above it the member takes no more calls of
-the front, and the front refuses those of its clients. It goes on to read answers, or both would
-wait for each other."""
+"""Write buffer limit of the link.
+
+Above it the member stops reading the worker's calls, and the worker rejects those of its clients.
+The worker keeps reading responses, or the two would deadlock.
+"""
 
 
 class Kind(NamedTuple):
-    """What calls have in common."""
+    """The client and headers that calls share."""
 
     remote: str
     common_name: bytes
@@ -62,28 +67,28 @@ class Kind(NamedTuple):
 
 
 class Link(asyncio.Protocol):
-    """One end of the socket between the two."""
+    """One end of the socket between a frontend worker and the member."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._output: list[bytes] = []
         self._pieces: list[bytes] = []
         self._missing_bytes = 0
-        """Of a record whose first pieces have come. They are put together once."""
+        """Bytes missing from a partial record, whose chunks are joined only once."""
         self.unsent_bytes = 0
-        """Of long answers, in this turn."""
+        """Bytes of large responses queued in this event loop iteration."""
         self._transport: asyncio.Transport | None = None
         self.is_stuck = False
-        """The other process does not read what was sent."""
+        """Writing is paused: the other process does not read."""
 
     def send(self, head: bytes, data: bytes = b"") -> None:
-        """Send a record at the end of this turn of the loop."""
+        """Queue a record for the end of this event loop iteration."""
         if not self._output:
             self._loop.call_soon(self._flush)
         self._output += (head, data)
 
     def take(self, data: bytes) -> int:
-        """Handle the whole records at the beginning of `data`. Returns where the rest begins."""
+        """Handle the complete records at the start of `data`. Return the offset of the rest."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -99,7 +104,7 @@ class Link(asyncio.Protocol):
             else:
                 self._transport.write(b"".join(output))
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -113,7 +118,8 @@ class Link(asyncio.Protocol):
         data = b"".join(self._pieces)
         rest = data[self.take(data) :]
         self._pieces = [rest] if rest else []
-        size = ASK.unpack_from(rest)[0] if len(rest) >= ASK.size else 0  # `ANSWER` is alike
+        # `ANSWER` has the same layout
+        size = ASK.unpack_from(rest)[0] if len(rest) >= ASK.size else 0
         self._missing_bytes = ASK.size + size - len(rest)
 
     def pause_writing(self) -> None:

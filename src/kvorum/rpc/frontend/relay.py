@@ -1,10 +1,10 @@
-"""What a front passes on as it is: streams of HTTP/2, and whole connections of HTTP/1.1.
+"""Relays HTTP/2 streams and whole HTTP/1.1 connections from a frontend worker to the member.
 
-For each client that needs it there is a connection to the member. There the member's `Listener`
-speaks as to any client: with its limits, its back-pressure, its end. Here is the other side of it.
+Each client that needs it gets its own connection to the member, whose `Listener` applies the usual
+limits, backpressure and shutdown. This module is the client side of that connection.
 
-Flow control: a client's window for what it sends is the member's, passed on. What the member sends
-is acknowledged when the client has room for it.
+Flow control: the member's WINDOW_UPDATE frames are forwarded to the client. The member's data is
+acknowledged once the client's stream has buffer space for it.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ from kvorum.rpc.http2.sending import Sender
 from kvorum.rpc.http2.streams import TABLE_EMPTIED, Stream
 
 STREAM_WINDOW: Final = 256 * 1024
-"""What the member may send on a stream before the client's connection has taken it in."""
+"""Receive window of a relayed stream."""
 CONNECTION_WINDOW: Final = 16 * 1024 * 1024
-"""The same for all streams together. It is not renewed while that connection is congested."""
+"""Receive window of the connection. Not replenished while the client's connection is congested."""
 UNSENT_BYTES_MAX: Final = 64 * 1024
-"""What may wait for the member; above it the client is not read from."""
+"""Write buffer limit toward the member. Above it, reading from the client is paused."""
 
 
 class ToMember(asyncio.Protocol):
-    """A connection to the member, in the name of a client.
+    """A connection to the member on behalf of a client.
 
     Args:
-        came: where the client is.
-        control: takes the member's end.
+        came: the client's address and TLS identity.
+        control: the control socket, which passes the other end to the member.
         client: the client's transport.
     """
 
@@ -74,13 +74,13 @@ class ToMember(asyncio.Protocol):
         )
 
     def write(self, data: bytes) -> None:
-        """Send at the end of this turn of the loop."""
+        """Queue data for the end of this event loop iteration."""
         if not self._output and self._transport is not None:
             self._loop.call_soon(self._flush)
         self._output.append(data)
 
     def close(self) -> None:
-        """The client has gone."""
+        """Flush and close, after the client has disconnected."""
         self._is_over = True
         if self._transport is not None:
             self._flush()
@@ -91,7 +91,7 @@ class ToMember(asyncio.Protocol):
         if output and self._transport is not None and not self._transport.is_closing():
             self._transport.write(b"".join(output))
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -110,13 +110,13 @@ class ToMember(asyncio.Protocol):
 
 
 class Http1Relay(ToMember):
-    """Passes on what is no HTTP/2, in place of an `Http1Connection`."""
+    """Relays a non-HTTP/2 connection, in place of an `Http1Connection`."""
 
     _has_ended = False
     _member_has_ended = False
 
     def receive(self, data: bytes) -> None:
-        # The loop reads megabytes of one client in a turn, unless it is told to pause meanwhile.
+        # Unless paused, the loop reads megabytes from one client in a single iteration.
         self._output.append(data)
         if self._transport is None:
             self.pause_writing()
@@ -124,7 +124,7 @@ class Http1Relay(ToMember):
             self._flush()
 
     def ended(self) -> bool:
-        """The client has sent its last. True: it may wait for an answer still."""
+        """Handle EOF from the client. Return True if a response may still be pending."""
         self._has_ended = True
         if self._transport is not None and not self._transport.is_closing():
             self._flush()
@@ -136,7 +136,7 @@ class Http1Relay(ToMember):
 
     @property
     def stuck(self) -> bool:
-        """Whether the client does not take what it was sent."""
+        """Always False. Setting it pauses reading from the member."""
         return False
 
     @stuck.setter
@@ -149,9 +149,9 @@ class Http1Relay(ToMember):
             self._transport.resume_reading()
 
     def close_when_done(self) -> None:
-        """The member stops: it ends the connection when it has answered."""
+        """Do nothing: a stopping member closes the connection after its response."""
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.resume_writing()
@@ -166,7 +166,7 @@ class Http1Relay(ToMember):
         self._member_has_ended = True
         if self._has_ended or self._client.is_closing() or not self._client.can_write_eof():
             return False
-        # The member has closed, or it lingers and closes then. Nothing tells us of that.
+        # The member has closed, or will after lingering. No event reports the latter.
         self._client.write_eof()
         self._loop.call_later(LINGER_S, self.close)
         return True
@@ -176,7 +176,7 @@ class Http1Relay(ToMember):
 
 
 class RelayedStream:
-    """Gets what the client sends on a stream. See `http2.streams.Receiver`."""
+    """The `http2.streams.Receiver` of a relayed stream."""
 
     __slots__ = ("_id", "_relay", "_stream")
 
@@ -186,7 +186,7 @@ class RelayedStream:
         self._id = stream_id
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        self._stream.unacknowledged = 0  # the member renews the client's window, and guards it
+        self._stream.unacknowledged = 0  # the member replenishes and enforces the client's window
         self._relay.send(self._id, chunk, ended=ended)
 
     def cancelled(self) -> None:
@@ -194,26 +194,26 @@ class RelayedStream:
 
 
 class StreamRelay(ToMember):
-    """Passes on streams of a client's HTTP/2 connection."""
+    """Relays streams of a client's HTTP/2 connection."""
 
     def __init__(self, came: Came, control: socket.socket, client: asyncio.Transport) -> None:
         super().__init__(came, control, client)
         self._streams: dict[int, Stream] = {}
         self._owed: dict[int, int] = {}
-        """Bytes by which the member's window for a stream is to grow."""
+        """Pending window increments for the member, by stream."""
         self._owed_in_all = 0
         self._sender: Sender | None = None
         """The client's connection, known from the first stream."""
         self._newest_id = -1
         self._rest = b""
         self._block: bytearray | None = None
-        # Without a header table, each header block is one that any client understands.
+        # Without a dynamic table, header blocks can be forwarded to any client unchanged.
         settings = SETTING.pack(SETTING_TABLE_SIZE, 0) + SETTING.pack(SETTING_WINDOW, STREAM_WINDOW)
         window = U32.pack(CONNECTION_WINDOW - WINDOW_DEFAULT)
         self.write(PREFACE + frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, window))
 
     def open(self, stream: Stream, headers: Headers) -> RelayedStream:
-        """Pass a client's stream on; what is returned gets its data."""
+        """Start relaying a client's stream, and return the receiver for its data."""
         self._newest_id = stream_id = self._newest_id + 2
         self._streams[stream_id] = stream
         self._sender = stream.connection
@@ -222,15 +222,15 @@ class StreamRelay(ToMember):
         return RelayedStream(self, stream, stream_id)
 
     def send(self, stream_id: int, data: bytes, *, ended: bool) -> None:
-        """Pass on what the client has sent on a stream."""
+        """Forward the client's data on a stream."""
         self.write(frame(DATA, END_STREAM if ended else 0, stream_id, data))
 
     def cancel(self, stream_id: int) -> None:
-        """The client has given a stream up."""
+        """Forward the client's cancellation of a stream."""
         if self._end(stream_id) is not None:
             self.write(frame(RST_STREAM, 0, stream_id, U32.pack(ErrorCode.CANCEL)))
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def data_received(self, data: bytes) -> None:
         if self._rest:
@@ -260,11 +260,11 @@ class StreamRelay(ToMember):
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_over = True
         if self._streams:
-            self._client.abort()  # as the member itself does when it must not wait any longer
+            self._client.abort()  # as the member itself does when it can wait no longer
 
     @property
     def is_over(self) -> bool:
-        """Whether another one is needed for further streams."""
+        """Whether this relay is closed, so that further streams need a new one."""
         return self._is_over
 
     def _take(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
@@ -290,7 +290,7 @@ class StreamRelay(ToMember):
         return self._streams.pop(stream_id, None)
 
     def _renew(self, stream_id: int) -> None:
-        """The client takes more."""
+        """Send the member a WINDOW_UPDATE once half of a stream's window is consumed."""
         owed = self._owed.get(stream_id, 0)
         if owed > STREAM_WINDOW // 2:
             self._owed[stream_id] = 0

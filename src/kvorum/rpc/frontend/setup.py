@@ -1,4 +1,4 @@
-"""What a front is told when it starts."""
+"""Startup configuration of a frontend worker."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from kvorum.rpc.options import RpcConfig
 from kvorum.tls.info import TlsInfo
 
 CORES_MIN: Final = 3
-"""With fewer a front would take from the member what it spares it."""
+"""With fewer cores, a worker would take as much CPU from the member as it saves."""
 COUNT_MAX: Final = 4
-"""More have only one thread to serve (docs/internals/performance.md)."""
+"""More do not help: the member has only one thread (docs/internals/performance.md)."""
 
 
 def fronts_count(wanted: int) -> int:
-    """How many fronts `--front-processes` means on this machine."""
+    """Resolve `--frontend-workers` to a number of workers for this machine."""
     cores = len(os.sched_getaffinity(0))
     if wanted >= 0:
         return wanted
@@ -24,18 +24,18 @@ def fronts_count(wanted: int) -> int:
 
 
 class Setup(NamedTuple):
-    """It goes to the front as a pickle, with the listening sockets, when the front asks for it.
+    """Sent as a pickle, with the listening sockets, when the worker requests it.
 
-    A front that inherited them would keep a killed member's ports until it has imported its code.
+    A worker that inherited the sockets would hold a killed member's ports until it finished
+    importing.
     """
 
     config: RpcConfig
     ports: Sequence[bool | None]
-    """For each listening socket. None: without TLS; else whether clients may come
-    without it all the same."""
+    """Per listening socket: None without TLS, otherwise whether plaintext is also allowed."""
     tls: TlsInfo
     connections_max: float
     unary: frozenset[bytes]
-    """Paths of the methods whose calls can go as records; of all others they go as streams."""
+    """Paths of the methods that can be sent as records; all others are relayed as streams."""
     tls_fallback: TlsInfo | None = None
-    """Names inherited copies of the TLS files, as they were when the member could last use them."""
+    """Refers to inherited copies of the last TLS files that the member could load."""

@@ -1,8 +1,7 @@
-"""The front processes of a member: started, started again when one dies, stopped in order.
+"""Supervises a member's frontend workers: start, restart after a crash, graceful stop.
 
-A front that dies takes its clients' connections along. They connect again, to another one. One that
-hangs keeps nobody else waiting: nothing here waits for it, and when it has said nothing for
-`SILENT_S_MAX`, it is killed.
+A worker that dies drops its clients' connections, and they reconnect to another. A hung worker
+blocks nothing else, and is killed after `SILENT_S_MAX` without a message.
 """
 
 from __future__ import annotations
@@ -50,25 +49,26 @@ if TYPE_CHECKING:
 FRONT: Final = "kvorum.rpc.frontend.worker"
 SHARED_MEMORY: Final = "/dev/shm"
 AGAIN_S: Final = 1.0
-"""Time between two starts of a front that dies again and again."""
+"""Minimum interval between restarts of a crashing worker."""
 SILENT_S_MAX: Final = 10.0
-"""It is counted in beats: the time in which the member itself stands still does not count."""
+"""Counted in heartbeats, so that a stall of the member itself does not count."""
 STOP_S_MAX: Final = DRAIN_S_MAX + 2.0
-"""How long fronts may take to stop in order."""
+"""Timeout for the workers' graceful stop."""
 
 
 class Fronts:
-    """All fronts of a member.
+    """All frontend workers of a member.
 
     Args:
-        count: how many.
-        ports: where clients are accepted. They are the fronts' now.
-        setup: what each front is told.
-        app: has the methods.
-        server: answers plain requests many at a time.
-        listener: serves what comes as streams; it has no port of its own.
-        log: also of what the fronts have to say.
-        tls: of the ports. A front starts with what it has loaded if the files are unusable.
+        count: number of workers.
+        ports: the listening sockets; this object takes ownership.
+        setup: each worker's configuration.
+        app: provides the methods.
+        server: serves fast-path requests in batches.
+        listener: serves relayed streams; it has no port of its own.
+        log: also receives the workers' log events.
+        tls: the ports' TLS state. If the files are unusable, a worker starts with its last good
+            ones.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class Fronts:
         self._gone_cpu_s = 0.0
 
     def usage(self) -> dict[str, float]:
-        """What the fronts add to the metrics of the member's process."""
+        """Return the workers' share of the process metrics."""
         fronts = self._fronts
         return {
             "process_cpu_seconds_total": self._gone_cpu_s + sum(one.cpu_s for one in fronts),
@@ -104,10 +104,10 @@ class Fronts:
         }
 
     async def start(self) -> None:
-        """Return when connections are accepted.
+        """Start the workers, and wait until they accept connections.
 
         Raises:
-            ConfigError: a front cannot start.
+            ConfigError: a worker failed to start.
         """
         for _ in range(self._count):
             self._begin()
@@ -119,9 +119,9 @@ class Fronts:
             )
 
     async def stop(self) -> None:
-        """Stop accepting; let requests under way end for a while."""
+        """Stop accepting, and drain in-flight requests for up to `STOP_S_MAX`."""
         self._is_stopping = True
-        for front in tuple(self._fronts):  # one that has just died leaves them
+        for front in tuple(self._fronts):  # a worker that has just died is removed from the set
             front.tell(STOP)
         await self._listener.stop()
         if self._fronts:
@@ -155,7 +155,7 @@ class Fronts:
                 )
 
     def _follow_tls_files(self) -> None:
-        # The fronts do the handshakes. A fallback older than theirs could undo a revocation.
+        # The workers do the handshakes. A fallback older than their files could undo a revocation.
         if self._tls is not None and not self._is_stopping:
             self._tls.usable_files()
             asyncio.get_running_loop().call_later(BEAT_S, self._follow_tls_files)
@@ -173,7 +173,7 @@ class Fronts:
     def _begin_again(self) -> None:
         try:
             self._begin()
-        except OSError as error:  # no file, memory or process is left for it
+        except OSError as error:  # out of file descriptors, memory or processes
             self._log.warn("cannot start a front process for now", error=error)
             self._begin_later(AGAIN_S)
 
@@ -206,12 +206,12 @@ def _with_copies(info: TlsInfo, copies: Mapping[str, int]) -> TlsInfo:
 
 
 class Front:
-    """One front process, as long as that lives. To start one costs 1 to 2 ms on the loop.
+    """One frontend worker process. Starting it blocks the event loop for 1 to 2 ms.
 
     Attributes:
-        ready: True when it accepts connections, False when it has gone before that.
-        gone: done when it has gone.
-        cpu_s, resident_bytes: what it has used, as it said last.
+        ready: True once it accepts connections, False if it exited before that.
+        gone: done once it has exited.
+        cpu_s, resident_bytes: its last reported resource usage.
     """
 
     def __init__(
@@ -255,14 +255,14 @@ class Front:
         self._open(link, lambda: calls)
 
     def tell(self, word: bytes, ports: Sequence[socket.socket] = ()) -> None:
-        """Send it a message."""
+        """Send a control message to the worker."""
         try:
             socket.send_fds(self._control, [word], [port.fileno() for port in ports])
-        except OSError:  # it hangs, or has gone
+        except OSError:  # it is hung or has exited
             self.end()
 
     def end(self) -> None:
-        """It has gone, or is to go at once."""
+        """Kill the worker if it still runs, and clean up. Idempotent."""
         if self.gone.done():
             return
         self.gone.set_result(None)
@@ -300,7 +300,7 @@ class Front:
     def _take(self, data: bytes, descriptors: list[int]) -> None:
         kind, rest = data[:1], data[1:]
         self._silent_s = 0.0
-        if kind == TAKE and not descriptors:  # the system has closed it, and the front sees that
+        if kind == TAKE and not descriptors:  # the kernel closed it, which the worker notices
             self._log.warn("cannot take a connection from a front process: too many open files")
         elif kind == TAKE:
             extra = Came.decode(rest).extra_info()
@@ -331,7 +331,7 @@ class Front:
 
 
 class _HandedOver(ClientConnection):
-    """A client's connection that a front has taken."""
+    """A client connection that a frontend worker relays."""
 
     __slots__ = ("_extra",)
 
@@ -344,7 +344,7 @@ class _HandedOver(ClientConnection):
 
 
 class _Transport:
-    """The transport of such a connection: it tells of the client, not of the front."""
+    """Transport wrapper that reports the client's address and identity, not the worker's."""
 
     def __init__(self, transport: asyncio.BaseTransport, extra: Mapping[str, Any]) -> None:
         self._transport = transport

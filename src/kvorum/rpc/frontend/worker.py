@@ -1,6 +1,7 @@
-"""A front process: `python -m kvorum.rpc.frontend.worker LINK CONTROL`, with two inherited sockets.
+"""The frontend worker: `python -m kvorum.rpc.frontend.worker LINK CONTROL`.
 
-It lives as long as its member: when that has gone, so has the front, with what it was doing.
+The arguments are two inherited sockets. The worker exits with its member, dropping all in-flight
+work.
 """
 
 from __future__ import annotations
@@ -75,20 +76,20 @@ from kvorum.tls.handshakes import Secured
 
 TIMEOUT: Final = b"grpc-timeout"
 KINDS_MAX: Final = 64
-"""Kinds of calls of one connection. Further ones go to the member as streams."""
+"""Kinds per connection. Calls of further kinds are relayed as streams."""
 _number: Final = int.from_bytes
 
 
 class FrontHead(NamedTuple):
-    """What a call's headers say, and its kind."""
+    """A call's parsed headers and its kind."""
 
     says: CallHead
     kind: int
-    """0: it goes as a stream."""
+    """0 if the call is relayed as a stream."""
 
 
 class MemberLink(Link):
-    """The front's end of the link: sends calls, and gives each its answer."""
+    """The worker's end of the link: sends calls and dispatches their responses."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -98,7 +99,7 @@ class MemberLink(Link):
         self._newest_kind = FIRST_KIND
 
     def define(self, kind: Kind) -> int:
-        """The number of a kind, which the member knows from now on."""
+        """Register a kind with the member, and return its number."""
         self._newest_kind += 1
         self._tell(DEFINE, self._newest_kind, kind.encode())
         return self._newest_kind
@@ -107,7 +108,7 @@ class MemberLink(Link):
         self._tell(FORGET, kind)
 
     def ask(self, call: FrontCall, kind: int, message: bytes) -> int:
-        """Send a call. Returns its number."""
+        """Send a call, and return its number."""
         self._newest = number = (self._newest + 1) & 0xFFFFFFFF
         self._calls[number] = call
         self.send(ASK.pack(len(message), number, kind), message)
@@ -124,7 +125,7 @@ class MemberLink(Link):
         self.send(ASK.pack(len(data), number, what), data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The member has gone, however that came."""
+        """Exit immediately: the member is gone."""
         os._exit(0)
 
     def take(self, data: bytes) -> int:
@@ -142,7 +143,7 @@ class MemberLink(Link):
 
 
 class FrontCall:
-    """A unary call on its way to the member. See `http2.streams.Receiver`."""
+    """A unary call that is forwarded to the member; an `http2.streams.Receiver`."""
 
     __slots__ = ("_chunk", "_connection", "_head", "_headers", "_number", "_stream")
 
@@ -158,7 +159,7 @@ class FrontCall:
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._number is not None:
-            return  # asked already; more of the client's data changes nothing
+            return  # already forwarded; ignore further data
         head, link, size = self._head.says, self._connection.link, len(chunk) - HEAD_BYTES
         if (
             size < 0
@@ -189,7 +190,7 @@ class FrontCall:
             link.cancel(self._number)
 
     def expired(self) -> None:
-        """See `deadlines.Expiring`: the member ends the call, and counts it."""
+        """Have the member expire and count the call. Implements `deadlines.Expiring`."""
         assert self._number is not None
         self._connection.link.expire(self._number)
 
@@ -202,7 +203,7 @@ class FrontCall:
         else:
             error = StatusError(status, data.decode())
             self._stream.send_headers(refusal_block(error), end=True)
-        del self._stream  # the two know each other, and would wait for the garbage collector
+        del self._stream  # break the reference cycle, which would wait for the garbage collector
 
     def _pass_on(self, chunk: bytes, *, ended: bool) -> None:
         receiver = self._connection.pass_on(self._stream, self._headers)
@@ -211,7 +212,7 @@ class FrontCall:
 
 
 class FrontConnection(ClientConnection):
-    """A client's connection to a front."""
+    """A client's connection to a frontend worker."""
 
     __slots__ = ("_front", "_kinds", "_relay")
 
@@ -236,7 +237,7 @@ class FrontConnection(ClientConnection):
         return self.pass_on(stream, headers)
 
     def pass_on(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        """Let the member speak on a stream."""
+        """Relay a stream to the member."""
         if self._relay is None or self._relay.is_over:
             self._relay = StreamRelay(self._came(), self._front.control, self._transport)
         return self._relay.open(stream, headers)
@@ -264,7 +265,7 @@ class FrontConnection(ClientConnection):
         head, kind = CallHead(headers), 0
         is_usual = head.is_grpc and not head.fault and head.path in self._front.unary
         if is_usual and not any(name == b"grpc-encoding" for name, _ in headers):
-            # Each call may have another deadline, which the front keeps.
+            # The timeout differs on every call, so the worker enforces it.
             common = tuple(one for one in headers if one[0] != TIMEOUT)
             kind = self._kinds.get(common, 0)
             if not kind and len(self._kinds) < KINDS_MAX:
@@ -305,7 +306,7 @@ class FrontListener(Listener):
             None,
             None,
             config=setup.config,
-            # The member keeps what a slow client has not taken: the front need not do that too.
+            # The member buffers for a slow client, so the worker need not.
             limits=replace(client_limits(setup.config), stream_buffer_bytes=FRAME_BYTES_MAX),
             acceptor=Acceptor(log, setup.connections_max, at_once=1),
             secured=secured,
@@ -321,13 +322,13 @@ class FrontListener(Listener):
 
 
 class MemberWatch:
-    """Answers the member's beats, and holds the whole front up while they stay out.
+    """Answers the member's heartbeats, and blocks the whole worker while they are overdue.
 
-    A front that went on would answer pings and new connections for a member that hangs. Clients
-    would then stay with that member.
+    A worker that kept running would answer pings and accept connections for a hung member, so
+    clients would not fail over.
 
     Attributes:
-        last_word: `STOP`, or empty when the member has gone.
+        last_word: `STOP`, or empty if the member has exited.
     """
 
     def __init__(self, control: socket.socket) -> None:
@@ -335,7 +336,7 @@ class MemberWatch:
         self._loop = asyncio.get_running_loop()
         self.last_word: asyncio.Future[bytes] = self._loop.create_future()
         self._loop.add_reader(control, self._hear)
-        # The loop has just changed that. A crowd of clients must wait for the member, not fail.
+        # `add_reader` made it non-blocking. A burst of clients must wait for the member, not fail.
         control.setblocking(True)
         self._answer()
 
@@ -347,7 +348,7 @@ class MemberWatch:
     def _hear(self) -> None:
         self._overdue.cancel()
         try:
-            word = self._control.recv(MESSAGE_BYTES_MAX)  # blocks when the beat is overdue
+            word = self._control.recv(MESSAGE_BYTES_MAX)  # blocks if the heartbeat is overdue
             if word == BEAT:
                 self._answer()
                 return
@@ -373,22 +374,22 @@ async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     if word in {STOP, b""}:
         return
     setup: Setup = pickle.loads(word)
-    # The member's log has the level.
+    # The member filters by level.
     log = Logger(_log_to(control), Level.DEBUG)
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
     listener = FrontListener(setup, descriptors, link, control, log)
-    gc.freeze()  # to look through all that was imported would hold every call up
+    gc.freeze()  # scanning all imported objects would stall every call
     await listener.start()
     if await MemberWatch(control).last_word == STOP:
         await listener.stop()
 
 
 def main(arguments: list[str]) -> int:
-    # They come to a whole group of processes, and mean the member: it ends its fronts in order.
+    # Signals to the process group are meant for the member, which stops its workers gracefully.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     link, control = (socket.socket(fileno=int(number)) for number in arguments)
-    with suppress(ConnectionError):  # the member has gone
+    with suppress(ConnectionError):  # the member has exited
         uvloop.run(_run(link, control))
     return 0
 

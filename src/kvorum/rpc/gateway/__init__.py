@@ -1,8 +1,8 @@
-"""The JSON gateway: every method of every service as `POST` of JSON.
+"""The JSON gateway: every gRPC method as an HTTP `POST` of JSON.
 
-A request is decoded (`decode`), its method called in this process (`unary`, `stream`), and what
-comes back is encoded (`encode`) in the manner of the version that the member presents (`dialect`).
-There is no second connection: the methods are those of the gRPC side, by path.
+A request is decoded (`decoder`) and its method called in-process (`unary`, `stream`). The response
+is encoded (`encode`) in the format of the presented etcd version (`dialect`). There is no loopback
+connection: the gRPC methods are looked up by path.
 
 Source: etcd's use of grpc-gateway; docs/facts/client.md, "JSON gateway".
 """

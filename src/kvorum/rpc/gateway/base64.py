@@ -1,6 +1,6 @@
-"""Base64 as Go's standard encoding takes it: padded, line breaks passed over, nothing else.
+"""Base64 decoding as by Go's StdEncoding: padding is required, and only newlines are ignored.
 
-Source: Go's encoding/base64, as stock etcd 3.5.1 shows it.
+Source: Go's encoding/base64, as observed on stock etcd 3.5.1.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ _WHOLE_CHARS: Final = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 
 
 def from_base64(text: str) -> bytes:
-    """The bytes that `text` stands for.
+    """Decode standard base64.
 
     Raises:
-        ValueError: it is no base64; the text is Go's.
+        ValueError: the input is invalid; the text is Go's.
     """
     plain = text.translate(_WITHOUT_BREAKS)
     if len(plain) % 4 == 0 and _WHOLE_CHARS.fullmatch(plain):
@@ -28,9 +28,9 @@ def from_base64(text: str) -> bytes:
 
 
 def _fault_at(text: str) -> int:
-    """Where Go's decoder finds fault: a position in `text`, line breaks counted.
+    """Return the offset, counting newlines, at which Go's decoder reports an error.
 
-    It looks at groups of four, and points at the beginning of one that ends too early.
+    It reads groups of four characters, and reports the start of a truncated one.
     """
     in_group = 0
     for at, char in enumerate(text):
@@ -44,7 +44,7 @@ def _fault_at(text: str) -> int:
 
 
 def _padding_fault_at(text: str, at: int, in_group: int) -> int:
-    """As `_fault_at`, from the first padding character on, which stands at `at`."""
+    """Return Go's error offset for an input whose first padding character is at `at`."""
     if in_group < 2:
         return at
     end = _skip_breaks(text, at + 1)

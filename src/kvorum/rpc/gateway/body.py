@@ -1,4 +1,4 @@
-"""Bodies of requests: what is kept of them, how much that may be, and what they say."""
+"""Request bodies: buffering, memory limits and parsing."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
 from kvorum.rpc.http.exchange import Exchange
 
 BODY_BYTES_PER_MESSAGE_BYTE: Final = 2
-"""Base64 makes four bytes of three; the rest is for names, and for `/` escaped by `\\`."""
+"""Base64 expands by 4/3; the rest allows for field names, and for `/` escaped by `\\`."""
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Parts of requests whose rest has not come, on all connections together."""
+"""Limit on buffered incomplete requests, over all connections."""
 
 
 class Budget:
-    """What all bodies together may hold.
+    """The memory budget that all request bodies share.
 
     Args:
-        body_bytes_max: of one request, or of one message of a stream.
+        body_bytes_max: limit for one request, or one message of a stream.
     """
 
     __slots__ = ("body_bytes_max", "held_bytes", "held_bytes_max")
@@ -32,7 +32,7 @@ class Budget:
 
 
 class Holding:
-    """What one request keeps of its body, told to the budget and to the connection."""
+    """Charges one request's buffered bytes to the budget and to its connection."""
 
     __slots__ = ("_budget", "_exchange", "_size")
 
@@ -42,10 +42,10 @@ class Holding:
         self._size = 0
 
     def set(self, size: int, *, is_backlog: bool = False) -> None:
-        """Note that `size` bytes are kept now. A backlog may be of many messages.
+        """Record that `size` bytes are buffered. A backlog may span many messages.
 
         Raises:
-            StatusError: that is too much for one, or for all together.
+            StatusError: a per-request, per-connection or global limit is exceeded.
         """
         budget = self._budget
         budget.held_bytes += size - self._size
@@ -58,14 +58,14 @@ class Holding:
             )
 
     def drop(self) -> None:
-        """Nothing is kept any more."""
+        """Release all buffered bytes."""
         self._budget.held_bytes -= self._size
         self._size = 0
         self._exchange.hold(0)
 
 
 class Body:
-    """A body that is wanted as a whole."""
+    """A request body that is buffered in full."""
 
     __slots__ = ("_chunks", "_holding", "_size")
 
@@ -75,10 +75,10 @@ class Body:
         self._size = 0
 
     def add(self, chunk: bytes) -> None:
-        """Keep a part.
+        """Append a chunk.
 
         Raises:
-            StatusError: that is too much.
+            StatusError: a limit is exceeded.
         """
         if chunk:
             self._size += len(chunk)
@@ -86,7 +86,7 @@ class Body:
             self._chunks.append(chunk)
 
     def take(self) -> bytes:
-        """The whole of it. It counts against the budget until `drop`."""
+        """Return the whole body. It counts against the budget until `drop`."""
         body = b"".join(self._chunks)
         self._chunks.clear()
         return body
@@ -97,15 +97,15 @@ class Body:
 
 
 def body_too_large() -> StatusError:
-    """The refusal of a body that cannot be of a message which is small enough."""
+    """Return the error for a body too large to encode a message within the size limit."""
     return StatusError(Code.RESOURCE_EXHAUSTED, "http: request body too large")
 
 
 def read_body(kind: Any, text: str, dialect: Dialect) -> Any:
-    """The message in a body: its first value. What follows is not looked at.
+    """Parse the first JSON value of a body into a message, ignoring the rest.
 
     Raises:
-        StatusError: it is none.
+        StatusError: it is not a valid message.
     """
     try:
         if dialect.reads_protojson:

@@ -44,15 +44,15 @@ class BodyError(StatusError):
 
 
 def is_cheap(body: bytes) -> bool:
-    """Whether `body` may be decoded on the event loop, whatever it holds."""
+    """Return whether `body` is safe to decode on the event loop, whatever it contains."""
     return len(body) <= MAX_INLINE_BYTES and sum(map(body.count, b",[{")) <= MAX_INLINE_VALUES
 
 
 def to_protobuf(kind: Any, body: bytes, dialect: Dialect, size_max: int) -> bytes:
-    """Return the message in `body` as gRPC would carry it.
+    """Convert a JSON body to an encoded protobuf message.
 
     Raises:
-        BodyError: it is no message of the class `kind`.
+        BodyError: it is not a valid `kind` message.
         StatusError: it is too large, or nested too deeply.
     """
     try:
@@ -69,7 +69,7 @@ def to_protobuf(kind: Any, body: bytes, dialect: Dialect, size_max: int) -> byte
 
 
 def from_protobuf(kind: Any, raw: bytes) -> Any:
-    """Parse `raw` as gRPC does, so that the log gets nothing that cannot be read back.
+    """Parse `raw` as gRPC does, so that nothing unparsable reaches the Raft log.
 
     Raises:
         StatusError: it is nested too deeply.
@@ -99,7 +99,7 @@ class Decoder:
         return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
 
     async def close(self) -> None:
-        """End the worker, if there is one."""
+        """Stop the worker, if there is one."""
         if self._worker is not None:
             await self._worker.close()
 
@@ -152,7 +152,7 @@ class _Worker:
             size = int.from_bytes(await self._receive(_LENGTH_BYTES))
             result = pickle.loads(await self._receive(size))
         except BaseException:
-            self._is_over.set()  # its answer would go to the next caller
+            self._is_over.set()  # its response would go to the next caller
             raise
         self._idle_timer = self._loop.call_later(WORKER_IDLE_S, self._is_over.set)
         return result
@@ -206,5 +206,5 @@ if __name__ == "__main__":
     # Signals to the process group are meant for the member, which lets its requests finish.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    with suppress(EOFError, ConnectionError, pickle.UnpicklingError):  # the member has gone
+    with suppress(EOFError, ConnectionError, pickle.UnpicklingError):  # the member has exited
         _serve(socket.socket(fileno=0))

@@ -1,4 +1,4 @@
-"""How the gateways of the versions differ in what they say.
+"""Differences between the gateway responses of etcd versions.
 
 Source: docs/facts/client.md, "JSON gateway"; 3.4.23 and 3.5.1 observed, 3.6 and 3.3 from their
 sources (grpc-gateway 2 and 1.3).
@@ -17,7 +17,7 @@ from kvorum.rpc.http.messages import CLIENT_CLOSED_REQUEST, JSON, TEXT, HttpResp
 
 CONTENT_TYPE: Final = ("content-type", JSON)
 FROM_GRPC: Final = ("grpc-metadata-content-type", "application/grpc")
-"""On every answer of a method that went well."""
+"""Sent with every successful response."""
 GOOD_STREAM: Final[HeaderList] = (CONTENT_TYPE, FROM_GRPC)
 EMPTY_STREAM: Final[HeaderList] = (CONTENT_TYPE,)
 
@@ -44,7 +44,7 @@ _STATUSES: Final = {
 
 
 class Dialect:
-    """Answers in the words of one version."""
+    """Builds responses in the format of one etcd version."""
 
     def __init__(self, version: Version) -> None:
         self._version = version
@@ -57,15 +57,15 @@ class Dialect:
         self.reads_protojson = version >= _V3_6
 
     def status(self, code: int) -> int:
-        """The HTTP status for one of gRPC."""
+        """Map a gRPC status code to an HTTP status."""
         return self._statuses[Code(code)]
 
     def good(self, body: bytes) -> HttpResponse:
-        """The answer of a unary method."""
+        """Return the response of a successful unary call."""
         return HttpResponse(200, body, JSON, (FROM_GRPC,))
 
     def failure(self, error: WireError) -> HttpResponse:
-        """The answer of a method that failed before it said anything."""
+        """Return the response of a call that failed before it sent anything."""
         code, text = int(status_of(error)), string_to_json(error.message)
         if self._version >= _V3_6:
             body = b'{"code":%d,"message":%b}' % (code, text)
@@ -78,7 +78,7 @@ class Dialect:
         return HttpResponse(self.status(code), body, JSON)
 
     def stream_failure(self, error: WireError) -> HttpResponse:
-        """The answer of a stream that failed; its body also is the last line of one that began."""
+        """Return a failed stream's response. Its body is also the last line of a started one."""
         code, text = int(status_of(error)), string_to_json(error.message)
         status = self.status(code)
         if self._version >= _V3_6:
@@ -92,11 +92,11 @@ class Dialect:
         return HttpResponse(status, body, JSON)
 
     def not_found(self) -> HttpResponse:
-        """There is no such path below the prefix."""
+        """Return the response for an unknown path under the gateway's prefix."""
         return self._no_route(404, Code.NOT_FOUND, "Not Found")
 
     def method_not_allowed(self) -> HttpResponse:
-        """The path is there, for POST."""
+        """Return the response for a known path and a method other than POST."""
         return self._no_route(405, Code.UNIMPLEMENTED, "Method Not Allowed")
 
     def _no_route(self, status: int, code: Code, text: str) -> HttpResponse:

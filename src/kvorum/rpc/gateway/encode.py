@@ -1,10 +1,10 @@
-"""From messages to proto3 JSON, byte for byte as the gateway writes it.
+"""Encodes messages as proto3 JSON, byte for byte as etcd's gateway does.
 
-Fields by their own names in the message's order, without those that have their default value;
-64-bit numbers as strings, bytes in base64, enums by name; no spaces.
+Fields have their proto names and the message's order, and default values are omitted. 64-bit
+integers are strings, bytes are base64, enums are names, and there is no whitespace.
 
-Written by hand because `google.protobuf.json_format` escapes strings otherwise, and is slower: the
-answer to a put takes 8.8 µs there and 2.6 µs here, a range of 100 keys 580 µs and 430 µs.
+Hand-written because `google.protobuf.json_format` escapes strings differently and is slower: 8.8 µs
+against 2.6 µs for a put's response, 580 µs against 430 µs for a range of 100 keys.
 
 Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 """
@@ -20,7 +20,7 @@ from typing import Any, Final
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 
 Writer = Callable[[Any], bytes]
-"""From the value of a field to JSON."""
+"""Encodes a field's value as JSON."""
 
 _ESCAPES: Final = {
     "<": "\\u003c",
@@ -35,7 +35,7 @@ _BACKSLASH: Final = "\\\\"
 
 
 def to_json(message: Any) -> bytes:
-    """A message as JSON."""
+    """Encode a message as JSON."""
     parts: list[bytes] = []
     for name, is_list, is_message, key, write in _fields(message.DESCRIPTOR):
         if is_message and not is_list:
@@ -52,13 +52,13 @@ def to_json(message: Any) -> bytes:
 
 
 def string_to_json(text: str) -> bytes:
-    """A string, with what Go escapes besides what JSON wants escaped."""
-    if not text.isascii():  # an error may quote what is no text
+    """Encode a JSON string, with Go's additional escapes."""
+    if not text.isascii():  # an error may quote invalid UTF-8
         text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
     written = json.dumps(text, ensure_ascii=False)
     if written.isascii() and written[1:-1].isalnum():
         return written.encode()
-    # An escaped backslash is set aside: "\\b" behind one is a letter.
+    # Split at escaped backslashes: a "b" after one is a letter, not an escape.
     pieces = written.split(_BACKSLASH)
     for plain, escape in _ESCAPES.items():
         pieces = [piece.replace(plain, escape) for piece in pieces]

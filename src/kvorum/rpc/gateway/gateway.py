@@ -1,4 +1,4 @@
-"""Where requests of the gateway go."""
+"""Routing of JSON gateway requests."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ _NO_CERTIFICATES: Final = HttpResponse(
     b"CommonName of client sending a request against gateway will be ignored and not used as "
     b"expected\n",
 )
-"""To a client that may believe to be the user of its certificate. Source: 3.5.1 and 3.6."""
+"""For a client that may expect its certificate to authenticate it. Source: 3.5.1 and 3.6."""
 
 
 class Gateway:
-    """The JSON gateway; a `front.PathService`.
+    """The JSON gateway; a `router.PathService`.
 
     Args:
-        services: the methods.
-        version: what the member presents; it decides on paths and words.
+        services: the gRPC methods.
+        version: the presented etcd version, which selects paths and response formats.
     """
 
     def __init__(self, services: GrpcApp, version: Version) -> None:
@@ -74,7 +74,7 @@ def _path(request: HttpRequest) -> str:
 
 
 def _clean(path: str) -> str:
-    """A path without empty, `.` and `..` parts."""
+    """Remove empty, `.` and `..` segments from a path."""
     if "//" not in path and "/." not in path:
         return path
     clean = posixpath.normpath(path)

@@ -1,9 +1,8 @@
-"""From proto3 JSON to messages, as the gateway reads it.
+"""Decodes proto3 JSON into messages, as etcd's gateway does before 3.6.
 
-Fields go by their own name or by their lowerCamelCase one (which wins if both are there); fields
-that are not known are passed over; 64-bit and other numbers may be strings, enums names or numbers;
-bytes are base64, or an array of numbers; null is as if the field were not there. Of the fields of a
-oneof the last one in the message's order counts.
+A field matches its proto name or its lowerCamelCase name, which wins if both are present. Unknown
+fields are ignored, and null means absent. Integers may be strings, enums names or numbers, and
+bytes base64 or an array of numbers. In a oneof, the last field in the message's order wins.
 
 Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 """
@@ -26,27 +25,27 @@ from kvorum.rpc.gateway.base64 import from_base64
 _WHITESPACE: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?[0-9]+")
 _INTEGER_CHARS_MAX: Final = 20
-"""Of any integer that a field can hold."""
+"""Length of the longest integer that a field can hold."""
 _OBJECT: Final = "map[string]json.RawMessage"
 _LIST: Final = "[]json.RawMessage"
 TOO_DEEP: Final = "exceeded max depth"
 
 Reader = Callable[[Any], Any]
-"""From a parsed value to the value of a field."""
+"""Converts a parsed JSON value to a field's value."""
 
 
 class JsonError(KvorumError):
-    """A body that is not the message of the method; the text is Go's."""
+    """The body is not a valid request message; the text is Go's."""
 
 
 class Number(str):
-    """A number as it was written."""
+    """A JSON number, kept as its source text."""
 
     __slots__ = ()
 
 
 class _ConstantError(ValueError):
-    """NaN or Infinity, which Python takes and JSON does not know."""
+    """NaN or Infinity, which Python's parser accepts but JSON forbids."""
 
 
 def _refuse_constant(name: str) -> None:
@@ -65,11 +64,11 @@ _parse_pairs = json.JSONDecoder(
 
 
 def parse_first(text: str, *, pairs: bool = False) -> Any:
-    """The first value of `text`; None also stands for a text without any.
+    """Parse the first JSON value of `text`. Return None for null or blank input.
 
     Args:
-        text: bytes that are no UTF-8 are in it as `surrogateescape` has them.
-        pairs: objects are tuples of their members, so that one that is there twice is seen.
+        text: decoded with `surrogateescape`.
+        pairs: return objects as tuples of pairs, so that duplicate keys are visible.
 
     Raises:
         JsonError
@@ -92,12 +91,12 @@ def _skip_space(text: str, at: int) -> int:
 
 
 def read_message(kind: Any, value: Any, *, names_before_35: bool = False) -> Any:
-    """A message of the class `kind` from a parsed value.
+    """Build a message from a parsed JSON value.
 
     Args:
-        kind: the class.
-        value: what `parse_first` gave; None: nothing, and the message is empty.
-        names_before_35: word errors about enums as 3.4 and older do.
+        kind: the message class.
+        value: the result of `parse_first`; None gives an empty message.
+        names_before_35: use the enum error texts of etcd 3.4 and older.
 
     Raises:
         JsonError
@@ -123,7 +122,7 @@ def _fill(message: Any, value: Any, old: bool) -> None:
         if field.is_repeated:
             _fill_list(getattr(message, name), field, reader, given, old)
         elif field.message_type is not None:
-            # What an earlier field of a oneof had set is dropped by the next line.
+            # Setting this field clears an earlier field of the same oneof.
             part = getattr(message, name)
             part.SetInParent()
             _fill(part, given, old)
@@ -178,7 +177,7 @@ def _integer_reader(go_type: str, low: int, high: int) -> Reader:
 
 
 def _unquoted(text: str) -> Any:
-    """What a number that is written as a string says."""
+    """Parse a number that is written as a string."""
     if text.isascii() and text.isdigit() and (text[0] != "0" or text == "0"):
         return Number(text)  # by far the usual case
     try:
@@ -203,7 +202,7 @@ def _enum_reader(enum: EnumDescriptor, old: bool) -> Reader:
             return int(read_number(value))
         known = enum.values_by_name.get(value)
         if known is None:
-            # Newer ones quote the text with its quotes.
+            # Newer versions include the JSON quotes in the quoted text.
             shown = quote(value if old else f'"{value}"')
             raise JsonError(f"unknown value {shown} for enum {go_name}")
         return int(known.number)
@@ -225,7 +224,7 @@ def _read_string(value: Any) -> str:
     if type(value) is not str:
         raise _mismatch(value, "string")
     if not value.isascii():
-        # Halves of surrogate pairs cannot be stored; Go puts the replacement character there.
+        # Lone surrogates cannot be encoded; Go substitutes U+FFFD.
         return value.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
     return str(value)
 

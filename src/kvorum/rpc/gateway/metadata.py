@@ -1,7 +1,7 @@
-"""From the headers of an HTTP request to the metadata of a call.
+"""Converts HTTP request headers to gRPC metadata.
 
-Source: grpc-gateway's annotation of contexts: `Authorization` as it is, what stands behind
-`Grpc-Metadata-`, and the well-known headers of HTTP with `grpcgateway-` in front.
+Source: grpc-gateway's context annotation: `Authorization` unchanged, `Grpc-Metadata-*` without the
+prefix, and the permanent HTTP headers prefixed with `grpcgateway-`.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ _TIMEOUT_DIGITS_MAX: Final = 18
 
 
 def to_metadata(headers: Headers) -> Headers:
-    """The metadata of a call.
+    """Convert HTTP headers to gRPC metadata.
 
     Raises:
-        StatusError: the value of a binary header is no base64.
+        StatusError: a binary header's value is not base64.
     """
     metadata: list[tuple[bytes, bytes]] = []
     for name, value in headers:
@@ -46,7 +46,7 @@ def to_metadata(headers: Headers) -> Headers:
 
 
 def timeout_s(value: str) -> float | None:
-    """Seconds in a `Grpc-Timeout` header; None: no header, or one that says 0.
+    """Parse a `Grpc-Timeout` header into seconds. Return None if it is empty or 0.
 
     Raises:
         StatusError: it is malformed.

@@ -1,11 +1,11 @@
-"""From proto3 JSON to messages, as the gateway of 3.6 reads it.
+"""Decodes proto3 JSON into messages, as the gateway of etcd 3.6 does.
 
-It differs from `decode` in what is taken: base64 of either alphabet, with padding or without; whole
-numbers in any notation; names of enums that are not known are passed over like fields that are not.
-And in what is refused: a field twice, two fields of a oneof, null in a list. An error tells where.
+Unlike `jsonpb`, it accepts both base64 alphabets, padded or not, and integers in any notation, and
+it ignores unknown enum names. It rejects duplicate fields, two fields of one oneof, and null in a
+list. Errors include their position.
 
-Source: Go's protojson, as stock etcd 3.6.16 behaves. (Behind "proto:" Go puts a blank or U+00A0,
-which of them differs from build to build.)
+Source: Go's protojson, as stock etcd 3.6.16 behaves. (After "proto:" Go writes a space or U+00A0,
+depending on the build.)
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ _SPACE: Final = " \t\r\n"
 _NUMBER: Final = re.compile(r"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([+-]?[0-9]{1,4}))?")
 _NO_DELIMITER: Final = re.compile(r"[-+._a-zA-Z0-9]")
 _DIGITS_MAX: Final = 64
-"""Of a number with all its zeros. No field holds one with more than 20."""
+"""Digits of a number with its exponent expanded. No field holds more than 20."""
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]*")
 _FROM_URL: Final = str.maketrans("-_+/", "+/!!")
 _WITHOUT_BREAKS: Final = dict.fromkeys(map(ord, "\r\n"))
 _skip: Final = re.compile(rf"[{_SPACE}]*").match
-_parse: Final = json.JSONDecoder(parse_int=Number).raw_decode  # `int` refuses 4,301 digits
+_parse: Final = json.JSONDecoder(parse_int=Number).raw_decode  # `int` rejects 4,301 digits
 _UNKNOWN: Final = object()
-"""The name of an enum that is not known."""
+"""Sentinel for an unknown enum name."""
 
 Scalar = Callable[[Any], Any]
-"""From a parsed value to a field's; raises `ValueError`."""
+"""Converts a parsed JSON value to a field's value; raises `ValueError`."""
 
 
 class _Fault(Exception):
-    """What is wrong, but not where.
+    """A decoding error whose position is not yet known.
 
     Args:
         text: the reason.
-        on_key: the reason is in the name of the field, not in the value.
-        is_syntax: the value is of another kind than the message wants.
-        shows_value: the value as it is written ends the text.
+        on_key: the error is in the field's name, not in its value.
+        is_syntax: report it as a syntax error.
+        shows_value: append the value's source text to the message.
     """
 
     def __init__(
@@ -65,13 +65,13 @@ class _Fault(Exception):
 class _Field(NamedTuple):
     field: FieldDescriptor
     scalar: Scalar | None
-    """None: a message."""
+    """None for a message field."""
     oneof: str
-    """Full name; empty: it is in none."""
+    """Full name of the containing oneof, or empty."""
 
 
 def read_message(kind: Any, text: str) -> Any:
-    """A message of the class `kind` from the first value of `text`; an empty one from no text.
+    """Parse the first JSON value of `text` into a `kind` message, which is empty for blank input.
 
     Raises:
         JsonError
@@ -92,7 +92,7 @@ def read_message(kind: Any, text: str) -> Any:
 
 
 def _fill(message: Any, value: Any, path: list[int]) -> None:
-    """Set fields. `path`: numbers of the members and items on the way to what is being read."""
+    """Set the fields of `message`. `path` tracks the member and item indexes of the position."""
     if type(value) is not tuple:
         raise _unexpected()
     fields = _fields(message.DESCRIPTOR)
@@ -156,7 +156,7 @@ def _scalar(found: _Field, value: Any) -> Any:
 
 
 def _check_text(text: str, *, on_key: bool = False) -> None:
-    """Refuse bytes that are no UTF-8, and halves of surrogate pairs."""
+    """Reject invalid UTF-8 and lone surrogates."""
     try:
         text.encode()
     except UnicodeError:
@@ -165,7 +165,7 @@ def _check_text(text: str, *, on_key: bool = False) -> None:
 
 @cache
 def _fields(message: Descriptor) -> dict[str, _Field]:
-    """By both names that each field has."""
+    """Return a message's fields, by both proto name and JSON name."""
     fields: dict[str, _Field] = {}
     for field in message.fields:
         scalar = None if field.message_type is not None else _scalar_reader(field)
@@ -195,7 +195,7 @@ def _integer_reader(low: int, high: int) -> Scalar:
 
 
 def _whole(sign: str, digits: str, fraction: str | None, exponent: str | None) -> int:
-    """A number in any notation, if it is a whole one. Raises ValueError: it is not."""
+    """Convert a number in any notation to an integer, or raise ValueError."""
     fraction = (fraction or "").rstrip("0")
     shift = int(exponent or 0) - len(fraction)
     digits = (digits + fraction).lstrip("0") or "0"
@@ -271,7 +271,7 @@ _KINDS: Final = {
 
 
 def _told(fault: _Fault, text: str, path: list[int]) -> str:
-    """The whole text of an error."""
+    """Format an error with its line and column."""
     text = text.lstrip(_SPACE)
     at = _position(text, path, on_key=fault.on_key)
     line = text.count("\n", 0, at) + 1
@@ -283,7 +283,7 @@ def _told(fault: _Fault, text: str, path: list[int]) -> str:
 
 
 def _position(text: str, path: list[int], *, on_key: bool) -> int:
-    """Where in `text`, which is JSON, the value at the end of `path` begins, or its key."""
+    """Return the offset in the JSON `text` of the value at `path`, or of its key."""
     key_at = at = 0
     for number in path:
         is_object = text[at] == "{"

@@ -1,4 +1,4 @@
-"""Which path stands for which method, by the version that the member presents.
+"""The gateway's HTTP paths and their gRPC methods, by etcd version.
 
 Source: docs/facts/client.md, "JSON gateway"; paths checked against stock 3.4.23 and 3.5.1.
 """
@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf import message_factory
 
-# Imported for what they put into the pool.
+# Imported to register their descriptors in the pool.
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2  # noqa: F401
 from kvorum.proto.pool import POOL
 from kvorum.proto.versions import Version
@@ -30,7 +30,7 @@ _CLUSTER, _MAINTENANCE = "etcdserverpb.Cluster", "etcdserverpb.Maintenance"
 _AUTH, _LOCK, _ELECTION = "etcdserverpb.Auth", "v3lockpb.Lock", "v3electionpb.Election"
 _V3_3, _V3_4, _V3_5 = Version(3, 3), Version(3, 4), Version(3, 5)
 _HASH_KV_PATH: Final = Version(3, 5, 10)
-"""Before, HashKV stood at the path of Hash, which hid it."""
+"""Before this version HashKV shared the path of Hash, which shadowed it."""
 
 _ROWS: Final = (
     _Row(_KV, "Range", "/kv/range"),
@@ -93,19 +93,19 @@ class Route:
 
     grpc_path: str
     request: Any
-    """Class of the client's messages."""
+    """The request class."""
     response: Any
     client_streams: bool
     server_streams: bool
 
 
 def routes(version: Version) -> dict[str, Route]:
-    """The methods by what follows the prefix (`/kv/put`)."""
+    """Return the routes, by path without the prefix (`/kv/put`)."""
     return {row.path: _route(row) for row in _ROWS if row.since <= version}
 
 
 def prefixes(version: Version) -> tuple[str, ...]:
-    """What paths of the gateway begin with; the first one is the version's own."""
+    """Return the gateway's path prefixes, the version's own first."""
     if version < _V3_3:
         return ("/v3alpha",)
     if version < _V3_4:

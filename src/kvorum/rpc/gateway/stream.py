@@ -1,7 +1,7 @@
-"""A request to a streaming method: values in, lines out, each as soon as it is there.
+"""Gateway requests to streaming methods: JSON values in, one line per response out.
 
-The answer begins with its first line. While the client does not read, no more of its messages are
-read either (`_refused`), and the method is told. Reading also pauses, with backpressure, after a
+The HTTP response starts with its first line. While the client does not read, its messages are not
+read either (`_refused`), and the method is paused. Reading also pauses, with backpressure, after a
 time slice and while a large message is being decoded.
 """
 
@@ -75,18 +75,18 @@ class StreamRequest:
         self._on_writable: Callable[[], None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._paused: asyncio.Handle | asyncio.Future[bytes] | None = None
-        """What reading waits for: the next turn of the loop, or a message from the decoder."""
+        """Reading waits for this: the next event loop iteration, or a message from the decoder."""
         self._decoding_bytes = 0
         self._is_holding_back = False
         self._started = False
         self._refused = False
-        """The client has enough to read for now."""
+        """Sending is paused until the client reads."""
         self._ended = False
         """The client has sent its last value."""
         self._half_closed = False
-        """The method knows that."""
+        """The handler has been notified of the end."""
         self._broken = False
-        """It has sent what is none, and what follows is not looked at."""
+        """Further input is ignored: a value was invalid, or the method takes only one."""
         self._over = False
         self.metadata = Metadata(())
         exchange.on_writable = self._writable
@@ -108,7 +108,7 @@ class StreamRequest:
         self._close()
 
     def _read(self) -> None:
-        """Give the method what has come."""
+        """Pass the buffered values to the method."""
         until_s = monotonic_s() + TIME_SLICE_S
         while not (self._paused or self._refused or self._over or self._broken):
             body = self._next()
@@ -142,7 +142,7 @@ class StreamRequest:
             self._fail(error)
 
     def _next(self) -> bytes | None:
-        """The next value. A method that takes one has the first of what has come at the end."""
+        """Return the next value. A single-request method gets the first, once the body ends."""
         takes_one = not self._route.client_streams
         try:
             body = self._values.take(ended=self._ended) if self._ended or not takes_one else None
@@ -177,16 +177,16 @@ class StreamRequest:
         if not self._over:
             handler.message(request)
         if not self._route.client_streams:
-            self._broken = True  # one value is all that it takes
+            self._broken = True  # the method takes only one request
             self._values = ValueReader(0)
 
     def _break(self) -> None:
-        """As if the client had said no more."""
+        """Treat the request body as ended."""
         self._broken = self._ended = True
         self._values = ValueReader(0)
 
     def _open(self) -> CallHandler:
-        """The method's side of the call."""
+        """Return the call's handler, starting the method on first use."""
         if self._handler is not None:
             return self._handler
         services, path = self._gateway.services, self._route.grpc_path
@@ -227,7 +227,7 @@ class StreamRequest:
     # For the method.
 
     def start(self) -> None:
-        """Nothing is sent before the first message, as stock's gateway has it."""
+        """Do nothing: like stock etcd's gateway, send no headers before the first message."""
 
     def send(self, frames: bytes) -> bool:
         if self._over:
@@ -262,7 +262,7 @@ class StreamRequest:
         exchange.finish()
 
     def _send(self, message: bytes) -> None:
-        """Send a line. In HTTP/1.1 it is a chunk of its own: some clients take that for a line."""
+        """Send a line as one HTTP/1.1 chunk: some clients treat each chunk as a line."""
         if not self._started:
             self._started = True
             self._exchange.start(200, GOOD_STREAM)
@@ -270,10 +270,10 @@ class StreamRequest:
         if not self._exchange.send(line):
             self._refused = True
 
-    # The end.
+    # Closing.
 
     def _respond(self, error: WireError) -> None:
-        """Refuse what never became a call."""
+        """Reject a request whose method was never started."""
         self._close()
         self._exchange.respond(self._gateway.dialect.failure(error))
 

@@ -1,4 +1,4 @@
-"""A request to a unary method: the whole body, one call, the whole answer."""
+"""Gateway requests to unary methods."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ INLINE_JSON_BYTES_MAX: Final = 64 * 1024
 
 
 class UnaryRequest:
-    """Receives a whole body, makes one call and sends the whole answer; a `Receiver`."""
+    """A `Receiver` that buffers the body, makes one call and sends its response."""
 
     __slots__ = (
         "_body",
@@ -51,9 +51,9 @@ class UnaryRequest:
         self._body = Body(gateway.budget, exchange)
         self._timer: asyncio.TimerHandle | None = None
         self._future: asyncio.Future[bytes] | None = None
-        """The answer to come. Cancelled when nobody waits for it: some methods wait for long."""
+        """The pending response. Cancelled with the request, because some methods block for long."""
         self._over = False
-        """Answered, or nobody waits any more."""
+        """The request has been answered or cancelled."""
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._over:
@@ -129,7 +129,7 @@ class UnaryRequest:
         self._fail(DeadlineError())
 
     async def _later(self, response: bytes | Awaitable[bytes | LongResponse]) -> bytes:
-        """The body, once the answer has come."""
+        """Await the response and encode it as JSON."""
         answer = response if isinstance(response, bytes) else await response
         if isinstance(answer, bytes) and len(answer) <= INLINE_JSON_BYTES_MAX:
             return self._json(answer)
@@ -139,7 +139,7 @@ class UnaryRequest:
     def _json(self, answer: bytes | LongResponse) -> bytes:
         message = self._route.response()
         if isinstance(answer, LongResponse) and isinstance(message, RangeResponse):
-            for part in answer.parts:  # a message each: nothing long is parsed in one go
+            for part in answer.parts:  # each part is a message, so no single parse is long
                 message.MergeFromString(part)
         else:
             message.ParseFromString(bytes(answer))

@@ -1,6 +1,6 @@
-"""Cuts the body of a streaming request into JSON values as it comes.
+"""Incremental splitting of a streaming request's body into JSON values.
 
-Only brackets and strings are looked at: what is wrong inside of a value is found when it is read.
+Only brackets and strings are scanned; errors inside a value are found when it is parsed.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final
 from kvorum.rpc.gateway.jsonpb import JsonError
 
 SCAN_BYTES: Final = 4096
-"""One call of `take` looks at no more than this."""
+"""Bytes scanned per call of `take`."""
 
 _NO_SPACE: Final = re.compile(rb"[^ \t\r\n]")
 _STRUCTURE: Final = re.compile(rb'["{}\[\]]')
@@ -22,10 +22,10 @@ _QUOTE: Final = 0x22
 
 
 class ValueReader:
-    """Cuts the body of a streaming request into JSON values as it comes.
+    """Splits a byte stream into JSON values.
 
     Args:
-        size_max: bytes of one value, at most.
+        size_max: maximum size of one value in bytes.
     """
 
     __slots__ = ("_at", "_buffer", "_depth", "_in_string", "_is_behind", "_size_max", "_start")
@@ -34,9 +34,9 @@ class ValueReader:
         self._size_max = size_max
         self._buffer = bytearray()
         self._start = 0
-        """Where the value that is next begins."""
+        """Offset of the next value."""
         self._at = 0
-        """How far it has been looked at."""
+        """Offset up to which the buffer has been scanned."""
         self._depth = 0
         self._in_string = False
         self._is_behind = False
@@ -48,7 +48,7 @@ class ValueReader:
 
     @property
     def size(self) -> int:
-        """Bytes that are kept."""
+        """Number of buffered bytes."""
         return len(self._buffer)
 
     def feed(self, chunk: bytes) -> None:
@@ -60,13 +60,13 @@ class ValueReader:
         self._start = 0
 
     def take(self, *, ended: bool = False) -> bytes | None:
-        """The next value; None: it is not whole yet, or see `is_behind`.
+        """Return the next value, or None if it is incomplete or `is_behind` is set.
 
         Args:
-            ended: nothing more will come, so that what there is, if anything, is taken as it is.
+            ended: the input is complete, so return any remainder as it is.
 
         Raises:
-            JsonError: the value is too long.
+            JsonError: the value is too large.
         """
         buffer = self._buffer
         limit = min(len(buffer), self._at + SCAN_BYTES)
@@ -90,7 +90,7 @@ class ValueReader:
         return value
 
     def _end(self, limit: int) -> int | None:
-        """Where the value ends; None: not before `limit`."""
+        """Return the end offset of the value, or None if it is not before `limit`."""
         buffer = self._buffer
         if not self._depth and not self._in_string:
             first = buffer[self._start]
@@ -107,7 +107,7 @@ class ValueReader:
             if self._in_string:
                 if found != _QUOTE:
                     if at == limit:
-                        self._at -= 1  # what is escaped has not come
+                        self._at -= 1  # the escaped character has not arrived
                         return None
                     self._at += 1
                     continue

@@ -1,1 +1,1 @@
-"""Calls of gRPC on streams of HTTP/2."""
+"""gRPC calls on HTTP/2 streams."""

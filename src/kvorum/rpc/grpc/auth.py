@@ -1,7 +1,7 @@
 """Puts every method behind its caller's authorization gate, while authentication is enabled.
 
-Who asks is looked up once for a unary call, and for a stream whenever that wants to know: a token
-may run out meanwhile. The methods of a user are made once and kept.
+The caller is authenticated once for a unary call, and on every check for a stream, whose token may
+expire meanwhile. Each user's unary methods are built once and cached.
 
 Source: docs/facts/client.md, "Metadata of a call" and "Users and roles".
 """
@@ -23,18 +23,18 @@ TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
 BEARER: Final = b"Bearer "
 OF_GATEWAY: Final = b"grpcgateway-accept"
-"""With it stock knows its gateway, whose certificate is not the client's."""
+"""Header by which stock etcd recognizes its gateway, whose certificate is not the client's."""
 
 CALLERS_MAX: Final = 1000
-"""Users whose methods are kept: 15 KB each."""
+"""Users whose methods are cached, at 15 KB each."""
 HELD_MAX: Final = 100
-"""Messages of a stream that wait until this member has caught up with the log."""
+"""Messages that a stream may queue while this member catches up with the Raft log."""
 
 ApiT = TypeVar("ApiT", bound=GatedApi)
 
 
 class CallersMethods(Protocol):
-    """Methods as each caller may use them; `Callers` has them from a member."""
+    """Per-caller method lookup. `Callers` implements it for a member."""
 
     by_certificate: bool
 
@@ -44,12 +44,12 @@ class CallersMethods(Protocol):
 
 
 class Callers(Generic[ApiT]):
-    """Gives each caller the methods with that caller's rights.
+    """Binds methods to each caller's permissions.
 
     Args:
-        port: tells who asks, and what he may ask.
-        unary, streams: make the methods of a service's server, by path.
-        by_certificate: a client without a token is the user whom its certificate names.
+        port: authenticates callers and provides their API.
+        unary, streams: build the methods for an API object, by path.
+        by_certificate: authenticate a client without a token by its certificate's common name.
     """
 
     def __init__(
@@ -67,16 +67,16 @@ class Callers(Generic[ApiT]):
         self._methods: dict[Caller, Mapping[str, UnaryMethod]] = {}
 
     def user(self, headers: Headers, common_name: bytes) -> bytes:
-        """Who sent these headers; empty: nobody that is known."""
+        """Return the name of the authenticated user, or empty if there is none."""
         return self._port.caller(token_of(headers), self._name(headers, common_name)).user
 
     def unary(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
-        """The method at `path`, for whoever sent these headers.
+        """Return the unary method at `path`, bound to the caller.
 
         Args:
-            path: one that there is.
-            headers: of the call.
-            common_name: of the client's certificate; empty without one.
+            path: must exist.
+            headers: the request headers.
+            common_name: from the client's certificate; empty without one.
         """
         token = token_of(headers)
         name = self._name(headers, common_name)
@@ -105,7 +105,7 @@ class Callers(Generic[ApiT]):
         return methods[path]
 
     def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
-        """As `unary`, of a streaming method."""
+        """Return the streaming method at `path`, bound to the caller."""
         token, name = token_of(headers), self._name(headers, common_name)
         api = self._port.api(lambda: self._port.caller(token, name))
         method = self._streams(api)[path][1]
@@ -120,10 +120,10 @@ class Callers(Generic[ApiT]):
 
 
 class OpenStream:
-    """A streaming call that was begun while everybody might do everything.
+    """A streaming call that started while authentication was disabled.
 
-    When authentication has been enabled it may go on, and be asked nothing more: the client is told
-    to come again, which client libraries do by themselves. Then it is asked who it is.
+    Once authentication is enabled the stream stays open, but its next message fails with
+    UNAVAILABLE. Client libraries then reopen it by themselves, and are authenticated.
     """
 
     __slots__ = ("_handler", "_users")
@@ -149,7 +149,7 @@ class GuardedStream:
     """A streaming call whose messages reach the method only once the gate has admitted them.
 
     Args:
-        login: returns when this member has applied the client's login; None: it has.
+        login: waits until this member has applied the client's login; None if it already has.
     """
 
     def __init__(
@@ -207,7 +207,7 @@ class GuardedStream:
 
 
 def token_of(headers: Headers) -> bytes | None:
-    """The token that a call shows; None: none."""
+    """Return the auth token in the request headers, or None."""
     found = None
     for name, value in headers:
         if name == TOKEN:

@@ -1,10 +1,10 @@
-"""Calls of gRPC: what all have in common, and one that streams. `rpc.grpc.unary` has the others.
+"""State shared by all gRPC calls, and streaming calls. Unary calls are in `rpc.grpc.unary`.
 
-A unary method is a plain function of the request, parsed and as bytes, to the response's bytes, or
-to an awaitable of them; it knows nothing of HTTP. A streaming method is called once and returns an
-object that gets the client's messages; it sends through its `Call`. Neither makes a task.
+A unary method takes the request, parsed and raw, and returns the encoded response or an awaitable
+of it; it knows nothing of HTTP. A streaming method is called once, returns a handler for the
+client's messages, and sends through its `Call`. Neither creates a task.
 
-Source: gRPC over HTTP/2; texts of refusals as grpc-go (the server inside stock etcd) words them.
+Source: gRPC over HTTP/2; error texts are those of grpc-go, the server inside stock etcd.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
 SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongResponse]"]
-"""The same for callers in this process: a read that takes long is started already."""
+"""A unary method for in-process callers: a long read has already been started."""
 StreamMethod = Callable[["Call"], "CallHandler"]
 
 
@@ -54,37 +54,37 @@ class CallHandler(Protocol):
     """The server's side of one streaming call."""
 
     def message(self, request: Any) -> None:
-        """The client sent a message.
+        """Handle a message from the client.
 
         Raises:
-            WireError: the call ends with this status.
+            WireError: finishes the call with this status.
         """
         ...
 
     def half_closed(self) -> None:
-        """The client has sent its last message."""
+        """Handle the end of the client's messages."""
         ...
 
     def closed(self) -> None:
-        """The call is over, for whatever reason. Called once; nothing can be sent any more."""
+        """Clean up after the call, however it ended. Called once; nothing more can be sent."""
         ...
 
 
 class _NoUsers:
-    """Everybody may do everything."""
+    """Authentication is disabled."""
 
     enabled = False
 
 
 class CallServer:
-    """What every call of a server shares.
+    """State shared by all calls of a server.
 
     Args:
-        config: the member's.
-        has_leader: whether the member knows a leader, for requests that ask for it.
-        size_max: bytes of one message, at most.
-        log: where failures of the server itself are told.
-        figures: counts the calls.
+        config: the member's RPC configuration.
+        has_leader: whether the member knows a leader, for requests that require one.
+        size_max: maximum message size in bytes.
+        log: receives internal errors.
+        figures: per-RPC metrics.
     """
 
     def __init__(
@@ -106,14 +106,14 @@ class CallServer:
         self.open_calls: set[Call] = set()
         self.users: AuthState = _NoUsers()
         self.plain: FastParsers = {}
-        """How usual requests are read, where the methods want no message objects."""
+        """Fast-path request parsers, for methods that do not need protobuf messages."""
 
     def method_of(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
-        """The unary method at `path`, for whoever sent these headers. For servers with `users`."""
+        """Return the unary method at `path`, bound to the caller. Required with `users`."""
         raise NotImplementedError
 
     def check_leader(self, metadata: Metadata) -> None:
-        """Refuse a call that wants a leader while none is known.
+        """Reject a call that requires a leader while there is none.
 
         Raises:
             NoLeaderError
@@ -122,11 +122,11 @@ class CallServer:
             raise NoLeaderError
 
     def check_head(self, head: CallHead) -> None:
-        """Look at what few calls say in their headers.
+        """Handle the uncommon request headers.
 
         Raises:
-            NoLeaderError: the call wants a leader, and none is known.
-            StatusError: the call cannot be read as its headers want it.
+            NoLeaderError: the call requires a leader, and there is none.
+            StatusError: the timeout is malformed or has expired, or the encoding is unsupported.
         """
         if head.version:
             versions = self.unary_versions
@@ -140,7 +140,7 @@ class CallServer:
             raise NoLeaderError
 
     def as_wire_error(self, error: BaseException) -> WireError:
-        """The status for whatever a method raised."""
+        """Map an exception from a method to a gRPC status."""
         if isinstance(error, WireError):
             return error
         if isinstance(error, ProtobufDecodeError):
@@ -148,49 +148,49 @@ class CallServer:
         return self.failed(error)
 
     def failed(self, error: BaseException) -> StatusError:
-        """A bug of ours: the log gets all of it, the client that there is one."""
+        """Log an internal error in full, and return a status that reveals no details."""
         self._log.error("failed to answer a request", error=error)
         return StatusError(Code.INTERNAL, "internal error; the member's log has the details")
 
 
 class Call(Protocol):
-    """One streaming call, as its handler sees it, whatever it came by."""
+    """A streaming call as its handler sees it, independent of the transport."""
 
     metadata: Metadata
 
     def start(self) -> None:
-        """Send the response's headers now, before there is a message."""
+        """Send the response headers now, before the first message."""
         ...
 
     def send(self, frames: bytes) -> bool:
         """Send one or more framed messages.
 
         Returns:
-            False: that is enough for now; what is given is kept all the same. `on_writable` is
-            called when there is room again.
+            False if the sender should pause until `on_writable` fires. The data is buffered either
+                way.
         """
         ...
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        """Whether at most so many bytes wait for the client to read. For calls that send much.
+        """Return whether at most `unsent_bytes_max` bytes are unsent. For bulk senders.
 
-        False: `on_writable` is called when some of them have gone; then ask again.
+        After False, `on_writable` fires when some have drained; then check again.
         """
         ...
 
     def on_writable(self, callback: Callable[[], None]) -> None: ...
 
     def finish(self, error: WireError | None = None) -> None:
-        """End the call with OK or with the status of `error`. A second call does nothing."""
+        """Finish the call with OK or the status of `error`. Idempotent."""
         ...
 
 
 class StreamCall:
-    """A call on an HTTP/2 stream. See `Call`.
+    """A `Call` on an HTTP/2 stream.
 
-    While the client does not read what was sent, its messages wait here unread: in parts of a
-    request as the connection counts them (`Stream.hold`), and at most its stream's window, which
-    is not renewed meanwhile.
+    While the client does not read responses, its messages stay buffered here. They count toward the
+    connection's limit (`Stream.hold`), and are bounded by the stream's window, which is not
+    replenished meanwhile.
     """
 
     __slots__ = (
@@ -220,7 +220,7 @@ class StreamCall:
         self._server = server
         self._figures = figures
         self._begun_s = 0.0
-        """0: the method has not been called."""
+        """0 until the method is called."""
         self._kind = kind
         self._stream = stream
         self.metadata = Metadata(headers)
@@ -297,7 +297,7 @@ class StreamCall:
         if self._over:
             return
         if not (ended or self._stream.refused) and self._reader.is_whole(chunk):
-            self._hand_over(chunk[HEAD_BYTES:])  # the usual case needs no buffer
+            self._hand_over(chunk[HEAD_BYTES:])  # the common case needs no buffer
             return
         self._reader.feed(chunk)
         self._ended = ended
@@ -363,27 +363,27 @@ class StreamCall:
             try:
                 self._handler.closed()
             except Exception as error:
-                self._server.failed(error)  # the other calls of the connection are to be closed too
+                self._server.failed(error)  # the connection's other calls must still be closed
 
 
 def client_of(stream: Stream, headers: Headers) -> Client:
-    """Who makes a call on `stream`."""
+    """Describe the client of a call on `stream`."""
     connection = stream.connection
     return Client(connection.remote, headers, connection.common_name)
 
 
 def too_much_held() -> StatusError:
-    """The refusal of a message whose rest has not come, when too many do the same."""
+    """Return the error for a connection that buffers too many bytes of incomplete messages."""
     return StatusError(
         Code.RESOURCE_EXHAUSTED, "too many bytes of unfinished messages on one connection"
     )
 
 
 def _parsed(kind: Any, message: bytes) -> Any:
-    """A message of a stream.
+    """Parse a stream's message.
 
     Raises:
-        StatusError: it is not one.
+        StatusError: it is malformed.
     """
     reason = None
     try:

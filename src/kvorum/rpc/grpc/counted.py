@@ -1,7 +1,7 @@
-"""Methods that count their calls, for callers in this process: the JSON gateway.
+"""Metrics wrappers for in-process callers (the JSON gateway).
 
-Stock's gateway is a gRPC client of its own server, so its calls stand in the figures as well. Calls
-that come by HTTP/2 count themselves (`rpc.grpc.unary`), which is quicker.
+Stock etcd's gateway is a gRPC client of its own server, so its calls appear in the gRPC metrics.
+Calls over HTTP/2 update the metrics inline (`rpc.grpc.unary`), which is faster.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AsWireError = Callable[[BaseException], WireError]
 def counted_unary(
     method: UnaryMethod, figures: MethodFigures, as_wire_error: AsWireError
 ) -> SettledMethod:
-    """`method`, counting in `figures`. All callers together are one client to `ReadScheduler`."""
+    """Wrap a unary method to record metrics. `LongReads` sees all its callers as one client."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         figures.started += 1
@@ -57,18 +57,18 @@ def counted_unary(
 
 
 def counted_stream(method: StreamMethod, figures: MethodFigures) -> StreamMethod:
-    """`method`, counting in `figures`."""
+    """Wrap a streaming method to record metrics."""
     return lambda call: CountedStream(method, figures, call)
 
 
 class CountedStream:
-    """Stands between a method's handler and its call, and is each to the other."""
+    """Records metrics between a handler and its call, and implements both interfaces."""
 
     def __init__(self, method: StreamMethod, figures: MethodFigures, call: Call) -> None:
         self._figures = figures
         self._call = call
         self._status = Code.CANCELLED
-        """How it ends unless the method ends it."""
+        """The final status, unless the method finishes the call."""
         self._begun_s = monotonic_s()
         figures.started += 1
         self.metadata = call.metadata

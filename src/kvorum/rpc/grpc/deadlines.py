@@ -1,8 +1,8 @@
-"""Deadlines of unary calls, watched together.
+"""Deadlines of unary calls, enforced by one periodic sweep.
 
-A timer for each call would cost 1.8 µs, to add a call here and to take it out again 0.1 µs. Clients
-keep their deadlines themselves and hang up; ours end what a call still holds, and answer those who
-do not. So it does no harm that a call may be ended `SWEEP_S` late.
+A timer per call would cost 1.8 µs; adding and removing a call here costs 0.1 µs. Clients enforce
+their own deadlines and cancel. Ours only release a call's resources and respond to clients that do
+not, so expiring up to `SWEEP_S` late is harmless.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from typing import Final, Protocol
 from kvorum.clock import monotonic_s
 
 SWEEP_S: Final = 0.05
-"""How often the calls are looked through, while there are any."""
+"""Interval between sweeps, while any call has a deadline."""
 
 
 class Expiring(Protocol):
     """A call that has a deadline."""
 
     def expired(self) -> None:
-        """The deadline is over. Called once, unless the call was taken out before."""
+        """Handle the expired deadline. Called once, unless the call was discarded first."""
         ...
 
 
 class Deadlines:
-    """Watches the deadlines of all unary calls with one timer."""
+    """Tracks the deadlines of all unary calls with one timer."""
 
     __slots__ = ("_deadlines_s", "_running", "discard")
 
@@ -33,13 +33,13 @@ class Deadlines:
         self._deadlines_s: dict[Expiring, float] = {}
         self._running = False
         self.discard = self._deadlines_s.pop
-        """`discard(call, None)` takes a call out, if it is there."""
+        """`discard(call, None)` removes a call if it is present."""
 
     def __len__(self) -> int:
         return len(self._deadlines_s)
 
     def add(self, call: Expiring, deadline_s: float) -> None:
-        """End `call` at `deadline_s`, as the monotonic clock counts."""
+        """Expire `call` at `deadline_s` on the monotonic clock."""
         self._deadlines_s[call] = deadline_s
         if not self._running:
             self._running = True

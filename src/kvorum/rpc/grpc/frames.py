@@ -1,7 +1,7 @@
-"""gRPC message framing: one byte of flags, four bytes of length, the message.
+"""gRPC message framing: a flag byte, a four-byte length, the message.
 
-A client may compress its messages with gzip, as stock servers let it. Answers are not compressed:
-a gRPC client takes them as they come.
+Requests may be gzip-compressed, as stock etcd allows. Responses are never compressed, which every
+gRPC client accepts.
 
 Source: gRPC over HTTP/2, "Length-Prefixed-Message"; texts: observed on stock etcd 3.5.1.
 """
@@ -15,23 +15,23 @@ from kvorum.errors import Code, StatusError
 
 HEAD_BYTES: Final = 5
 KNOWN_ENCODINGS: Final = frozenset({b"", b"identity", b"gzip"})
-_GZIP_WINDOW: Final = 31  # zlib's word for: a gzip header, any window
+_GZIP_WINDOW: Final = 31  # zlib's wbits for a gzip header and any window size
 _GZIP_HEAD_BYTES: Final = 10
 GZIP_MEMBERS_MAX: Final = 64
-"""Of one message: each member copies the rest of it."""
+"""Limit per message: each gzip member copies the remaining input."""
 
 
 def frame(message: bytes) -> bytes:
-    """`message` as an uncompressed gRPC frame."""
+    """Frame `message` as an uncompressed gRPC message."""
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
 class FrameReader:
-    """Cuts a stream of body chunks into messages.
+    """Splits a stream of body chunks into messages.
 
     Args:
-        size_max: a longer message is refused with RESOURCE_EXHAUSTED before it is read.
-        encoding: value of the request's `grpc-encoding`.
+        size_max: a larger message is rejected with RESOURCE_EXHAUSTED before it is read.
+        encoding: the request's `grpc-encoding`.
     """
 
     __slots__ = ("_buffer", "_encoding", "_size_max")
@@ -42,7 +42,7 @@ class FrameReader:
         self._encoding = encoding
 
     def is_whole(self, chunk: bytes) -> bool:
-        """Whether `chunk` is the next message, whole, alone, uncompressed and within the limit."""
+        """Return whether `chunk` is exactly the next message, uncompressed and within the limit."""
         size = len(chunk) - HEAD_BYTES
         return (
             not self._buffer
@@ -55,14 +55,14 @@ class FrameReader:
 
     @property
     def size(self) -> int:
-        """Bytes that have come and have not been taken."""
+        """Number of buffered bytes."""
         return len(self._buffer)
 
     def take(self) -> bytes | None:
-        """The next whole message, or None: feed more.
+        """Return the next complete message, or None if more data is needed.
 
         Raises:
-            StatusError: the message is too large, or compressed in a way that is not known.
+            StatusError: the message is too large, or its compression is unsupported.
         """
         buffer = self._buffer
         if len(buffer) < HEAD_BYTES:
@@ -89,7 +89,7 @@ class FrameReader:
 
 
 def check_encoding(encoding: bytes) -> None:
-    """Refuse a call whose messages could not be read, compressed or not.
+    """Reject an unsupported `grpc-encoding`, whether or not any message is compressed.
 
     Raises:
         StatusError: UNIMPLEMENTED.
@@ -102,14 +102,14 @@ def check_encoding(encoding: bytes) -> None:
 
 
 def too_large(size: int, size_max: int) -> StatusError:
-    """The refusal of a message above the limit."""
+    """Return the error for a message above the size limit."""
     return StatusError(
         Code.RESOURCE_EXHAUSTED, f"grpc: received message larger than max ({size} vs. {size_max})"
     )
 
 
 def _gunzip(data: bytes, size_max: int) -> bytes:
-    """`data` unpacked; never more than `size_max` and a byte is held."""
+    """Decompress `data`, producing at most `size_max` + 1 bytes."""
     parts, size, rest = [], 0, data
     for _ in range(GZIP_MEMBERS_MAX):
         if len(rest) < _GZIP_HEAD_BYTES:
@@ -118,13 +118,13 @@ def _gunzip(data: bytes, size_max: int) -> bytes:
         try:
             parts.append(machine.decompress(rest, size_max + 1 - size))
         except zlib.error as error:
-            # "incorrect header check" is about what comes first, the other checks are of the end.
+            # "incorrect header check" concerns the gzip header, the other checks its trailer.
             is_end = any(word in str(error) for word in ("data check", "length check"))
             text = "gzip: invalid checksum" if is_end else "gzip: invalid header"
             raise _bad_gzip(text) from None
         size += len(parts[-1])
         if size > size_max:
-            # The last four bytes of a gzip member say how long it is unpacked.
+            # A gzip member ends with its uncompressed size, in four bytes.
             raise too_large(max(size, int.from_bytes(data[-4:], "little")), size_max)
         if not machine.eof:
             raise _bad_gzip("unexpected EOF")

@@ -1,9 +1,9 @@
-"""Answers that are too long to be handed over in one go: part by part, as the client takes them.
+"""Large unary responses, sent part by part as the client reads.
 
-What a stream keeps for a client that reads slowly is bounded by `UNSENT_BYTES_MAX` and one part;
-the rest stays in the answer, which counts for the budget of `ReadScheduler`. So a client may
-not keep it for ever. It loses an answer of which it takes nothing for two looks, `LOOK_S` apart,
-and while others wait for the memory also one of which it takes less than `PACE_BYTES` between two.
+A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
+which counts toward the memory budget of `ReadScheduler`, so a slow client must not keep it forever.
+Progress is checked every `LOOK_S`. The stream is reset after two consecutive checks without
+progress or, while other reads wait for memory, after one with less than `PACE_BYTES`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PACE_BYTES: Final = 32 * 1024 * 1024
 
 
 def send_long(answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
-    """Send a good response on `stream`, headers to trailers."""
+    """Send a successful response on `stream`, from headers to trailers."""
     stream.send_headers(start_block(stream))
     stream.send(b"\0" + len(answer).to_bytes(4, "big"))
     sender = _Sender(answer, stream, deadlines)
@@ -33,7 +33,7 @@ def send_long(answer: LongResponse, stream: Stream, deadlines: Deadlines) -> Non
 
 
 class _Sender:
-    """Sends one answer. It takes the call's place as the receiver of the stream."""
+    """Sends one response, and replaces the call as the stream's receiver."""
 
     def __init__(self, answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
         self._answer: LongResponse | None = answer
@@ -41,29 +41,29 @@ class _Sender:
         self._stream = stream
         self._deadlines = deadlines
         self._given_bytes = 0
-        """To the stream."""
+        """Bytes passed to the stream."""
         self._sent_bytes = 0
-        """To the client, at the last look."""
+        """Bytes sent to the client, as of the last check."""
         self._was_silent = False
         deadlines.add(self, monotonic_s() + LOOK_S)
 
     def go_on(self) -> None:
-        """The client has taken some of what was sent."""
+        """Send further parts until the stream's buffer is full."""
         stream = self._stream
         for part in self._parts:
             stream.send(part)
             self._given_bytes += len(part)
             if stream.pending is not None and stream.pending.size > UNSENT_BYTES_MAX:
-                stream.refused = True  # `go_on` is called when there is room
+                stream.refused = True  # `go_on` is called when the buffer drains
                 return
         if stream.pending is not None:
-            stream.refused = True  # the answer counts for the budget until all of it has gone
+            stream.refused = True  # the response counts toward the budget until fully sent
             return
         self.cancelled()
         stream.end(ok_block(stream))
 
     def expired(self) -> None:
-        """See `deadlines.Expiring`: it is time to look how much the client has taken."""
+        """Check the client's progress. Implements `deadlines.Expiring`."""
         answer, pending = self._answer, self._stream.pending
         assert answer is not None
         sent_bytes = max(0, self._given_bytes - (0 if pending is None else pending.size))
@@ -71,7 +71,7 @@ class _Sender:
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
         if (is_silent and taken_bytes == 0) or (taken_bytes < PACE_BYTES and answer.is_short()):
             self.cancelled()
-            self._stream.reset(ErrorCode.ENHANCE_YOUR_CALM)  # in gRPC's words: resource exhausted
+            self._stream.reset(ErrorCode.ENHANCE_YOUR_CALM)  # gRPC maps it to RESOURCE_EXHAUSTED
         else:
             self._deadlines.add(self, monotonic_s() + LOOK_S)
 
@@ -81,7 +81,7 @@ class _Sender:
         return
 
     def cancelled(self) -> None:
-        """Nothing more is to be sent: let the answer go."""
+        """Stop sending and release the response."""
         self._answer = None
         self._parts = iter(())
         self._stream.on_writable = None

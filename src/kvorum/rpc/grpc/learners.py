@@ -1,7 +1,7 @@
-"""What a learner answers: its own status, and reads that need not be the newest.
+"""Restricts a learner to Status, serializable Range and Snapshot.
 
-Clients are better served by a member that votes; a learner that answered might be far behind. The
-guard costs nothing once the member votes: the methods are then called without it.
+A learner may lag far behind, so clients are better served by a voting member. The guard is removed
+after promotion, and then costs nothing.
 
 Source: docs/facts/client.md, "Errors"; 3.5.1 (also for the snapshot).
 """
@@ -18,25 +18,25 @@ from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
 
 SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 NEWER_RULES_SINCE: Final = Version(3, 6)
-"""From here on a learner refuses with `FailedPrecondition`; before, with `Unavailable`."""
+"""From this version a learner rejects with `FailedPrecondition`; before, with `Unavailable`."""
 
 
 class LearnerGuard:
-    """Refuses what a learner does not answer.
+    """Rejects the RPCs that a learner does not serve.
 
     Args:
-        is_learner: whether the member is one. Once it votes it stays a voter.
-        version: presented.
+        is_learner: whether the member is a learner. Promotion is permanent.
+        version: the etcd version that the member presents.
     """
 
     def __init__(self, is_learner: Callable[[], bool], version: Version) -> None:
         self._is_learner = is_learner
         self._newer = version >= NEWER_RULES_SINCE
         self.on_voter: Callable[[], None] = _nothing
-        """Called with a request that finds that the member votes: the guard is not needed."""
+        """Called when a request finds the member promoted, so that the guard can be removed."""
 
     def unary(self, method: UnaryMethod) -> UnaryMethod:
-        """`method`, guarded."""
+        """Wrap a unary method in the learner check."""
 
         def call(request: Any, raw: bytes) -> Any:
             if not self._is_learner():
@@ -48,7 +48,7 @@ class LearnerGuard:
         return call
 
     def stream(self, path: str, method: StreamMethod) -> StreamMethod:
-        """`method` of `path`, guarded."""
+        """Wrap the streaming method at `path` in the learner check."""
 
         def call(opened: Call) -> CallHandler:
             if not self._is_learner():
@@ -70,4 +70,4 @@ def _is_answered(request: Any) -> bool:
 
 
 def _nothing() -> None:
-    """Until somebody wants to know."""
+    """Do nothing: the default for `on_voter`."""

@@ -1,4 +1,4 @@
-"""What a gRPC request's headers say.
+"""Parsing of gRPC request headers.
 
 Source: gRPC over HTTP/2, "Requests".
 """
@@ -13,12 +13,12 @@ from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_S_MIN: Final = 1e-6
-"""A shorter deadline has passed before the call can begin."""
+"""A shorter timeout expires before the call can start."""
 CLIENT_API_VERSION: Final = b"client-api-version"
 
 
 class Metadata:
-    """Headers of a request, looked at only when somebody asks."""
+    """Request headers, searched on demand."""
 
     __slots__ = ("headers",)
 
@@ -26,7 +26,7 @@ class Metadata:
         self.headers = headers
 
     def raw(self, name: bytes) -> bytes:
-        """First value of the header `name` (lower case); empty: it is not there."""
+        """Return the first value of the header `name` (lower case), or empty if absent."""
         for key, value in self.headers:
             if key == name:
                 return value
@@ -34,9 +34,9 @@ class Metadata:
 
 
 class CallHead:
-    """What a unary call and its routing look at in the headers.
+    """The parsed headers that routing and unary calls need.
 
-    Read once for equal header blocks (`head_of`), which most calls of a connection have.
+    Parsed once for identical header blocks (`head_of`), which most calls of a connection share.
     """
 
     __slots__ = (
@@ -59,7 +59,7 @@ class CallHead:
         )
         self.timeout_s: float | None = None
         self.fault: tuple[int, str] | None = None
-        """Status and text that the call ends with: it cannot be read as the headers want it."""
+        """Status and message that the call fails with, for a bad timeout or encoding."""
         try:
             timeout = fields.get(b"grpc-timeout")
             if timeout is not None:
@@ -71,11 +71,11 @@ class CallHead:
         except WireError as error:
             self.fault = (status_of(error), error.message)
         self.is_special = bool(self.version or self.wants_leader or self.fault)
-        """There is more to look at than the time that the call may take."""
+        """The call needs `check_head`, not only its timeout."""
 
 
 def head_of(headers: DecodedHeaders) -> CallHead:
-    """What `headers` say; they keep it."""
+    """Return the parsed headers, cached on `headers`."""
     head: CallHead | None = headers.reading
     if head is None:
         head = headers.reading = CallHead(headers)
@@ -83,10 +83,10 @@ def head_of(headers: DecodedHeaders) -> CallHead:
 
 
 def parse_timeout_s(value: bytes) -> float:
-    """Seconds in a `grpc-timeout` header (`"5S"`, `"4999999u"`).
+    """Parse a `grpc-timeout` header (`"5S"`, `"4999999u"`) into seconds.
 
     Raises:
-        StatusError: it is not one; grpc-go answers INTERNAL.
+        StatusError: it is malformed; INTERNAL, as in grpc-go.
     """
     unit = _UNITS_S.get(value[-1:])
     digits = value[:-1]

@@ -1,7 +1,7 @@
 """Header blocks of gRPC responses.
 
-A good response's blocks are of two or three bytes, by way of the client's header table: our
-encoder puts two entries into it, once. What it holds is `Sender.response_state`.
+A successful response's blocks take two or three bytes, because we insert two entries into the
+client's HPACK dynamic table once. `Sender.response_state` tracks which are there.
 
 Source: gRPC over HTTP/2, "Responses"; RFC 7541, sections 2.3.2 and 6.
 """
@@ -21,16 +21,16 @@ _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _STATUS_OK: Final = (b"grpc-status", b"0")
 _STATUS_200: Final = b"\x88"
 
-# The two header blocks of a good response, by what the client's table knows already: nothing, the
-# content type, or both (then the status is in front of it). A block moves the state on, so blocks
-# must be sent in the order in which they are made.
+# Headers and trailers of a successful response, by the content of the client's table: nothing, the
+# content type, or both (the status then has the lower index). Building a block advances the state,
+# so blocks must be sent in the order in which they are built.
 _START: Final = (
     _STATUS_200 + indexed_literal(*_CONTENT_TYPE),
     _STATUS_200 + b"\xbe",
     _STATUS_200 + b"\xbf",
 )
 _TABLE_FULL: Final = 2
-"""The state in which both are known: from the second response on."""
+"""The state with both entries, from the second response on."""
 _OK: Final = (literal(*_STATUS_OK), indexed_literal(*_STATUS_OK), b"\xbe")
 _NO_TABLE_START: Final = _STATUS_200 + literal(*_CONTENT_TYPE)
 _NO_TABLE_OK: Final = literal(*_STATUS_OK)
@@ -38,7 +38,7 @@ MESSAGE_REMEMBERED_BYTES_MAX: Final = 512
 
 
 def start_block(stream: Stream) -> bytes:
-    """The first header block of a good response. Send it before making another block."""
+    """Return the headers of a successful response. Send them before building another block."""
     connection = stream.connection
     if not connection.table_allowed:
         return _NO_TABLE_START
@@ -49,12 +49,12 @@ def start_block(stream: Stream) -> bytes:
 
 
 def ok_block(stream: Stream) -> bytes:
-    """The last header block of a good response. Send it before making another block."""
+    """Return the trailers of a successful response. Send them before building another block."""
     connection = stream.connection
     if not connection.table_allowed:
         return _NO_TABLE_OK
     if stream.pending is not None:
-        return _NO_TABLE_OK  # it will be sent later, when the table may be another
+        return _NO_TABLE_OK  # sent later, when the table may have changed
     state = connection.response_state
     if state == 1:
         connection.response_state = 2
@@ -63,25 +63,25 @@ def ok_block(stream: Stream) -> bytes:
 
 _FIRST_FRAME: Final = bytes((0, 0, 2, HEADERS, END_HEADERS))
 _LAST_FRAME: Final = bytes((0, 0, 1, HEADERS, END_HEADERS | END_STREAM))
-"""Heads of the frames around a whole response, without the stream's id."""
+"""Frame headers of a response's headers and trailers, without the stream ID."""
 _SHORTEST_OK: Final = _OK[_TABLE_FULL]
 _AROUND: Final[dict[int, tuple[bytes, bytes]]] = {}
-"""What `_around` has made. At most `FRAME_BYTES_MAX` of them: 3 MB."""
+"""Cache of `_around`: at most `FRAME_BYTES_MAX` entries, 3 MB."""
 
 
 def _around(length: int) -> tuple[bytes, bytes]:
-    """What stands before and behind the id in the data frame of a response of `length` bytes."""
+    """Return the bytes around the stream ID in the DATA frame of a `length`-byte response."""
     head = (length + HEAD_BYTES).to_bytes(3, "big") + bytes((DATA, 0))
     made = _AROUND[length] = (_START[_TABLE_FULL] + head, length.to_bytes(HEAD_BYTES, "big"))
     return made
 
 
 def send_ok(stream: Stream, response: bytes) -> bool:
-    """Send a whole good response in one piece, where that is possible. Hot.
+    """Send a complete successful response as one chunk, if possible. Hot path.
 
     Returns:
-        False: nothing was sent. The client's header table does not hold what the blocks name, or
-        its windows have no room.
+        False if nothing was sent: the client's dynamic table lacks our entries, or the response
+            does not fit in the windows or in one frame.
     """
     connection = stream.connection
     length = len(response)
@@ -96,7 +96,7 @@ def send_ok(stream: Stream, response: bytes) -> bool:
         return False
     connection.window -= size
     connection.sent_since_ping = True
-    # The stream's id stands between four pieces: to pack or format them takes twice as long.
+    # Join four chunks with the stream ID: packing or formatting takes twice as long.
     middle, prefix = _AROUND.get(length) or _around(length)
     pieces = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
     connection.emit_whole(stream, stream.id.to_bytes(4, "big").join(pieces))
@@ -113,7 +113,7 @@ _status_fields_remembered = lru_cache(maxsize=256)(_status_fields)
 
 
 def status_block(error: WireError) -> bytes:
-    """The last header block of a call that failed."""
+    """Return the trailers of a failed call."""
     status, message = status_of(error), error.message
     if len(message) > MESSAGE_REMEMBERED_BYTES_MAX:
         return _status_fields(status, message)
@@ -121,12 +121,12 @@ def status_block(error: WireError) -> bytes:
 
 
 def refusal_block(error: WireError) -> bytes:
-    """The only header block of a call that failed before it sent anything."""
+    """Return the Trailers-Only block of a call that failed before it sent anything."""
     return _STATUS_200 + literal(*_CONTENT_TYPE) + status_block(error)
 
 
 def percent_encode(text: str) -> bytes:
-    """`text` as a `grpc-message`: printable ASCII but `%` stays, all else is `%XX` of UTF-8."""
+    """Encode a `grpc-message`: UTF-8, with `%` and all but printable ASCII as `%XX`."""
     return b"".join(
         b"%c" % byte if 0x20 <= byte <= 0x7E and byte != 0x25 else b"%%%02X" % byte
         for byte in text.encode()

@@ -33,9 +33,9 @@ from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState
 
 UnaryMethods = Mapping[str, tuple[Any, UnaryMethod]]
-"""Class of the request and method, by path (`/etcdserverpb.KV/Put`)."""
+"""Request class and method, by path (`/etcdserverpb.KV/Put`)."""
 StreamMethods = Mapping[str, tuple[Any, StreamMethod]]
-"""Class of the client's messages and method, by path."""
+"""Request class and streaming method, by path."""
 
 
 class GrpcApp(CallServer):
@@ -44,8 +44,8 @@ class GrpcApp(CallServer):
     Args:
         unary, streams: the methods.
         config, has_leader, size_max, log, figures: see `CallServer`.
-        tracer: told of each call.
-        guard: refuses what a learner does not answer.
+        tracer: gets a span for each call.
+        guard: rejects the RPCs that a learner does not serve.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class GrpcApp(CallServer):
             )
         self._services = {path.split("/")[1] for path in (*unary, *streams)}
         self.on_finish: list[Callable[[WireError], None]] = []
-        """Called by `finish_all`: end the unary calls that may wait for ever."""
+        """Callbacks of `finish_all` that fail the unary calls that could block forever."""
 
     def _vote(self, unary: UnaryMethods, streams: StreamMethods) -> None:
         self._guard = None
@@ -98,7 +98,7 @@ class GrpcApp(CallServer):
         }
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        """Begin a call; what it returns gets the request's data."""
+        """Start a call, and return the receiver for its request data."""
         head: CallHead = headers.reading or head_of(headers)
         path = head.path
         unary, tracer = self.unary_methods.get(path), self._tracer
@@ -121,22 +121,22 @@ class GrpcApp(CallServer):
         return _Ignored()
 
     def authenticate(self, users: AuthState, callers: CallersMethods) -> None:
-        """While that is enabled, let every caller have the methods as he may use them."""
+        """Bind methods to their callers whenever authentication is enabled."""
         self.users = users
         self._callers = callers
 
     @property
     def is_open(self) -> bool:
-        """Whether everybody may use every method, as the server has it."""
+        """Whether calls need neither authorization nor the learner check."""
         return self._guard is None and not self.users.enabled
 
     @property
     def knows_certificates(self) -> bool:
-        """Whether a client is the user whom its certificate names."""
+        """Whether clients are authenticated by their certificate's common name."""
         return self.users.enabled and self._callers.by_certificate
 
     def user_of(self, client: Client) -> bytes:
-        """Who makes a call; empty while that does not matter."""
+        """Return the client's user name, or empty while authentication is disabled."""
         if not self.users.enabled:
             return b""
         return self._callers.user(client.headers, client.common_name)
@@ -148,14 +148,14 @@ class GrpcApp(CallServer):
     def _stream_of(
         self, method: StreamMethod, path: str, headers: Headers, common_name: bytes = b""
     ) -> StreamMethod:
-        """The streaming method at `path` for one caller; `method` is that for everybody."""
+        """Bind the streaming method at `path` to its caller. `method` serves while auth is off."""
         if not self.users.enabled:
             return lambda call: OpenStream(method, call, self.users)
         method = self._callers.stream(path, headers, common_name)
         return method if self._guard is None else self._guard.stream(path, method)
 
     def unary(self, path: str, headers: Headers = ()) -> tuple[Any, SettledMethod] | None:
-        """The unary method at `path`, for the caller of the JSON gateway with these headers."""
+        """Return the request class and unary method at `path`, for a JSON gateway caller."""
         found = self.unary_methods.get(path.encode())
         if found is None:
             return None
@@ -166,7 +166,7 @@ class GrpcApp(CallServer):
         return kind, traced_unary(counted, self._tracer, path) if self._tracer else counted
 
     def streaming(self, path: str, headers: Headers = ()) -> tuple[Any, StreamMethod] | None:
-        """As `unary`, of a streaming method."""
+        """Return the request class and streaming method at `path`, for a JSON gateway caller."""
         found = self._streams.get(path.encode())
         if found is None:
             return None
@@ -174,20 +174,20 @@ class GrpcApp(CallServer):
         return kind, counted_stream(self._stream_of(method, path, headers), figures)
 
     def finish_leaderless(self) -> None:
-        """End the streaming calls that want a leader: there has been none for long."""
+        """Fail the streaming calls that require a leader, after a long time without one."""
         for call in tuple(self.open_calls):
             if call.metadata.raw(b"hasleader") == b"true":
                 call.finish(NoLeaderError())
 
     def finish_all(self, error: WireError) -> None:
-        """End every streaming call, and every unary one that may wait for ever, with `error`."""
+        """Fail every streaming call, and every unary call that could block forever."""
         for end in self.on_finish:
             end(error)
         for call in tuple(self.open_calls):
             call.finish(error)
 
     def unknown(self, path: str) -> StatusError:
-        """The refusal of a path that has no method."""
+        """Return the error for a path that has no method."""
         parts = path.split("/")
         if len(parts) != 3 or parts[0]:
             return StatusError(Code.UNIMPLEMENTED, f'malformed method name: "{path}"')
@@ -199,7 +199,7 @@ class GrpcApp(CallServer):
 
 
 class CallsFirst:
-    """Gives the calls on a connection to `grpc`, and all other requests to `plain`."""
+    """Dispatches gRPC requests to `grpc`, and all others to `plain`."""
 
     def __init__(self, grpc: GrpcApp, plain: RequestHandler) -> None:
         self._grpc = grpc
@@ -213,7 +213,7 @@ class CallsFirst:
 
 
 def refused_plain(stream: Stream, headers: Headers) -> Receiver:
-    """Refuse a request that is no call, on a port that has nothing else. Source: grpc-go."""
+    """Reject a non-gRPC request on a gRPC-only port. Source: grpc-go."""
     kind = next((value for name, value in headers if name == b"content-type"), b"")
     shown = kind.decode("latin-1")
     error = StatusError(Code.INVALID_ARGUMENT, f'invalid gRPC request content-type "{shown}"')
@@ -227,7 +227,7 @@ def refused_plain(stream: Stream, headers: Headers) -> Receiver:
 
 
 class _Ignored:
-    """Receives the rest of a request that has been refused."""
+    """Discards the rest of a rejected request."""
 
     def data(self, chunk: bytes, ended: bool) -> None:
         return

@@ -1,7 +1,6 @@
-"""gRPC calls that are told to a tracer: one span for each, as the server inside etcd makes them.
+"""Traced gRPC calls: one span per call, as in stock etcd.
 
-Used only where a tracer was asked for; without one the calls of `rpc.grpc.calls` are made as they
-are.
+Used only when tracing is enabled, so untraced calls pay nothing.
 
 Source: spans of otelgrpc (names, attributes, which statuses count as errors), which etcd 3.6 uses.
 """
@@ -22,23 +21,23 @@ from kvorum.server.interfaces.read_scheduler import LongResponse
 
 
 class Span(Protocol):
-    """One call under way."""
+    """The span of an in-flight call."""
 
     def end(self, status: int, message: str = "") -> None:
-        """The call is over, with this gRPC status. Called once."""
+        """End the span with this gRPC status. Called once."""
         ...
 
 
 class Tracer(Protocol):
-    """Who is told of calls."""
+    """Creates a span for each call."""
 
     def start(self, path: str, headers: Headers, remote: str) -> Span:
-        """A call has begun.
+        """Start the span of a call.
 
         Args:
             path: `/etcdserverpb.KV/Put`.
-            headers: of the call; they may name the caller's span.
-            remote: the client's address and port; empty for a call from this process.
+            headers: the request headers, which may carry the parent span.
+            remote: the client's address and port; empty for an in-process call.
         """
         ...
 
@@ -80,7 +79,7 @@ class TracedUnaryCall(UnaryCall):
 
 
 class TracedStreamCall(StreamCall):
-    """A streaming call with a span from its beginning to its end."""
+    """A streaming call with one span for its whole lifetime."""
 
     __slots__ = ("_span",)
 
@@ -104,7 +103,7 @@ class TracedStreamCall(StreamCall):
 
 
 def traced_unary(method: SettledMethod, tracer: Tracer, path: str) -> SettledMethod:
-    """A method for callers in this process (the JSON gateway) that makes a span of each call."""
+    """Wrap a method for in-process callers (the JSON gateway) to create a span per call."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         span = tracer.start(path, (), "")

@@ -1,6 +1,6 @@
-"""A unary call of gRPC: the hot path.
+"""Unary gRPC calls: the hot path.
 
-Source: as `rpc.grpc.calls`.
+Source: gRPC over HTTP/2; error texts are those of grpc-go.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ALWAYS_SENT_BYTES: Final = 16 * 1024
 
 
 class UnaryCall:
-    """One unary call. The hot path: no buffer and no task unless one is needed, and no timer."""
+    """A unary call. It uses no timer, and a buffer or a task only when necessary."""
 
     __slots__ = (
         "_begun_s",
@@ -64,21 +64,21 @@ class UnaryCall:
         self._kind = kind
         self._figures = figures
         self._begun_s = 0.0
-        """When the method was called; 0: it has not been, or the call has been counted as ended."""
+        """Start time of the method; 0 before that, and after the call's end is recorded."""
         self._method: UnaryMethod | None = method
         self._stream: Stream | None = stream
         self._headers = headers
         self._client: Client | None = None
         self._reader: FrameReader | None = None
         self._future: asyncio.Future[Any] | Proposal | None = None
-        """The answer to come. Cancelled when nobody waits for it: some methods wait for long."""
+        """The pending response. Cancelled with the call, because some methods block for long."""
 
     def data(self, chunk: bytes, ended: bool) -> None:
         method = self._method
         if method is None:
-            return  # answered already; more of the client's data changes nothing
+            return  # already dispatched or rejected; ignore further data
         size = len(chunk) - HEAD_BYTES
-        # One chunk that is exactly one plain message is by far the usual case.
+        # By far the most common case: the chunk is exactly one uncompressed message.
         is_whole = size >= 0 and chunk[:HEAD_BYTES] == size.to_bytes(HEAD_BYTES, "big")
         if is_whole and self._reader is None:
             if size > self._server.size_max:
@@ -138,7 +138,7 @@ class UnaryCall:
             figures.started += 1
             figures.received_bytes += len(message)
             self._begun_s = begun_s = monotonic_s()
-            if server.users.enabled:  # asked now: the headers may have come long ago
+            if server.users.enabled:  # checked now: the headers may have arrived long ago
                 method = server.method_of(figures.path, self._headers, self._common_name())
                 if server.figures.audit is not None and stream is not None:
                     self._client = server.figures.identified(client_of(stream, self._headers))
@@ -153,7 +153,7 @@ class UnaryCall:
         if type(response) is Proposal:
             self._future = response
             if head.timeout_s is None or begun_s + head.timeout_s > response.deadline_s:
-                response.waiter = self._applied  # it gives up by itself before the client does
+                response.waiter = self._applied  # the proposal times out before the client does
             else:
                 response.waiter = self._applied_in_time
                 server.deadlines.add(self, begun_s + head.timeout_s)
@@ -161,7 +161,7 @@ class UnaryCall:
         self._wait(response, None if head.timeout_s is None else begun_s + head.timeout_s)
 
     def _postpone(self, stream: Stream, method: UnaryMethod, message: bytes) -> None:
-        """Wait for room: the connection has become congested since the call's headers came."""
+        """Queue the call, because the connection became congested after its headers arrived."""
 
         def resume() -> None:
             stream.hold(0)
@@ -177,8 +177,8 @@ class UnaryCall:
         return self._stream.connection.common_name
 
     def _wait(self, response: Any, deadline_s: float | None) -> None:
-        """Answer when the response has come."""
-        # `ensure_future` of a future takes 0.7 µs to return it.
+        """Respond once the awaitable or long read completes."""
+        # `ensure_future` takes 0.7 µs even for a future.
         future: asyncio.Future[Any]
         if isinstance(response, asyncio.Future):
             future = response
@@ -197,14 +197,14 @@ class UnaryCall:
             self._server.deadlines.add(self, deadline_s)
 
     def _applied_in_time(self, proposal: Proposal) -> None:
-        """As `_applied`, of a call whose deadline is watched."""
+        """Untrack the call's deadline, then respond with the proposal's result."""
         self._server.deadlines.discard(self, None)
         self._applied(proposal)
 
     def _applied(self, proposal: Proposal) -> None:
-        """The proposal that the method made is over."""
+        """Respond with the result of the method's proposal."""
         if self._stream is None:
-            return  # nobody waits any more
+            return  # cancelled or expired
         if proposal.error is None:
             self._respond(proposal.response)
         else:
@@ -214,7 +214,7 @@ class UnaryCall:
         deadline_s = self._server.deadlines.discard(self, None)
         error = None if future.cancelled() else future.exception()
         if self._stream is None:
-            return  # nobody waits any more
+            return  # cancelled or expired
         if future.cancelled():
             self._refuse(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
@@ -225,7 +225,7 @@ class UnaryCall:
             self._respond(response)
 
     def expired(self) -> None:
-        """The client's deadline is over."""
+        """Fail the call with DEADLINE_EXCEEDED, and cancel its work."""
         if self._stream is not None:
             self._refuse(DeadlineError())
         if self._future is not None:
@@ -254,7 +254,7 @@ class UnaryCall:
         self._stream = self._method = None
 
     def _ended(self, status: int) -> None:
-        """Count the end of a call that has not gone well. A second call does nothing."""
+        """Record the end of a failed call. Idempotent."""
         if self._begun_s:
             self._figures.count_failed(status)
             took_s = monotonic_s() - self._begun_s
@@ -263,23 +263,23 @@ class UnaryCall:
             self._begun_s = 0.0
 
     def _tell(self, took_s: float, status: int, response: bytes | LongResponse | None) -> None:
-        """The call took long, or all calls are timed or audited."""
+        """Report a finished call that was slow, or any call if all are timed or audited."""
         stream = self._stream
-        assert stream is not None  # it has not been answered yet
+        assert stream is not None  # the response has not been sent yet
         client = self._client or client_of(stream, self._headers)
         ended = EndedCall(took_s, client, self._kind, self._message, response, status)
         self._server.figures.finished(self._figures, took_s, ended)
 
 
 def send_response(stream: Stream, response: bytes) -> None:
-    """Send a whole good response, and end the stream."""
+    """Send a complete successful response and close the stream."""
     if not send_ok(stream, response):
         _send_in_frames(stream, response)
 
 
 def _send_in_frames(stream: Stream, response: bytes) -> None:
     connection = stream.connection
-    # Calls that began before the connection was congested cannot wait any more. This bounds them.
+    # Calls that started before the congestion can no longer wait, so bound their responses.
     is_full = connection.unsent_bytes > 2 * connection.limits.unsent_bytes
     if is_full and len(response) > ALWAYS_SENT_BYTES:
         stream.send_headers(refusal_block(AnswerDroppedError()), end=True)
@@ -289,6 +289,6 @@ def _send_in_frames(stream: Stream, response: bytes) -> None:
         if len(response) < SMALL_BYTES:
             stream.send(prefix + response)
         else:
-            stream.send(prefix)  # apart from the response, which may be long: no copy of it
+            stream.send(prefix)  # sent separately, to avoid copying a large response
             stream.send(response)
         stream.end(ok_block(stream))

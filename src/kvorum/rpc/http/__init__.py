@@ -1,1 +1,1 @@
-"""Plain HTTP, by HTTP/1.1 and by HTTP/2."""
+"""Non-gRPC requests over HTTP/1.1 and HTTP/2."""

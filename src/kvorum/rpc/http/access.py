@@ -1,4 +1,4 @@
-"""Who may use plain HTTP on the client port: `--host-whitelist` and `--cors`.
+"""HTTP access control on the client port: `--host-whitelist` and `--cors`.
 
 Source: etcd server/embed/serve.go (order of the checks); texts: stock etcd 3.5.1.
 """
@@ -30,11 +30,11 @@ This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-201
 
 
 class Access:
-    """What is allowed. Both lists: empty, or with `*` in it, allows all.
+    """Allowed origins and hosts. A list that is empty or contains `*` allows all.
 
     Args:
-        origins: of pages that may read the answers (CORS).
-        hosts: names that a request without TLS may have come to, without port.
+        origins: origins that may read responses (CORS).
+        hosts: allowed `Host` names, without port, for requests without TLS.
     """
 
     def __init__(self, origins: Iterable[str] = (), hosts: Iterable[str] = ()) -> None:
@@ -44,7 +44,7 @@ class Access:
         self._all_hosts = not self._hosts or ALL in self._hosts
 
     def refusal(self, request: HttpRequest) -> HttpResponse | None:
-        """The answer to a request that came to a name that is not ours; None: it did not."""
+        """Return the error response if the request's host is not allowed, otherwise None."""
         if self._all_hosts or request.is_secure:
             return None
         host = host_name(request.host)
@@ -54,7 +54,7 @@ class Access:
         return HttpResponse(421, (_REFUSAL % shown).encode("latin-1"), TEXT, (NOSNIFF,))
 
     def headers(self, request: HttpRequest) -> HeaderList:
-        """Headers of every answer to this request."""
+        """Return the CORS headers for the response to `request`."""
         if self._all_origins:
             return (_METHODS, ("access-control-allow-origin", ALL), _HEADERS)
         origin = request.header(b"origin")
@@ -64,7 +64,7 @@ class Access:
 
 
 def host_name(host: str) -> str:
-    """A `Host` header without its port, and an IPv6 address without its brackets."""
+    """Strip the port, and the brackets of an IPv6 address, from a `Host` header."""
     name, colon, _ = host.rpartition(":")
     if not colon:
         return host

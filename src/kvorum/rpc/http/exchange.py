@@ -1,7 +1,8 @@
-"""One HTTP request and the way back for its answer, whichever HTTP it came by.
+"""One HTTP request and its response, independent of the HTTP version.
 
-An `HttpService` gets a request when its head is there. What it returns (`http2.streams.Receiver`)
-gets the body as it comes; it answers by the request's `Exchange`, at once, later, or bit by bit.
+An `HttpService` gets a request once its headers have arrived, and returns a
+`http2.streams.Receiver` for the body. It responds through the request's `Exchange`: immediately,
+later, or as a stream.
 """
 
 from __future__ import annotations
@@ -16,77 +17,77 @@ from kvorum.rpc.http.messages import HttpApp, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 
 BODY_BYTES_MAX: Final = 1024 * 1024
-"""Of a request whose body nobody wants."""
+"""Limit for a request body that is discarded."""
 BODY_KEPT_BYTES_MAX: Final = 1024
-"""What a plain endpoint gets of it."""
+"""Prefix of the body that an HTTP endpoint receives."""
 TIME_SLICE_S: Final = 0.002
-"""How long the messages of one stream are processed before the event loop serves others."""
+"""Time that one stream's messages may take before yielding to the event loop."""
 
 HeaderList = tuple[tuple[str, str], ...]
 
 
 class Exchange(Protocol):
-    """Where one request is answered. After the end of the answer every method does nothing."""
+    """The response side of one request. Once the response is complete, methods do nothing."""
 
     common: HeaderList
-    """Headers that the answer has besides its own."""
+    """Extra headers for the response."""
     on_writable: Callable[[], None] | None
-    """Called when there is room again, after `send` or `has_room` said that there is none."""
+    """Called when the buffer has drained, after `send` or `has_room` returned False."""
 
     @property
     def remote(self) -> str:
-        """The client's address; empty when the request is over."""
+        """The client's address; empty once the request is finished."""
         ...
 
     def respond(self, response: HttpResponse) -> None:
-        """Send a whole answer."""
+        """Send a complete response."""
         ...
 
     def start(self, status: int, headers: HeaderList) -> None:
-        """Begin an answer whose length is not known."""
+        """Start a response of unknown length."""
         ...
 
     def send(self, data: bytes) -> bool:
-        """Send a part of the body.
+        """Send a chunk of the body.
 
         Returns:
-            False: that is enough for now; what is given is kept all the same.
+            False if the sender should pause. The data is buffered either way.
         """
         ...
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        """Whether at most so many bytes wait for the client to read."""
+        """Return whether at most `unsent_bytes_max` bytes are unsent."""
         ...
 
     def finish(self) -> None:
-        """End an answer that was started."""
+        """Finish a started response."""
         ...
 
     def abort(self) -> None:
-        """Throw away what is not sent yet, and the connection with it: nobody reads there."""
+        """Discard unsent data and abort the connection or stream, whose client does not read."""
         ...
 
     def hold(self, size: int) -> bool:
-        """Note that `size` bytes of the request are kept. False: too many are on its connection."""
+        """Record `size` buffered request bytes. Return False above the connection's limit."""
         ...
 
     def hold_back(self, held: bool) -> None:
-        """Let the client wait with the rest of the request, or go on."""
+        """Pause or resume reading the request body."""
         ...
 
     def take_time(self) -> None:
-        """The request, or its answer, may take for ever. A client that ends its side has left."""
+        """Disable the request timeout. From now on, EOF from the client cancels the request."""
         ...
 
 
 class HttpService(Protocol):
-    """Answers requests."""
+    """Handles HTTP requests."""
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver: ...
 
 
 class PlainReceiver:
-    """A request for an app that wants at most the beginning of its body; the rest is counted."""
+    """Receives a request for an `HttpApp`: keeps a prefix of the body, and counts the rest."""
 
     __slots__ = ("_app", "_body", "_body_bytes", "_exchange", "_log", "_request", "_task")
 
@@ -101,7 +102,7 @@ class PlainReceiver:
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._body_bytes > BODY_BYTES_MAX:
-            return  # refused already
+            return  # already rejected
         self._body_bytes += len(chunk)
         if self._body_bytes > BODY_BYTES_MAX:
             self._exchange.respond(HttpResponse(413, b"413 Request Entity Too Large"))
@@ -124,7 +125,7 @@ class PlainReceiver:
 
 
 class FixedReceiver:
-    """A request whose answer is known before its body has come; it is given when it has."""
+    """Discards the request body, then sends a predetermined response."""
 
     __slots__ = ("_body_bytes", "_exchange", "_response")
 
@@ -139,4 +140,4 @@ class FixedReceiver:
             self._exchange.respond(self._response)
 
     def cancelled(self) -> None:
-        """Nothing is held."""
+        """Do nothing: there is nothing to release."""

@@ -1,9 +1,9 @@
-"""HTTP/1.1, on the library h11.
+"""HTTP/1.1 server connection, built on h11.
 
-Requests of a connection are answered one after the other. Bounds: a request's head has at most
-`HEAD_BYTES_MAX`, what its body may have is for the service to say; a client that takes longer than
-`REQUEST_S_MAX` to send a request that is no stream, or sends none for `IDLE_S_MAX`, is
-disconnected, and so is one that sends further requests without waiting for answers.
+A connection's requests are handled sequentially. The request head is limited to `HEAD_BYTES_MAX`;
+the service limits the body. A client is disconnected if a non-streaming request takes longer than
+`REQUEST_S_MAX` to arrive, if it is idle for `IDLE_S_MAX`, or if it pipelines more than
+`WAITING_BYTES_MAX`.
 
 Source: RFC 9112, by h11.
 """
@@ -30,12 +30,14 @@ HEAD_BYTES_MAX: Final = 64 * 1024
 REQUEST_S_MAX: Final = 60.0
 IDLE_S_MAX: Final = 300.0
 WAITING_BYTES_MAX: Final = 256 * 1024
-"""What a client may send while its last request is being answered."""
+"""Pipelined bytes that a client may send while a request is in flight."""
 MAX_CHUNKS_PER_TURN: Final = 256
-"""Of a chunked body, before the event loop serves others. A chunk may be a single byte."""
+"""Chunks of a body parsed before yielding to the event loop. A chunk may be a single byte."""
 LINGER_S: Final = 1.0
-"""How long a client that is answered before it has sent all may take to see it. To close at once
-would let its system throw the answer away."""
+"""Lingering close, after a response to an incomplete request.
+
+Closing immediately could make the client's kernel discard the response.
+"""
 
 
 def _wants_websocket(request: HttpRequest) -> bool:
@@ -53,7 +55,7 @@ class Http1Connection:
         self._transport = transport
         self._machine = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._request: HttpRequest | None = None
-        """The one that is going to be a WebSocket."""
+        """A pending WebSocket upgrade."""
         self._exchange: Http1Exchange | None = None
         self._receiver: Receiver | None = None
         self._output: list[bytes] = []
@@ -62,16 +64,16 @@ class Http1Connection:
         self._is_idle = True
         self._client_ended = False
         self._closing = False
-        """Close when the request is answered."""
+        """Close after the current response."""
         self._lingering = False
-        """All is said; what still comes is thrown away."""
+        """The response is complete; further input is discarded."""
         self._waiting_bytes = 0
         self._is_held = False
-        """The service wants no more of the request for now."""
+        """The service has paused reading."""
         self._is_behind = False
-        """What has been received is not all parsed yet."""
+        """Received data is waiting to be parsed."""
         self.stuck = False
-        """The socket does not take what was sent."""
+        """Writing is paused: the transport's buffer is full."""
         self.expect_end(IDLE_S_MAX)
 
     @property
@@ -82,7 +84,7 @@ class Http1Connection:
     # For the listener.
 
     def receive(self, data: bytes) -> None:
-        self._next_request()  # the client may be quicker than the callback from `answered`
+        self._next_request()  # data may arrive before the callback from `answered` runs
         if self._websocket is not None:
             self._websocket.receive(data)
             return
@@ -101,7 +103,7 @@ class Http1Connection:
             self._advance()
 
     def ended(self) -> bool:
-        """The client has sent its last byte. True: it has an answer to get still."""
+        """Handle EOF from the client. Return True if a response is still pending."""
         self._client_ended = True
         exchange = self._exchange
         whole = self._machine.their_state is h11.DONE
@@ -118,7 +120,7 @@ class Http1Connection:
             self._websocket.lost()
 
     def writable(self) -> None:
-        """The socket takes more."""
+        """Resume after the transport's buffer has drained."""
         self.stuck = False
         self._update_reading()
         exchange = self._websocket or self._exchange
@@ -126,7 +128,7 @@ class Http1Connection:
             exchange.on_writable()
 
     def close_when_done(self) -> None:
-        """Close when the request under way, if there is one, is answered."""
+        """Close once the in-flight request, if any, has been answered."""
         self._closing = True
         if self._exchange is None:
             self._transport.close()
@@ -134,7 +136,7 @@ class Http1Connection:
     # For the exchange.
 
     def expect_end(self, wait_s: float | None) -> None:
-        """Give the client a time for what it does; None: all the time in the world."""
+        """Abort the connection after `wait_s`, replacing any earlier timeout. None disables it."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
@@ -151,7 +153,7 @@ class Http1Connection:
         self._write(h11.Data(data=data))
 
     def flush(self) -> None:
-        """Send what has collected: a whole answer, if it can be, in one piece."""
+        """Write the buffered output, so that a complete response takes one write."""
         output, self._output = self._output, []
         if output:
             self._transport.write(b"".join(output) if len(output) > 1 else output[0])
@@ -176,18 +178,18 @@ class Http1Connection:
         return self._transport.get_write_buffer_size()
 
     def answered(self) -> None:
-        """The answer is complete."""
+        """Complete the response, then prepare for the next request or close."""
         self._write(h11.EndOfMessage())
         self.flush()
         self._exchange = self._receiver = None
         machine = self._machine
         if machine.their_state is h11.SEND_BODY and machine.our_state is h11.DONE:
             self._waiting_bytes = 0
-            self.expect_end(LINGER_S)  # the rest of the request may be on its way
+            self.expect_end(LINGER_S)  # the rest of the request may be in flight
         elif machine.their_state is h11.SEND_BODY:
             self._linger()
         elif machine.our_state is h11.DONE and not self._closing:
-            # Not from here: this may be inside of `_advance`, or of the app.
+            # Deferred: this may run inside `_advance` or the app.
             asyncio.get_running_loop().call_soon(self._next_request)
         else:
             self._transport.close()
@@ -200,7 +202,7 @@ class Http1Connection:
             return
         self._waiting_bytes = 0
         self._machine.start_next_cycle()
-        # What has come of a next request counts as its beginning.
+        # Buffered bytes count as the start of the next request.
         self._is_idle = not self._machine.trailing_data[0]
         self.expect_end(IDLE_S_MAX if self._is_idle else REQUEST_S_MAX)
         self._advance()
@@ -208,7 +210,7 @@ class Http1Connection:
             self._transport.close()
 
     def _advance(self) -> None:
-        """Take the events that are complete. What has come of a body is passed on in one piece."""
+        """Process all complete h11 events, coalescing body data into one chunk."""
         body: list[bytes] = []
         try:
             while not self._lingering:
@@ -272,7 +274,7 @@ class Http1Connection:
             common_name=self._transport.get_extra_info(COMMON_NAME, ""),
         )
         if _wants_websocket(request) and self._front.takes_websocket(request):
-            self._request = request  # opened when it has ended
+            self._request = request  # upgraded once the request is complete
             return
         exchange = self._exchange = Http1Exchange(self, is_head=request.method == "HEAD")
         receiver = self._front.open(request, exchange)
@@ -303,10 +305,10 @@ class Http1Connection:
     def _is_streaming(self) -> bool:
         return self._exchange is not None and self._exchange.is_stream
 
-    # The end.
+    # Closing.
 
     def _refuse(self, error: h11.RemoteProtocolError) -> None:
-        """What is no HTTP request gets the answer of Go's server, and the end."""
+        """Respond to a malformed request as Go's server does, and close."""
         receiver, self._receiver = self._receiver, None
         if self._exchange is not None:
             self._exchange.detach()
@@ -325,7 +327,7 @@ class Http1Connection:
         self._transport.close()
 
     def _linger(self) -> None:
-        """Close after the client has had time to read; meanwhile it may say what it likes."""
+        """Half-close, and discard input until the client has had time to read the response."""
         self._lingering = True
         if self._transport.can_write_eof():
             self._transport.write_eof()
@@ -339,13 +341,13 @@ class Http1Connection:
 
 @lru_cache(maxsize=256)
 def _response(status: int, headers: HeaderList) -> h11.Response:
-    """Remembered: h11 takes 40 µs to check the headers, which mostly are the same again."""
+    """Build an h11 response. Cached: h11 takes 40 µs to validate headers, which mostly repeat."""
     pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
     return h11.Response(status_code=status, headers=pairs, reason=phrase(status).encode())
 
 
 class Http1Exchange:
-    """See `exchange.Exchange`."""
+    """An `exchange.Exchange` over HTTP/1.1."""
 
     __slots__ = ("_connection", "_is_head", "common", "is_stream", "on_writable")
 
@@ -355,7 +357,7 @@ class Http1Exchange:
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None
         self.is_stream = False
-        """See `take_time`."""
+        """Set by `take_time`."""
 
     @property
     def remote(self) -> str:
@@ -384,7 +386,7 @@ class Http1Exchange:
         return not connection.stuck
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        # The listener tells when the buffer is nearly empty, however little was in it before.
+        # The listener signals only a nearly empty buffer, however little it held before.
         connection = self._connection
         return (
             connection is None
@@ -403,7 +405,7 @@ class Http1Exchange:
             connection.abort()
 
     def hold(self, size: int) -> bool:
-        """A connection has one request, whose size its service bounds."""
+        """Return True: a connection has one request, whose size its service limits."""
         return True
 
     def hold_back(self, held: bool) -> None:
@@ -416,5 +418,5 @@ class Http1Exchange:
             self._connection.expect_end(None)
 
     def detach(self) -> None:
-        """The connection is gone."""
+        """Detach from a lost connection."""
         self._connection = None

@@ -1,4 +1,4 @@
-"""Plain HTTP requests and responses. Which HTTP a request came by does not matter here.
+"""HTTP requests and responses, independent of the HTTP version.
 
 The endpoints of the client port are in `rpc.endpoints`, those of the peer port in `peer.service`.
 """
@@ -17,27 +17,27 @@ from kvorum.rpc.http2.headers import Headers
 TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"
 DATE: Final = "%a, %d %b %Y %H:%M:%S GMT"
-"""How the header of that name is written. `kvorum doctor` compares clocks by it."""
+"""Format of the `Date` header, which `kvorum doctor` uses to detect clock skew."""
 CLIENT_CLOSED_REQUEST: Final = 499
-"""Not of the RFC; grpc-gateway 2 has it for cancelled calls."""
+"""Nonstandard; grpc-gateway 2 uses it for cancelled calls."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """A request; `target` is the path with its query, names of headers are in lower case."""
+    """An HTTP request. `target` is the path with its query; header names are in lower case."""
 
     method: str
     target: str
     headers: Headers = ()
     body: bytes = b""
-    """The beginning of it, for the plain endpoints; see `exchange.BODY_KEPT_BYTES_MAX`."""
+    """A prefix of the body, for the HTTP endpoints; see `exchange.BODY_KEPT_BYTES_MAX`."""
     is_secure: bool = False
-    """It came by TLS."""
+    """The request arrived over TLS."""
     common_name: str = ""
-    """Of the certificate that the client has shown; empty: it has shown none."""
+    """From the client's certificate; empty without one."""
 
     def header(self, name: bytes) -> str:
-        """First value of the header `name`; empty: it is not there."""
+        """Return the first value of the header `name`, or empty if absent."""
         for key, value in self.headers:
             if key == name:
                 return value.decode("latin-1")
@@ -45,12 +45,12 @@ class HttpRequest:
 
     @property
     def host(self) -> str:
-        """The name that the client has for this server, with its port."""
+        """The `:authority` or `Host` header, including its port."""
         return self.header(b":authority") or self.header(b"host")
 
     @property
     def path(self) -> str:
-        # Not what `urlsplit` makes of `//host`: that is a path here.
+        # `urlsplit` would take `//host` for an authority, but here it is a path.
         target = self.target
         return target.partition("?")[0] if target.startswith("/") else urlsplit(target).path
 
@@ -61,7 +61,7 @@ class HttpRequest:
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """A whole response."""
+    """A complete HTTP response."""
 
     status: int
     body: bytes
@@ -70,14 +70,14 @@ class HttpResponse:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """Of the response alone; an empty content type is left out."""
+        """The response's own headers. An empty content type is omitted."""
         kind = [("content-type", self.content_type)] if self.content_type else []
         length = [] if self.status == 204 else [("content-length", str(len(self.body)))]
         return [*kind, *length, ("date", time.strftime(DATE, time.gmtime())), *self.extra]
 
 
 def phrase(status: int) -> str:
-    """The words behind a status."""
+    """Return the reason phrase of an HTTP status."""
     if status == CLIENT_CLOSED_REQUEST:
         return "Client Closed Request"
     return HTTPStatus(status).phrase

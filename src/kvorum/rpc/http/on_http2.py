@@ -1,4 +1,4 @@
-"""A plain HTTP request that came by HTTP/2."""
+"""Non-gRPC requests over HTTP/2."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvorum.rpc.http2.hpack import literal
 from kvorum.rpc.http2.streams import Receiver, Stream
 
 REQUEST_S_MAX: Final = 60.0
-"""How long a client may take to send a request that is no stream."""
+"""Timeout for receiving a non-streaming request."""
 
 
 class PlainRequest:
@@ -49,7 +49,7 @@ class PlainRequest:
         if self._stream is not None:
             self._receiver = receiver
 
-    # What the connection calls.
+    # Receiver, called by the connection.
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if ended:
@@ -75,7 +75,7 @@ class PlainRequest:
             self._deadline.cancel()
             self._deadline = None
 
-    # What the service calls.
+    # Exchange, called by the service.
 
     @property
     def remote(self) -> str:
@@ -125,7 +125,7 @@ class PlainRequest:
 
     def hold_back(self, held: bool) -> None:
         stream = self._stream
-        # While data waits to be sent, the flag stays: the sender clears it and calls `on_writable`.
+        # With unsent data the flag stays set: the sender clears it and calls `on_writable`.
         if stream is not None and stream.refused is not held and (held or stream.pending is None):
             stream.refused = held
             if not held:

@@ -1,4 +1,4 @@
-"""The first to see a plain HTTP request: whether it may come in, and where it goes."""
+"""Access control and routing of non-gRPC requests."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ class PathService(HttpService, Protocol):
     """An `HttpService` for some paths."""
 
     def covers(self, request: HttpRequest) -> bool:
-        """Whether the request is for it."""
+        """Return whether this service handles the request's path."""
         ...
 
 
 class Front:
-    """Routes requests.
+    """Routes HTTP requests.
 
     Args:
-        app: the plain endpoints: whatever nobody else takes.
-        gateway: takes what it covers; None: there is none.
-        access: who may come in; None: everybody, and nothing is said of it.
+        app: the HTTP endpoints, and the fallback for all other paths.
+        gateway: handles the paths that it covers, if given.
+        access: host and CORS policy; None allows all and adds no CORS headers.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Front:
         self._log = log
 
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver:
-        """Begin a request; what it returns gets the body."""
+        """Start a request, and return the receiver for its body."""
         access = self._access
         if access is not None:
             refusal = access.refusal(request)
@@ -61,7 +61,7 @@ class Front:
         return PlainReceiver(self._app, request, exchange, self._log)
 
     def takes_websocket(self, request: HttpRequest) -> bool:
-        """Whether the request may open a WebSocket, whose messages then are its body."""
+        """Return whether the request may upgrade to a WebSocket that carries its body."""
         if self._access is not None and self._access.refusal(request) is not None:
             return False
         return self.gateway is not None and self.gateway.covers(request)

@@ -1,10 +1,10 @@
-"""A WebSocket in place of a request's body and answer, on the library wsproto.
+"""WebSocket transport for a request's body and response, built on wsproto.
 
-Each message of the client is a piece of the body, with a line break behind it; each line of the
-answer is a text message. The request behind it is a POST. Closing the socket cancels it.
+Each client message is a chunk of the body, with a newline appended; each line of the response is a
+text message. The inner request is a POST. Closing the socket cancels it.
 
-Source: RFC 6455, by wsproto; etcd's use of grpc-websocket-proxy (which headers pass on, what the
-method is, that status and headers of the answer are lost).
+Source: RFC 6455, by wsproto; etcd's use of grpc-websocket-proxy (which headers are forwarded, the
+method, and that the response's status and headers are lost).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kvorum.rpc.http.router import Front
 
 CLOSE_S_MAX: Final = 5.0
-"""How long a client may take to answer that the socket is closed."""
+"""Timeout for the client's side of the closing handshake."""
 
 _GUID: Final = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _KEY_BYTES: Final = 16
@@ -43,7 +43,7 @@ _PASSED_ON: Final = frozenset({b"host", b"origin", b"referer"})
 
 
 def accept(request: HttpRequest) -> HeaderList | None:
-    """Headers of the answer that opens a WebSocket; None: the request is malformed."""
+    """Return the headers of the upgrade response, or None if the request is malformed."""
     key = request.header(b"sec-websocket-key")
     try:
         well = len(base64.b64decode(key, validate=True)) == _KEY_BYTES
@@ -63,7 +63,7 @@ def accept(request: HttpRequest) -> HeaderList | None:
 
 
 def inner_request(request: HttpRequest) -> HttpRequest:
-    """The request that the messages of a WebSocket are the body of."""
+    """Return the POST request whose body the WebSocket carries."""
     headers = [pair for pair in request.headers if pair[0] in _PASSED_ON]
     authorization = _authorization(request)
     if authorization:
@@ -83,7 +83,7 @@ def _authorization(request: HttpRequest) -> str:
 
 
 class WebSocket:
-    """One WebSocket, and the exchange (`exchange.Exchange`) of the request behind it."""
+    """One WebSocket, and the `exchange.Exchange` of its inner request."""
 
     def __init__(self, transport: asyncio.Transport, connection: Http1Connection) -> None:
         self._transport = transport
@@ -91,12 +91,12 @@ class WebSocket:
         self._machine = Connection(ConnectionType.SERVER)
         self._receiver: Receiver | None = None
         self._over = False
-        """Nothing more is sent."""
+        """Closed: nothing more is sent."""
         self._line = b""
         self._is_held = False
-        """The service wants no more messages for now."""
+        """The service has paused reading."""
         self._next_turn: asyncio.Handle | None = None
-        """Goes on with the frames that have been received."""
+        """Scheduled callback that continues with the buffered frames."""
         self._deadline: asyncio.TimerHandle | None = None
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None
@@ -108,10 +108,10 @@ class WebSocket:
     # For the connection.
 
     def open(self, front: Front, request: HttpRequest) -> None:
-        """Begin the request behind it."""
+        """Start the inner request."""
         receiver = front.open(inner_request(request), self)
         if isinstance(receiver, FixedReceiver):
-            receiver.data(b"", True)  # it waits for an end, and a socket's is too late
+            receiver.data(b"", True)  # it waits for the end of the body, which would come too late
         if not self._over:
             self._receiver = receiver
 
@@ -151,7 +151,7 @@ class WebSocket:
 
     def _take(self, event: object) -> None:
         if isinstance(event, TextMessage | BytesMessage):
-            # A part of a message is passed on as it comes: nothing is collected here.
+            # Message fragments are forwarded as they arrive, without buffering.
             data = event.data.encode() if isinstance(event, TextMessage) else bytes(event.data)
             if self._receiver is not None:
                 self._receiver.data(data + b"\n" if event.message_finished else data, False)
@@ -176,7 +176,7 @@ class WebSocket:
         self.finish()
 
     def start(self, status: int, headers: HeaderList) -> None:
-        """Status and headers have no place in a WebSocket."""
+        """Do nothing: a WebSocket carries no status or headers."""
 
     def send(self, data: bytes) -> bool:
         lines = (self._line + data).split(b"\n")
@@ -198,7 +198,7 @@ class WebSocket:
         self._transport.abort()
 
     def hold(self, size: int) -> bool:
-        """A connection has one request, whose size its service bounds."""
+        """Return True: a connection has one request, whose size its service limits."""
         return True
 
     def hold_back(self, held: bool) -> None:
@@ -209,7 +209,7 @@ class WebSocket:
             self._read_frames_later()
 
     def take_time(self) -> None:
-        """It may take for ever from the beginning."""
+        """Do nothing: a WebSocket has no request timeout."""
 
     def _close(self, event: Event) -> None:
         self._send(event)
@@ -219,7 +219,7 @@ class WebSocket:
         self._deadline = loop.call_later(CLOSE_S_MAX, self._transport.abort)
 
     def _cancel_later(self) -> None:
-        """Forget the request: its service has ended it, or is told so."""
+        """Schedule cancellation of the inner request, which its service may have finished."""
         asyncio.get_running_loop().call_soon(self._cancel)
 
     def _send(self, event: Event) -> None:

@@ -1,9 +1,9 @@
-"""HTTP/2, as much of it as a server of gRPC and small plain answers needs.
+"""The subset of HTTP/2 that a server needs for gRPC and small HTTP responses.
 
-`connection` is the protocol without I/O: bytes in, bytes out, calls on a `RequestHandler`. It is
-our own because a put cost 66 µs of processor time with the ASGI server that was used before, and
-38 with this, a get 40 and 13 (docs/internals/dependencies.md); and because it keeps what gRPC
-promises about keep-alive pings, flow control and shutdown.
+`connection` is sans-I/O: bytes in, bytes out, and calls on a `RequestHandler`. It is hand-written
+for speed (a put takes 38 µs of CPU against 66 µs on an ASGI server, a get 13 against 40;
+docs/internals/dependencies.md), and because gRPC needs control of keepalive pings, flow control and
+shutdown.
 
 Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK).
 """

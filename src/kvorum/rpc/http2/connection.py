@@ -1,17 +1,17 @@
-"""One HTTP/2 connection, without I/O.
+"""The receiving side of a sans-I/O HTTP/2 connection.
 
-`receive` takes what came from the socket and calls the handler; what is to be sent collects in
-`output` until the owner takes it. The owner is called back (`wake`) when output appears outside of
-`receive`, so everything that is answered in one turn of the event loop leaves in one write.
+`receive` parses bytes from the socket and calls the handler. Outgoing frames collect in `output`
+until the owner takes them. `wake` notifies the owner of output produced outside `receive`, so all
+responses of one event loop iteration leave in one write.
 
-This file is the receiving side. The client's windows are renewed as data is taken in, for a stream
-only while its own sender may send (`Stream.refused`). While the connection is congested, new
-requests wait (`_WaitingRequest`) and its window is not renewed: the client gets backpressure.
+Receive windows are replenished as data is consumed; a stream's only while its own sender is not
+paused (`Stream.refused`). While the connection is congested, new requests wait (`_WaitingRequest`)
+and the connection window is not replenished, which gives the client backpressure.
 
-What a client can cost: each of its frames a few µs at most, as long as it goes on sending; requests
-that it resets are no cheaper for it than requests that it lets run, and what they left running is
-bounded by the server's bound on proposals. So resets are not counted. Frames that make us write
-(PING, SETTINGS) are; and the owner stops reading while the socket does not take the output.
+Abuse: a frame costs at most a few µs. A reset request is no cheaper for the client than one that
+completes, and the work it leaves behind is bounded by the server's limit on proposals, so resets
+are not rate-limited. Frames that force a write (PING, SETTINGS) are, and the owner stops reading
+while the socket is not writable.
 
 Source: RFC 9113; the numbers in comments are its sections.
 """
@@ -65,15 +65,15 @@ from kvorum.rpc.http2.sending import Sender
 from kvorum.rpc.http2.streams import RequestHandler, Stream
 
 _RENEWED_BYTES: Final = CONNECTION_WINDOW // 2
-"""So much of the connection's window is given back at a time."""
+"""Consumed bytes that trigger a WINDOW_UPDATE for the connection."""
 WAITING_REQUEST_BYTES: Final = 1024
-"""What a waiting request counts for `Limits.held_bytes`, besides its headers and its data."""
+"""Overhead of a waiting request in `Limits.held_bytes`, on top of its headers and data."""
 
 
 class Connection(Sender):
-    """The protocol of one HTTP/2 connection, without I/O.
+    """The state machine of one HTTP/2 connection, without I/O.
 
-    `receive` raises nothing: errors become frames and `closing`.
+    `receive` never raises: errors become frames and set `closing`.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class Connection(Sender):
         )
 
     def receive(self, data: bytes) -> None:
-        """Take in bytes of the client."""
+        """Process bytes received from the client."""
         if self.closing:
             return
         self._receiving = True
@@ -120,7 +120,7 @@ class Connection(Sender):
             self._receiving = False
 
     def lost(self) -> None:
-        """The connection is gone: every open request is cancelled."""
+        """Cancel every open request after the connection is lost."""
         self.waiting.clear()
         for stream in tuple(self.streams.values()):
             self._forget(stream)
@@ -139,7 +139,7 @@ class Connection(Sender):
             offset = len(PREFACE)
         head_bytes = FRAME_HEAD_BYTES
         while end - offset >= head_bytes and not self.closing:
-            # 4.1. Byte by byte: compiled code makes no object for that.
+            # 4.1. Parsed byte by byte, which allocates nothing in compiled code.
             size = data[offset + 1] * 256 + data[offset + 2]
             kind, flags = data[offset + 3], data[offset + 4]
             high = (data[offset + 5] & 0x7F) * 256 + data[offset + 6]
@@ -154,7 +154,7 @@ class Connection(Sender):
             if kind == DATA and self._block is None:
                 self._on_data(flags, stream_id, data[start:offset])
             elif kind == HEADERS and self._block is None:
-                if flags == END_HEADERS:  # as clients of gRPC send it
+                if flags == END_HEADERS:  # the form that gRPC clients send
                     self._open(flags, stream_id, data[start:offset])
                 else:
                     self._on_headers(flags, stream_id, data[start:offset])
@@ -163,7 +163,7 @@ class Connection(Sender):
         self._buffer = data[offset:]
 
     def _is_preface(self, data: bytes) -> bool:
-        """3.4: the preface, and a settings frame behind it. False: more of it is needed."""
+        """Check the preface and the SETTINGS frame after it (3.4). Return False if incomplete."""
         head = len(PREFACE) + FRAME_HEAD_BYTES
         if not data.startswith(PREFACE[: len(data)]):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "bad connection preface")
@@ -185,7 +185,7 @@ class Connection(Sender):
         if stream is None:
             if not stream_id & 1 or stream_id > self._newest_id:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "data on an idle stream")
-            return  # a stream that is over; the client may not know it yet
+            return  # a closed stream; the client may not know yet
         if flags & PADDED:
             payload = unpadded(payload)
         if stream.half_closed:
@@ -253,11 +253,11 @@ class Connection(Sender):
             stream.receiver.data(b"", True)
 
     def _on_trailers(self, flags: int, stream_id: int) -> None:
-        """A header block for a stream id that is not new."""
+        """Handle a header block on a stream ID that was already used."""
         stream = self.streams.get(stream_id)
         if stream is None:
             if stream_id in self._late:
-                return  # 5.1: what was on its way when we ended the stream
+                return  # 5.1: it was in flight when we closed the stream
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a stream id that is not new")
         if stream.half_closed:
             self._cancel(stream, ErrorCode.STREAM_CLOSED)
@@ -281,7 +281,7 @@ class Connection(Sender):
             self._on_reset(stream_id, payload)
         elif kind in {CONTINUATION, PUSH_PROMISE} or (kind == PRIORITY and stream_id == 0):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, f"frame of type {kind} out of place")
-        # PRIORITY, GOAWAY and types that are not known have no effect here (4.1, 5.5).
+        # PRIORITY, GOAWAY and unknown frame types are ignored (4.1, 5.5).
 
     def _on_continuation(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         assert self._block is not None
@@ -289,7 +289,7 @@ class Connection(Sender):
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
         self._block += payload
         if len(self._block) > HEADER_BLOCK_BYTES_MAX or not (payload or flags & END_HEADERS):
-            # Empty frames that do not end the block could go on for ever.
+            # Empty frames without END_HEADERS could go on forever.
             raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "the header block is too large")
         if flags & END_HEADERS:
             block, self._block = bytes(self._block), None
@@ -305,7 +305,7 @@ class Connection(Sender):
             self._withheld += increment
             if self._withheld + self.window > WINDOW_MAX:
                 raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "window too large")
-            return  # the owner refills when the output so far has gone
+            return  # the owner calls `refill` once the current output is written
         if stream_id > self._newest_id or not stream_id & 1:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "window update on an idle stream")
         stream = self.streams.get(stream_id)
@@ -342,7 +342,7 @@ class Connection(Sender):
             elif setting == SETTING_PUSH and value > 1:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "bad setting of push")
         self.emit(frame(SETTINGS, ACK, 0, b""))
-        # Once for a frame: it may hold thousands of settings, and there may be as many streams.
+        # Once per frame: it may hold thousands of settings, and there may be as many streams.
         self._set_initial_window(window)
 
     def _set_initial_window(self, value: int) -> None:
@@ -364,7 +364,7 @@ class Connection(Sender):
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "ping of wrong size")
         if flags & ACK:
             return
-        self.answer_ping()  # answers keep their order
+        self.answer_ping()  # keep the ACKs in order
         self.ping_answer = frame(PING, ACK, 0, payload)
         if not (self.sent_since_ping and self._pings.probes_often()) or self._blocked:
             self.answer_ping()
@@ -392,24 +392,24 @@ class Connection(Sender):
 
 
 class _WaitingRequest:
-    """Receives a request while its connection is congested, and hands it over afterwards."""
+    """Buffers a request while its connection is congested, and dispatches it afterwards."""
 
     def __init__(self, handler: RequestHandler, stream: Stream, headers: DecodedHeaders) -> None:
         self._handler = handler
         self._stream = stream
         self._headers = headers
         self._body = bytearray()
-        stream.refused = True  # its window is not renewed
+        stream.refused = True  # do not replenish its window
         stream.connection.waiting[stream] = self._begin
         self._hold(WAITING_REQUEST_BYTES + sum([len(name) + len(value) for name, value in headers]))
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._stream.held:  # else it has been refused
+        if self._stream.held:  # otherwise it has been rejected
             self._body += chunk
             self._hold(len(chunk))
 
     def cancelled(self) -> None:
-        """The connection has dropped the request."""
+        """Do nothing: the connection has already dropped the request."""
 
     def _hold(self, size: int) -> None:
         stream = self._stream

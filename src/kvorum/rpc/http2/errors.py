@@ -1,4 +1,4 @@
-"""Error codes of HTTP/2, and the error that ends a connection.
+"""HTTP/2 error codes and the connection error.
 
 Source: RFC 9113, section 7.
 """
@@ -11,7 +11,7 @@ from kvorum.errors import KvorumError
 
 
 class ErrorCode(IntEnum):
-    """Why a stream or a connection ends."""
+    """Error code of a RST_STREAM or GOAWAY frame."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -30,7 +30,7 @@ class ErrorCode(IntEnum):
 
 
 class Http2Error(KvorumError):
-    """The peer broke the protocol; the connection is told why and closed."""
+    """A connection error: the peer violated the protocol, gets a GOAWAY and is disconnected."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)

@@ -1,4 +1,4 @@
-"""Frames of HTTP/2: numbers, layout, and the bounds of a connection.
+"""HTTP/2 frame constants and layout, and per-connection limits.
 
 Source: RFC 9113, sections 4, 6 and 7.
 """
@@ -32,11 +32,11 @@ PRIORITY_FLAG: Final = 0x20
 
 FRAME_HEAD_BYTES: Final = 9
 FRAME_BYTES_MAX: Final = 16_384
-"""SETTINGS_MAX_FRAME_SIZE of ours, left at its default; and what we send at most in a frame."""
+"""Our SETTINGS_MAX_FRAME_SIZE (the default), and the largest payload that we send."""
 WINDOW_DEFAULT: Final = 65_535
 WINDOW_MAX: Final = 2**31 - 1
 CONNECTION_WINDOW: Final = 16 * 1024 * 1024
-"""What a client may send on all streams before it is taken in, which is at once."""
+"""Receive window of the connection. Data is consumed on arrival."""
 HEADER_BLOCK_BYTES_MAX: Final = 64 * 1024
 
 FRAME_HEAD: Final = Struct(">HBBBI")
@@ -49,31 +49,30 @@ SETTING_FRAME_SIZE, SETTING_HEADER_LIST = 5, 6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Bounds of one connection."""
+    """Limits of one connection."""
 
     concurrent_streams: int = 100_000
-    """Streams at the same time; a further one is refused, and the client may try it again."""
+    """Further streams get REFUSED_STREAM, which the client may retry."""
     stream_window: int = 4 * 1024 * 1024
-    """What a client may send on one stream before it is taken in: at least one message."""
+    """Receive window of a stream; at least one message."""
     stream_buffer_bytes: int = 4 * 1024 * 1024
-    """Data that waits for one stream's client; above it the sender is told to wait."""
+    """Unsent data of one stream above which its sender is paused."""
     unsent_bytes: int = 256 * 1024 * 1024
-    """Data that waits for the client on all streams; above it further requests wait."""
+    """Unsent data of all streams above which new requests wait."""
     held_bytes: int = 256 * 1024 * 1024
-    """Parts of requests whose rest has not come, on all streams; a call that goes above it
-    fails."""
+    """Buffered partial requests of all streams. A call that exceeds it fails."""
     output_bytes: int = 1024 * 1024
-    """Data that may be on its way to the socket, however far the client opens its windows."""
+    """Data queued for the socket, however large the client's windows are."""
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
-    """A whole frame."""
+    """Encode a frame."""
     size = len(payload)
     return FRAME_HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream_id) + payload
 
 
 def header_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:
-    """A header block in as many frames as it takes."""
+    """Encode a header block as a HEADERS frame and any CONTINUATION frames."""
     flags = END_STREAM if end else 0
     if len(block) <= FRAME_BYTES_MAX:
         return frame(HEADERS, flags | END_HEADERS, stream_id, block)
@@ -88,7 +87,7 @@ def header_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:
 
 
 def unpadded(payload: bytes) -> bytes:
-    """The payload of a padded frame without its padding (6.1)."""
+    """Strip the padding from a padded frame's payload (6.1)."""
     if not payload or payload[0] >= len(payload):
         raise Http2Error(ErrorCode.PROTOCOL_ERROR, "padding longer than the frame")
     return payload[1 : len(payload) - payload[0]]

@@ -1,4 +1,4 @@
-"""The fields of a header block, as they are handed on, and which of them a request may have."""
+"""Decoded header lists and their validation."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _CONNECTION_HEADERS: Final = frozenset(
 )
 _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 find_forbidden_byte: Final = re.compile(rb"[\0\r\n]").search
-"""Searches a field value."""
+"""Finds a byte that a field value must not contain."""
 
 
 def is_well_formed(headers: Headers) -> bool:
-    """Whether a request may have these fields. Source: RFC 9113, sections 8.2 and 8.3."""
+    """Return whether these are valid request fields. Source: RFC 9113, sections 8.2 and 8.3."""
     allowed = set(_PSEUDO_HEADERS)  # each once, and before all other fields
     for name, value in headers:
         if name in allowed:
@@ -35,8 +35,8 @@ def is_well_formed(headers: Headers) -> bool:
 class DecodedHeaders(list[tuple[bytes, bytes]]):
     """The fields of a header block, in order.
 
-    `reading` is for whoever handles the requests: what it has found out about these fields. It is
-    found again with every equal block for as long as the block is remembered. None at first.
+    `reading`, initially None, is where the request handler caches its parse of the fields.
+    Identical blocks share it for as long as the decoder caches the block.
     """
 
     __slots__ = ("reading",)

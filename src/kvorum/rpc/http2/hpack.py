@@ -1,11 +1,10 @@
-"""Header blocks: a decoder that is quick for the blocks that gRPC clients repeat.
+"""HPACK decoder, optimized for the header blocks that gRPC clients repeat.
 
-A client sends the same few header blocks again and again: after the first request every field is
-one byte, an index into the table. So whole blocks are remembered, for as long as the table does
-not change, and a block that does change it costs a look-up per field.
+After the first request every field is a one-byte table index. So whole blocks are cached until the
+dynamic table changes; a block that changes it costs one lookup per field.
 
-The static table and the Huffman code are those of the library `hpack`; its own decoder takes 15 to
-20 µs a block, which would be a third of a put.
+The static table and the Huffman code come from the `hpack` library. Its own decoder takes 15 to 20
+µs per block, a third of a put.
 
 Source: RFC 7541; the numbers in comments are its sections.
 """
@@ -29,17 +28,18 @@ TABLE_BYTES_MAX: Final = 4096
 BLOCKS_REMEMBERED_MAX: Final = 64
 BLOCK_REMEMBERED_BYTES_MAX: Final = 1024
 HUFFMAN_REMEMBERED_BYTES_MAX: Final = 128
-"""Longer blocks and strings are decoded each time: a client must not fill our memory with them."""
+"""Longer blocks and strings are not cached, so that a client cannot fill our memory."""
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 ENTRY_OVERHEAD_BYTES: Final = 32  # 4.1
 UNCOUNTED_FIELDS: Final = 12
-"""So few fields cannot exceed HEADER_LIST_BYTES_MAX: each is of the table, or in a short block."""
+"""This many fields cannot exceed HEADER_LIST_BYTES_MAX if each is from the table or a short block.
+"""
 INTEGER_BYTES_MAX: Final = 5
 
 _STATIC: Final = tuple(HeaderTable.STATIC_TABLE)
 _STATIC_COUNT: Final = len(_STATIC)
 _DYNAMIC_FIELD: Final = 0x80 | _STATIC_COUNT + 1
-"""The byte of an indexed field that is the newest of the dynamic table."""
+"""Encoding of the indexed field for the newest dynamic table entry."""
 
 
 @lru_cache(maxsize=4096)
@@ -48,7 +48,7 @@ def _huffman_remembered(data: bytes) -> bytes:
 
 
 def _huffman(name: bytes, data: bytes) -> bytes:
-    # Each call has another deadline.
+    # The timeout differs on every call.
     if len(data) <= HUFFMAN_REMEMBERED_BYTES_MAX and name != b"grpc-timeout":
         return _huffman_remembered(data)
     return decode_huffman(data)
@@ -59,7 +59,7 @@ def _bad(reason: str) -> Http2Error:
 
 
 class HeaderDecoder:
-    """Decodes the header blocks of one connection, in the order in which they came."""
+    """Decodes the header blocks of one connection, in order of arrival."""
 
     __slots__ = (
         "_dynamic",
@@ -76,17 +76,17 @@ class HeaderDecoder:
         self._size = 0
         self._size_max = TABLE_BYTES_MAX
         self.known: dict[bytes, DecodedHeaders] = {}
-        """What `decode` would give, by the block: to be looked at first, on the hot path."""
+        """Cache of `decode` results by block. The hot path reads it directly."""
         self.is_malformed = False
-        """No request may have the fields of the last block. Such a block is never `known`."""
+        """The last block is not a valid request. Such a block is never cached."""
         self._good_names: list[bytes] = []
         self._saw_bad_value = False
 
     def decode(self, block: bytes) -> DecodedHeaders:
-        """The fields of a block, in order. The same object may come for equal blocks.
+        """Decode a header block. Identical blocks may return the same object.
 
         Raises:
-            Http2Error: the block is malformed, or its fields are too many.
+            Http2Error: the block is malformed, or the header list is too large.
         """
         self.is_malformed = False
         known = self.known.get(block)
@@ -98,7 +98,7 @@ class HeaderDecoder:
             raise _bad("a header block ends too early") from None
         except HPACKDecodingError as error:
             raise _bad(f"bad Huffman code: {error}") from error
-        # Calls with deadlines differ in one value alone: their names are checked once.
+        # Calls with deadlines differ in only one value, so validate their names once.
         names = [field[0] for field in headers]
         if names != self._good_names or self._saw_bad_value:
             self.is_malformed = not is_well_formed(headers)
@@ -118,8 +118,8 @@ class HeaderDecoder:
         dynamic = self._dynamic
         while offset < end:
             first = block[offset]
-            # Nearly always the index is in this byte. Clients that set deadlines change the table
-            # with each call, so these two are on the hot path.
+            # The index nearly always fits in this byte. Clients that set deadlines change the table
+            # on every call, so these two branches are on the hot path.
             if 0x80 < first < _DYNAMIC_FIELD:
                 field = _STATIC[first - 0x81]
                 offset += 1
@@ -129,7 +129,7 @@ class HeaderDecoder:
             elif first & 0x80:  # 6.1: indexed field
                 index, offset = _integer(block, offset, 0x7F)
                 field = self._entry(index)
-            elif first & 0xC0 == 0x40:  # 6.2.1: literal, goes into the table
+            elif first & 0xC0 == 0x40:  # 6.2.1: literal with incremental indexing
                 field, offset = self._literal(block, offset, 0x3F)
                 self._insert(field)
                 changed = True
@@ -141,11 +141,11 @@ class HeaderDecoder:
                 self._evict(0)
                 changed = True
                 continue
-            else:  # 6.2.2, 6.2.3: literal, stays out of the table
+            else:  # 6.2.2, 6.2.3: literal without indexing, or never indexed
                 field, offset = self._literal(block, offset, 0x0F)
             headers.append(field)
         if len(headers) > UNCOUNTED_FIELDS or end > TABLE_BYTES_MAX:
-            # A field of the table may be named again and again; nothing of it is copied by that.
+            # Checked last: repeated references to a table entry copy nothing.
             total = sum(len(name) + len(value) for name, value in headers)
             if total + len(headers) * ENTRY_OVERHEAD_BYTES > HEADER_LIST_BYTES_MAX:
                 raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "the header list is too large")
@@ -185,7 +185,7 @@ class HeaderDecoder:
 
 
 def _integer(block: bytes, offset: int, mask: int) -> tuple[int, int]:
-    """5.1: an integer whose first bits share a byte with something else."""
+    """Decode a prefixed integer (5.1). Return it and the next offset."""
     value = block[offset] & mask
     offset += 1
     if value < mask:
@@ -202,7 +202,7 @@ def _integer(block: bytes, offset: int, mask: int) -> tuple[int, int]:
 
 
 def _string(name: bytes, block: bytes, offset: int) -> tuple[bytes, int]:
-    """5.2: a string, perhaps Huffman-coded. `name` is that of the field whose value it is."""
+    """Decode a string literal (5.2), Huffman-coded or not. `name` is its field's name."""
     first = block[offset]
     coded, size = first & 0x80, first & 0x7F
     if size < 0x7F:
@@ -217,12 +217,12 @@ def _string(name: bytes, block: bytes, offset: int) -> tuple[bytes, int]:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A field that leaves the peer's table alone."""
+    """Encode a literal field without indexing."""
     return b"\0" + _length(name) + name + _length(value) + value
 
 
 def indexed_literal(name: bytes, value: bytes) -> bytes:
-    """A field that goes to the front of the peer's table."""
+    """Encode a literal field with incremental indexing."""
     return b"\x40" + _length(name) + name + _length(value) + value
 
 

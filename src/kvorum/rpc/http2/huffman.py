@@ -1,8 +1,8 @@
-"""Huffman-coded header strings, decoded a byte at a time.
+"""HPACK Huffman decoder that consumes a byte per step.
 
-gRPC clients send their deadline with each call, another one each time: no string to remember. The
-code is the library `hpack`'s, whose table takes half a byte at a time; two of its steps are put
-together here when they are first needed. 9 characters take a third of what its decoder takes.
+gRPC clients send a different timeout with every call, so it cannot be cached. The `hpack` library's
+table consumes a nibble per step; pairs of its steps are combined here on first use. For 9
+characters this takes a third of the time of its decoder.
 
 Source: RFC 7541, 5.2 and appendix B.
 """
@@ -21,9 +21,9 @@ from hpack.huffman_table import (
 
 
 class _Steps(dict[int, tuple[int, bytes]]):
-    """What a byte does, by `state | byte`: the next state, shifted, and the symbols it ends.
+    """Lazy transition table: `state | byte` to the next state (shifted) and the emitted symbols.
 
-    At most 65,536 of them: 256 states of the code, 256 bytes.
+    At most 65,536 entries: 256 states times 256 bytes.
     """
 
     def __missing__(self, at: int) -> tuple[int, bytes]:
@@ -39,16 +39,16 @@ class _Steps(dict[int, tuple[int, bytes]]):
 
 
 _COMPLETE: Final = 1 << 16
-"""Flag of a state that a string may end in."""
+"""Marks an accepting state."""
 _STATE: Final = 0xFF00
 _STEPS: Final = _Steps()
 
 
 def decode_huffman(data: bytes) -> bytes:
-    """The string that `data` is the code of.
+    """Decode a Huffman-coded string.
 
     Raises:
-        HPACKDecodingError: it is none.
+        HPACKDecodingError: the code is invalid or incomplete.
     """
     state, steps, parts = _COMPLETE, _STEPS, []
     for byte in data:

@@ -1,4 +1,4 @@
-"""Keep-alive: how often a client may ping, and when the server pings by itself.
+"""Keepalive: the ping enforcement policy for clients, and the server's own ping settings.
 
 Source: gRPC "Keepalive User Guide", grpc-go's enforcement policy; defaults: docs/facts/client.md,
 "Limits".
@@ -13,17 +13,23 @@ from typing import Final
 from kvorum.rpc.http2.errors import ErrorCode, Http2Error
 
 STRIKES_MAX: Final = 2
-"""Pings that came too soon, before the connection is ended."""
+"""Early pings that are tolerated before the connection is closed."""
 IDLE_PING_INTERVAL_S: Final = 7_200.0
-"""The least time between pings of a client that has no call open."""
+"""Minimum ping interval for a client without an open call."""
 SETTINGS_FRAMES_MAX: Final = 1_000
-"""Settings frames of one client in `SETTINGS_PERIOD_S`: each is answered, and may change the window
-of every stream. Clients that measure the bandwidth send one now and then."""
+"""SETTINGS frames allowed per client and `SETTINGS_PERIOD_S`.
+
+Each needs an ACK and may change every stream's window. Clients that estimate bandwidth send one
+occasionally.
+"""
 SETTINGS_PERIOD_S: Final = 60.0
 PROBE_ANSWER_S: Final = 0.05
-"""How long the answer to a frequent probe of the bandwidth waits. Go's clients send such a ping
-behind each response, unless the last one is unanswered. To answer at once doubles the writes to the
-socket. Nothing waits while the client's window is too small: the probes are to find that out."""
+"""Delay of the ACK for a frequent BDP (bandwidth-delay product) ping.
+
+grpc-go clients send one after each response unless the previous one is outstanding, so an immediate
+ACK doubles the socket writes. There is no delay while the client's window is too small: the pings
+exist to detect that.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,12 +38,12 @@ class KeepAlive:
 
     min_time_s: float = 5.0
     interval_s: float = 7_200.0
-    """0: the server does not ping."""
+    """0 disables server pings."""
     timeout_s: float = 20.0
 
 
 class PingPolicy:
-    """Judges the pings of one connection."""
+    """Enforces the ping and SETTINGS rate limits of one connection."""
 
     __slots__ = (
         "_clock",
@@ -59,7 +65,7 @@ class PingPolicy:
         self._settings_since_s = float("-inf")
 
     def too_many(self, has_streams: bool) -> bool:
-        """A ping has come. True: it was one too many."""
+        """Record a ping, and return whether the client has exceeded the limit."""
         now_s = self._clock()
         allowed_s = self._min_time_s if has_streams else IDLE_PING_INTERVAL_S
         if now_s - self._last_s < allowed_s:
@@ -68,20 +74,20 @@ class PingPolicy:
         return self._strikes > STRIKES_MAX
 
     def note_sent(self) -> None:
-        """Headers or data went out: grpc-go forgives earlier pings then, as probes of bandwidth."""
+        """Reset the strikes after sending headers or data, as grpc-go does to allow BDP pings."""
         self._strikes = 0
         self._last_s = float("-inf")
 
     def probes_often(self) -> bool:
-        """A ping has come behind data of ours. True: so has another, a moment ago."""
+        """Record a ping that follows our data, and return whether another came just before."""
         before_s, self._probed_s = self._probed_s, self._clock()
         return self._probed_s - before_s < 2 * PROBE_ANSWER_S
 
     def note_settings(self) -> None:
-        """A settings frame has come.
+        """Record a SETTINGS frame.
 
         Raises:
-            Http2Error: it was one too many.
+            Http2Error: the client has exceeded the limit.
         """
         now_s = self._clock()
         if now_s - self._settings_since_s >= SETTINGS_PERIOD_S:

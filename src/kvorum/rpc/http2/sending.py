@@ -1,13 +1,13 @@
-"""The sending side of a connection: output, flow control towards the client.
+"""The sending side of an HTTP/2 connection: output buffer and flow control.
 
-A client may open its windows by gigabytes and not read from its socket. So of the window that it
-gives a connection only `Limits.output_bytes` are used (`window`) until the owner has taken the
-output and says by `refill` that the socket takes more; the rest is kept in `_withheld`.
+A client may grant windows of gigabytes and never read its socket. So only `Limits.output_bytes` of
+the connection window are usable (`window`) until the owner has taken the output and reports with
+`refill` that the socket is writable. The remainder is kept in `_withheld`.
 
 Invariants
-    I1  a stream in `_blocked` has `pending` bytes or trailers, and nothing of it is in `output`
-        behind them
-    I2  `window` never goes below 0; a stream's window only by a settings change of the client
+    I1  a stream in `_blocked` has `pending` bytes or trailers, and none of its later frames is in
+        `output`
+    I2  `window` is never negative; a stream's window is only after a SETTINGS change
     I3  `unsent_bytes`, `held_bytes` are the sums of `pending.size`, `held` of the streams
 
 Source: RFC 9113; the numbers in comments are its sections.
@@ -37,40 +37,40 @@ from kvorum.rpc.http2.frames import (
 from kvorum.rpc.http2.streams import Stream
 
 LATE_STREAMS_MAX: Final = 1024
-"""Streams that we ended before the client did, remembered for the trailers it may still send."""
+"""Streams that we closed first are remembered, because the client may still send trailers."""
 RESUMED_AT_ONCE_MAX: Final = 256
-"""Waiting requests that begin in one iteration of the event loop."""
+"""Waiting requests that are started per event loop iteration."""
 
 
 class Sender:
-    """What a connection sends. `connection.Connection` is this and the receiving side."""
+    """The sending side of a connection. `connection.Connection` adds the receiving side."""
 
     def __init__(self, wake: Callable[[], None], limits: Limits) -> None:
         self.limits = limits
         self.output: list[bytes | memoryview] = []
         self.remote = ""
-        """The client's address, for the log."""
+        """The client's address, for the server log."""
         self.common_name = b""
-        """Of the client's certificate, where it has shown one that is good."""
+        """Common name of the client's verified certificate, if any."""
         self.closing = False
-        """Everything has been said: close when the output is sent."""
+        """Close once the output has been written."""
         self.streams: dict[int, Stream] = {}
         self.window = 0
-        """Data that may be sent on the connection now."""
+        """Usable send window of the connection."""
         self.unsent_bytes = 0
         self.held_bytes = 0
         self.sent_since_ping = False
-        """Headers or data went out; see `PingPolicy.note_sent`."""
+        """Headers or data were sent; see `PingPolicy.note_sent`."""
         self.ping_answer = b""
-        """It waits: the owner calls `answer_ping` within `pings.PROBE_ANSWER_S`."""
+        """A delayed PING ACK. The owner calls `answer_ping` within `pings.PROBE_ANSWER_S`."""
         self.response_state = 0
-        """What the client's header table knows of our responses; see `rpc.grpc.responses`."""
+        """Our entries in the client's dynamic table; see `rpc.grpc.responses`."""
         self.table_allowed = True
-        """The client's header table has its default size, so that we may count on it."""
+        """The client's dynamic table has the default size, so responses may use it."""
         self.hurry = wake
-        """Called in place of `wake` when no request is left whose answer could join the output."""
+        """Called instead of `wake` when no other response could join this write."""
         self.waiting: OrderedDict[object, Callable[[], None]] = OrderedDict()
-        """What is called, in order, once the connection is not congested; by whoever waits."""
+        """Callbacks by waiter, run in order once the connection is no longer congested."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
         self._receiving = False
@@ -82,7 +82,7 @@ class Sender:
 
     @property
     def is_congested(self) -> bool:
-        """Whether so much waits for the client that no further request may begin."""
+        """Whether so much data is unsent that new requests must wait."""
         return self.unsent_bytes > self.limits.unsent_bytes
 
     def emit(self, data: bytes | memoryview) -> None:
@@ -91,30 +91,30 @@ class Sender:
             self._wake()
 
     def emit_whole(self, stream: Stream, frames: bytes) -> None:
-        """Send all of a response, and end the stream. Hot."""
+        """Send a complete response and close the stream. Hot path."""
         if stream.held or not stream.half_closed:
             self.emit(frames)
             self.ended(stream)
             return
-        del self.streams[stream.id]  # all that `ended` would find to do
+        del self.streams[stream.id]  # all that `ended` would do here
         self.output.append(frames)
         if not self._receiving and len(self.output) == 1:
             (self._wake if self.streams else self.hurry)()
 
     def take_output(self) -> list[bytes | memoryview]:
-        """What is to be sent, in pieces. Call `refill` when the socket takes more."""
+        """Remove and return the output chunks. Call `refill` when the socket is writable."""
         output, self.output = self.output, []
         return output
 
     def refill(self) -> None:
-        """The socket takes more: use what the client's window allows."""
+        """Release more of the client's window, now that the socket is writable."""
         window = self.window
         room = min(self._withheld, self.limits.output_bytes - window)
         if room > 0:
             self.window = window + room
             self._withheld -= room
             if window == 0 and self._blocked:
-                # Above 0 whatever is blocked is so by the window of its stream.
+                # With a window above 0, streams are blocked only by their own windows.
                 self._send_blocked()
         if self.waiting:
             self._resume()
@@ -127,7 +127,7 @@ class Sender:
         self._wake()  # the owner calls `refill` again
 
     def may_send(self, stream: Stream, size: int) -> bool:
-        """Whether the windows allow `size` bytes; if so they are taken off."""
+        """Reserve `size` bytes of both windows. Return False if either is too small."""
         if size > self.window or size > stream.window:
             return False
         self.window -= size
@@ -136,16 +136,16 @@ class Sender:
         return True
 
     def blocked(self, stream: Stream, size: int) -> None:
-        """`stream` has `size` bytes that wait: send what the windows allow, remember the rest."""
+        """Account for `size` pending bytes of `stream`, and send what the windows allow."""
         self.unsent_bytes += size
         self._blocked[stream.id] = stream
         self._send_pending(stream)
         self.answer_ping()
 
     def ended(self, stream: Stream) -> None:
-        """Our side of the stream is over."""
+        """Close our side of the stream."""
         if self._forget(stream) and not stream.half_closed:
-            # 8.1: all has been said though the client has not ended its side.
+            # 8.1: the response is complete, though the client has not half-closed.
             self._reset(stream.id, ErrorCode.NO_ERROR)
 
     def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
@@ -153,29 +153,29 @@ class Sender:
             self._reset(stream.id, code)
 
     def go_away(self, code: ErrorCode = ErrorCode.NO_ERROR, reason: str = "") -> None:
-        """Accept no further streams; those that are open go on."""
+        """Send GOAWAY and reject new streams. Open streams continue."""
         self._going_away = True
         payload = U32.pack(self._newest_id) + U32.pack(code) + reason.encode()
         self.emit(frame(GOAWAY, 0, 0, payload))
 
     def ping(self) -> None:
-        """Ask whether the client is there."""
+        """Send a keepalive PING."""
         self.emit(frame(PING, 0, 0, b"kvorum\0\0"))
 
     def answer_ping(self) -> None:
-        """Send the answer that waits, if there is one."""
+        """Send the delayed PING ACK, if any."""
         if self.ping_answer:
             self.emit(self.ping_answer)
             self.ping_answer = b""
 
     def renew_window(self, stream: Stream) -> None:
-        """Give the client back what it has used of a stream's window, once it is worth a frame."""
+        """Send a WINDOW_UPDATE for a stream once half of its window is consumed."""
         if stream.unacknowledged > self.limits.stream_window // 2:
             self.emit(frame(WINDOW_UPDATE, 0, stream.id, U32.pack(stream.unacknowledged)))
             stream.unacknowledged = 0
 
     def _forget(self, stream: Stream) -> bool:
-        """Drop all that is kept for a stream. False: it was over already."""
+        """Drop a stream's state. Return False if it was already closed."""
         if self.streams.pop(stream.id, None) is None:
             return False
         if stream.held:
@@ -202,7 +202,7 @@ class Sender:
             size = min(pending.size, self.window, stream.window, FRAME_BYTES_MAX)
             if size <= 0:
                 break
-            # One frame may be of several pieces, and a piece of several frames: no copies.
+            # A frame may span chunks, and a chunk may span frames, so nothing is copied.
             self.window -= size
             self.unsent_bytes -= size
             stream.window -= size
@@ -239,4 +239,4 @@ class Sender:
             if stream.pending is not None:
                 self._send_pending(stream)
             if self._blocked.pop(stream.id, None) is not None:
-                self._blocked[stream.id] = stream  # the others come first next time
+                self._blocked[stream.id] = stream  # round-robin: move it to the back

@@ -1,7 +1,7 @@
-"""One request and its response on a connection, and what waits of the response.
+"""An HTTP/2 stream and its send buffer.
 
-Data beyond the client's windows waits in `Stream.pending`, at most `Limits.stream_buffer_bytes`
-and what a sender adds that does not heed the answer of `Stream.send`.
+Data beyond the client's windows waits in `Stream.pending`: at most `Limits.stream_buffer_bytes`,
+plus whatever a sender adds after `Stream.send` has returned False.
 """
 
 from __future__ import annotations
@@ -25,9 +25,12 @@ if TYPE_CHECKING:
     from kvorum.rpc.http2.sending import Sender
 
 TABLE_EMPTIED: Final = b"\x20"
-"""A header block begins with this when the client wants a smaller table (RFC 7541, 4.2)."""
+"""Dynamic table size update to 0.
+
+It starts each block once the client has asked for a smaller table (RFC 7541, 4.2).
+"""
 SMALL_BYTES: Final = 1024
-"""Pieces below this are put together: an object for each would outweigh its data."""
+"""Smaller chunks are coalesced: an object for each would outweigh its data."""
 
 
 class Receiver(Protocol):
@@ -35,18 +38,18 @@ class Receiver(Protocol):
 
     def data(self, chunk: bytes, ended: bool) -> None: ...
     def cancelled(self) -> None:
-        """The client reset the stream, or its connection broke. Nothing can be sent any more."""
+        """Handle a reset by the client or a lost connection. Nothing more can be sent."""
         ...
 
 
 class RequestHandler(Protocol):
-    """Gets the requests of a connection."""
+    """Handles the requests of a connection."""
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver: ...
 
 
 class Pending:
-    """Data that waits for a window: the pieces as they were given, cut without copying."""
+    """Data that waits for a flow-control window, as chunks that are sliced without copying."""
 
     __slots__ = ("_pieces", "_small", "size")
 
@@ -67,7 +70,7 @@ class Pending:
             self._pieces.append(memoryview(data))
 
     def take(self, size: int) -> list[memoryview]:
-        """The first `size` bytes, which are there."""
+        """Remove and return the first `size` bytes, which must be available."""
         self.size -= size
         pieces, taken = self._pieces, []
         while size:
@@ -90,10 +93,10 @@ class Pending:
 
 
 class Stream:
-    """One request and its response. Methods of the sending side belong to the handler.
+    """One request and its response. The handler calls the sending methods.
 
-    After the end of the stream, whoever ended it, they do nothing but take memory: a handler stops
-    when its `Receiver.cancelled` is called.
+    After either side has closed the stream they only consume memory, so a handler must stop when
+    its `Receiver.cancelled` is called.
     """
 
     __slots__ = (
@@ -116,20 +119,23 @@ class Stream:
         self.window = window
         self.receiver: Receiver | None = None
         self.half_closed = False
-        """The client has ended its side."""
+        """The client has sent END_STREAM."""
         self.held = 0
-        """Bytes of the request that wait for their rest."""
+        """Buffered bytes of an incomplete request."""
         self.unacknowledged = 0
-        """Bytes of the client for which its window has not been renewed."""
+        """Received bytes not yet returned by a WINDOW_UPDATE."""
         self.pending: Pending | None = None
         self.trailers: bytes | None = None
         self.refused = False
-        """The sender was told to wait. Meanwhile the client's window is not renewed either: one
-        that asks and asks and never reads comes to an end."""
+        """The sender is paused.
+
+        The receive window is not replenished meanwhile, so a client that keeps sending requests and
+        never reads is eventually blocked.
+        """
         self.on_writable: Callable[[], None] | None = None
 
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
-        """Send a header block, with `end` as the last thing of the stream."""
+        """Send a header block; with `end`, close the stream."""
         connection = self.connection
         if not connection.table_allowed:
             block = TABLE_EMPTIED + block
@@ -139,10 +145,11 @@ class Stream:
             connection.ended(self)
 
     def send(self, data: bytes) -> bool:
-        """Send data, or keep it until the client's window opens.
+        """Send data, or buffer it until the client's window opens.
 
         Returns:
-            False: that is enough for now. `on_writable` is called when half of it has gone.
+            False if the sender should pause. `on_writable` is called when half the buffer has
+                drained.
         """
         connection = self.connection
         size = len(data)
@@ -155,8 +162,8 @@ class Stream:
             pending.add(data)
             connection.blocked(self, size)
         else:
-            # What waits already waits for a window. To try again here could call `on_writable`
-            # inside of `send`.
+            # Already blocked on a window. Retrying here could call `on_writable` from inside
+            # `send`.
             pending.add(data)
             connection.unsent_bytes += size
         if pending.size > connection.limits.stream_buffer_bytes:
@@ -165,9 +172,9 @@ class Stream:
         return True
 
     def end(self, trailers: bytes) -> None:
-        """Send the last header block, behind all data.
+        """Send the trailers after all data.
 
-        If data waits, `trailers` must not rely on the client's header table or change it.
+        If data is pending, `trailers` must neither use nor change the client's dynamic table.
         """
         if self.pending is None:
             self.send_headers(trailers, end=True)
@@ -175,8 +182,8 @@ class Stream:
             self.trailers = trailers
 
     def end_with_data(self, data: bytes) -> None:
-        """Send the last data; the response has no trailers."""
-        # An empty frame with the flag behind the data: not worth a second path through `send`.
+        """Send the last data of a response without trailers."""
+        # END_STREAM goes in an empty frame: not worth a second path through `send`.
         self.send(data)
         if self.pending is None:
             self.connection.emit(frame(DATA, END_STREAM, self.id, b""))
@@ -185,10 +192,10 @@ class Stream:
             self.trailers = b""
 
     def hold(self, size: int) -> bool:
-        """Note that `size` bytes of the request wait for their rest.
+        """Record that `size` bytes of an incomplete request are buffered.
 
         Returns:
-            False: all streams together hold too much, this one must not go on.
+            False if the connection's limit is exceeded, and this stream must be rejected.
         """
         connection = self.connection
         connection.held_bytes += size - self.held
@@ -196,5 +203,5 @@ class Stream:
         return connection.held_bytes <= connection.limits.held_bytes
 
     def reset(self, code: ErrorCode) -> None:
-        """End the stream at once."""
+        """Reset the stream."""
         self.connection.reset_stream(self, code)

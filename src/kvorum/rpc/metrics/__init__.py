@@ -1,1 +1,1 @@
-"""What `/metrics` shows: figures of calls and of the process, and the text they are written in."""
+"""The content of `/metrics`: gRPC and process metrics, and the Prometheus text format."""

@@ -1,8 +1,8 @@
-"""Which keys, folders and clients are busiest, for somebody who asks: `kvorum keys busy`.
+"""Hot key, prefix and client statistics for `kvorum keys busy`.
 
-While nobody asks, calls cost nothing more. While somebody does, each call is handed to `Busiest`,
-which looks at fewer and fewer of them: the first 2,000, then every second by chance, and so on. So
-a second of looking costs a busy member little, and memory is bounded.
+They cost nothing unless a measurement is running. During one, `Busiest` samples calls at a
+decreasing rate: all of the first 2,000, then half of them at random, and so on. So the overhead on
+a busy member is small, and memory is bounded.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from kvorum.rpc.metrics.calls import Client, EndedCall
 from kvorum.rpc.metrics.requests import LOOKED_AT_MAX, Touch, touched
 
 ALL_LOOKED_AT: Final = 2_000
-"""After so many calls every second one counts, after twice as many every third."""
+"""After this many calls one in two is sampled, after twice as many one in three."""
 NAMES_MAX: Final = 20_000
-"""Keys, folders or clients that are counted apart. Who comes later is left out."""
+"""Distinct keys, prefixes or clients that are counted. Later ones are ignored."""
 
 
 class Counts(dict[bytes, list[int]]):
@@ -40,7 +40,7 @@ class Counts(dict[bytes, list[int]]):
 
 
 class Busiest:
-    """Counts calls about keys with a prefix. `user_of`: the user who makes a call."""
+    """Counts calls on the keys under a prefix. `user_of` returns a client's user name."""
 
     def __init__(self, prefix: bytes, user_of: Callable[[Client], bytes]) -> None:
         self._prefix = prefix
@@ -49,7 +49,7 @@ class Busiest:
         self._keys, self._folders, self._clients = Counts(), Counts(), Counts()
 
     def tell(self, call: EndedCall) -> None:
-        """A call has ended, well or not."""
+        """Sample a finished call, successful or not."""
         self._calls += 1
         weight = 1 + self._calls // ALL_LOOKED_AT
         if weight > 1 and random.random() * weight >= 1:
@@ -70,7 +70,7 @@ class Busiest:
             self._keys.add(touch.key, weight, is_write=is_write)
 
     def _name(self, client: Client) -> bytes:
-        """User and address, without the port: that changes with each connection."""
+        """Return `user@address`, without the port, which changes with each connection."""
         address = client.remote.rpartition(":")[0] or client.remote
         user = self._user_of(client) or client.common_name
         return user + b"@" + address.encode() if user else address.encode()

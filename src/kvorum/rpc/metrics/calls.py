@@ -1,10 +1,9 @@
-"""Figures of gRPC calls: plain counts on an object of each method.
+"""gRPC metrics, kept as integer attributes of one object per method.
 
-A unary call costs three additions and two looks at the clock, some 0.3 µs in all. What follows from
-other counts is not counted: a unary call that was begun has had one message, and one that ended
-well has sent one.
+A unary call costs three additions and two clock reads, about 0.3 µs. Derivable values are not
+counted: a started unary call has received one message, and a successful one has sent one.
 
-Source: names and meaning as go-grpc-prometheus has them inside stock etcd.
+Source: names and meaning of go-grpc-prometheus, as in stock etcd.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.family import Labelled, Value, Values
 
 CODES: Final = tuple(code.go_name for code in Code)
-"""Names of the statuses, by number."""
+"""Status code names, by number."""
 
 if TYPE_CHECKING:
     from kvorum.rpc.grpc.calls import StreamMethod
@@ -39,10 +38,10 @@ SHOWN_AT_ONCE: Final = frozenset(
     {"grpc.health.v1.Health"}
     | {service.full_name for service in rpc_pb2.DESCRIPTOR.services_by_name.values()}
 )
-"""Services whose methods are shown before they are used: all but Lock and Election, as in stock."""
+"""Services that are exported before their first use: all but Lock and Election, as in stock."""
 METHODS_SINCE: Final = {"/etcdserverpb.KV/RangeStream": Version(3, 7)}
 API_VERSIONS_MAX: Final = 32
-"""Client API versions counted apart: a client may send any text."""
+"""Limit on distinct client API versions: a client may send any string."""
 UNKNOWN_VERSION: Final = "unknown"
 WATCHERS_MAX: Final = 4
 NEVER_S: Final = float("inf")
@@ -50,7 +49,7 @@ ALWAYS_S: Final = -1.0
 
 
 class MethodFigures:
-    """Counts of one method."""
+    """Counters of one gRPC method."""
 
     __slots__ = (
         "failed",
@@ -74,19 +73,19 @@ class MethodFigures:
         self.labels = (method, service, kind)
         self.is_unary = kind == UNARY
         self.shown = False
-        """Shown even when it was never used."""
+        """Export the method even if it was never called."""
         self.started = 0
         self.ok = 0
         self.failed: dict[int, int] = {}
-        """Calls that ended with another status than OK."""
+        """Calls by status code, other than OK."""
         self.received = 0
         self.sent = 0
-        """Messages of calls that stream."""
+        """Message counts, for streaming calls only."""
         self.received_bytes = 0
         self.sent_bytes = 0
         self.seconds = Histogram(HANDLING_SECONDS) if extensive else None
         self.notable_s = notable_s
-        """A call that took longer is to be told to `CallFigures.finished`."""
+        """Calls that take longer must be reported to `CallFigures.finished`."""
 
     def ended(self, status: int) -> None:
         if status == 0:
@@ -107,53 +106,53 @@ class MethodFigures:
 
 
 class Client(NamedTuple):
-    """Who makes a call, as far as it shows that."""
+    """The client of a call: its address and credentials."""
 
     remote: str = ""
-    """His address."""
+    """The client's address."""
     headers: Headers = ()
     common_name: bytes = b""
-    """Of his certificate."""
+    """From the client's certificate."""
     user: bytes = b""
-    """Who he was when the call began; see `CallFigures.identified`."""
+    """The user at the start of the call; see `CallFigures.identified`."""
 
 
 class EndedCall(NamedTuple):
-    """A unary call, for the one who tells of it."""
+    """A finished call, as reported to observers."""
 
     took_s: float
     client: Client
     kind: Any
-    """Class of the request."""
+    """The request class."""
     message: bytes
     response: bytes | LongResponse | None
-    """None: the call failed."""
+    """None if the call failed."""
     status: int = Code.OK
 
 
 class Audit(Protocol):
-    """Who is told of calls that somebody may want to account for."""
+    """An audit log."""
 
     def wants(self, path: str) -> bool:
-        """Whether calls of this method are told that went well. Others are in any case."""
+        """Return whether to report this method's successful calls. Failed ones always are."""
         ...
 
     def tell(self, path: str, call: EndedCall) -> None: ...
 
     def streaming(self, method: StreamMethod, path: str, client: Client) -> StreamMethod:
-        """A streaming method that is told."""
+        """Wrap a streaming method so that it is audited."""
         ...
 
 
 class CallFigures:
-    """Figures of all methods.
+    """Metrics and observers of all gRPC methods.
 
     Args:
-        extensive: time every call (`--metrics=extensive`).
-        warning_s: unary calls that take longer are told to `slow`.
+        extensive: record the latency of every call (`--metrics=extensive`).
+        warning_s: unary calls that take longer are reported to `slow`.
         slow: called with the method's path and the call.
-        audit: told of calls, however long they take.
-        version: presented; methods that came later are not shown unless used.
+        audit: receives calls regardless of their duration.
+        version: the presented etcd version; newer methods are exported only once used.
     """
 
     def __init__(
@@ -170,22 +169,22 @@ class CallFigures:
         self._slow = slow
         self.audit = audit
         self.user_of: Callable[[Client], bytes] = lambda _: b""
-        """Who makes a call, where that matters."""
+        """Returns a client's user name, while authentication is enabled."""
         self._watchers: list[Callable[[EndedCall], None]] = []
         self._methods: dict[str, MethodFigures] = {}
         self.unary_versions: dict[bytes, int] = {}
         self.stream_versions: dict[bytes, int] = {}
-        """Calls by the API version that the client gave."""
+        """Calls by the client's declared API version."""
         for path in known_methods():
             if path.split("/")[1] in SHOWN_AT_ONCE and METHODS_SINCE.get(path, version) <= version:
                 self.method(path).shown = True
 
     def identified(self, client: Client) -> Client:
-        """Record the user for the audit log now: the call may outlive its token, or end it."""
+        """Record the user for the audit log now: the call may outlive or invalidate its token."""
         return client if self.audit is None else client._replace(user=self.user_of(client))
 
     def method(self, path: str) -> MethodFigures:
-        """The figures of a method; made when first asked for."""
+        """Return the counters of a method, creating them on first use."""
         figures = self._methods.get(path)
         if figures is None:
             kind = known_methods().get(path, UNARY)
@@ -195,16 +194,16 @@ class CallFigures:
         return figures
 
     def tell_all(self, wanted: bool) -> None:
-        """Tell `slow` of every unary call from now on, or again of those that take long."""
+        """Choose whether `slow` gets every unary call, or only the slow ones."""
         self._told_s = ALWAYS_S if wanted and self._slow is not None else self._warning_s
         self._note_wishes()
 
     @contextmanager
     def watched(self, told: Callable[[EndedCall], None]) -> Iterator[None]:
-        """Tell `told` of every unary call for a while.
+        """Pass every finished unary call to `told` while the context is active.
 
         Raises:
-            StatusError: too many want that already.
+            StatusError: there are too many observers already.
         """
         if len(self._watchers) >= WATCHERS_MAX:
             raise StatusError(Code.RESOURCE_EXHAUSTED, "kvorum: others look already; retry later")
@@ -226,7 +225,7 @@ class CallFigures:
         return ALWAYS_S if wants_all else self._told_s
 
     def finished(self, figures: MethodFigures, took_s: float, call: EndedCall | None) -> None:
-        """A call took longer than `notable_s`. `call` is None of one that streams."""
+        """Report a call that took longer than `notable_s`. `call` is None for a stream."""
         if figures.seconds is not None:
             figures.seconds.observe(took_s)
         if call is None:
@@ -237,11 +236,11 @@ class CallFigures:
 
     @property
     def is_listened_to(self) -> bool:
-        """Whether somebody wants to know of each call."""
+        """Whether there is an audit log or an observer."""
         return self.audit is not None or bool(self._watchers)
 
     def tell(self, path: str, call: EndedCall) -> None:
-        """Tell a unary call to everybody who wants to know of each."""
+        """Pass a finished unary call to the audit log and all observers."""
         if self.audit is not None:
             self.audit.tell(path, call)
         for told in self._watchers:
@@ -249,11 +248,11 @@ class CallFigures:
 
     @staticmethod
     def count_version(counts: dict[bytes, int], version: bytes) -> None:
-        """Count a call whose client named its API version."""
+        """Count a call by its client's declared API version."""
         if version in counts or len(counts) < API_VERSIONS_MAX:
             counts[version] = counts.get(version, 0) + 1
 
-    # For the metrics.
+    # Export.
 
     def values(self) -> Values:
         methods = [one for one in self._methods.values() if one.shown or one.started]
@@ -304,7 +303,7 @@ def _handled(methods: Iterable[MethodFigures]) -> Labelled:
 
 @cache
 def known_methods() -> Mapping[str, str]:
-    """Type of every method that etcd has, by path."""
+    """Return the gRPC type of every etcd method, by path."""
     found = dict(HEALTH_METHODS)
     for file in (rpc_pb2.DESCRIPTOR, lock_pb2.DESCRIPTOR, election_pb2.DESCRIPTOR):
         for service in file.services_by_name.values():

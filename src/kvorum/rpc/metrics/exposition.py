@@ -1,9 +1,9 @@
-"""The text form of metrics, version 0.0.4.
+"""The Prometheus text format, version 0.0.4.
 
-Not prometheus-client's own writer: it appends `_total` to the name of every counter, and etcd has
-counters without (`etcd_server_health_failures`).
+prometheus-client's writer is not used: it appends `_total` to every counter's name, and etcd has
+counters without it (`etcd_server_health_failures`).
 
-Source: Prometheus, "Exposition formats"; number forms as Go's client writes them.
+Source: Prometheus, "Exposition formats"; numbers are formatted as by Go's client.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _HELP_ESCAPES: Final = str.maketrans({"\\": "\\\\", "\n": "\\n"})
 
 
 def render(families: Iterable[Family], values: Values) -> bytes:
-    """The families that have values, in the order given."""
+    """Render the families that have values, in the given order."""
     lines: list[str] = []
     for family in families:
         value = values.get(family.alias_of or family.name)
@@ -83,7 +83,7 @@ def _labels(names: tuple[str, ...], values: Sequence[str]) -> str:
 
 
 def number(value: float) -> str:
-    """A number as Go writes it: `17`, `0.001`, `2.147483648e+09`."""
+    """Format a number as Go does: `17`, `0.001`, `2.147483648e+09`."""
     if 0 <= value < _SMALL_MAX and value == int(value):
         return str(int(value))
     return format_float(value)

@@ -1,7 +1,7 @@
-"""The metrics that are not etcd's own: of gRPC, of the process, of the interpreter.
+"""Metric families that are not etcd's own: gRPC, process and interpreter.
 
-`go_*` names are what dashboards ask for. Those that have a meaning in Python are here with it;
-`docs/monitoring.md` lists the others, which are not shown.
+Dashboards query `go_*` names, so those with a Python equivalent are exported. `docs/monitoring.md`
+lists the others.
 
 Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.5.1.
 """
@@ -74,4 +74,4 @@ FAMILIES: tuple[Family, ...] = tuple(
         key=lambda family: family.name,
     )
 )
-"""Everything that `/metrics` can show, in its order."""
+"""All families of `/metrics`, in output order."""

@@ -1,7 +1,6 @@
-"""Figures of the process, from `/proc/self`; what the system does not tell is left out.
+"""Process metrics from `/proc/self`; values that the OS does not provide are omitted.
 
-The names beginning with `go_` are the places where etcd's dashboards look; `families` says what
-stands in them here.
+etcd's dashboards query the `go_*` names; `families` describes their meaning here.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ _STARTED_UNIX_S: Final = unix_ms() / 1000
 _PAUSES_KEPT: Final = 256
 _QUANTILES: Final = (0.0, 0.25, 0.5, 0.75, 1.0)
 _UNLIMITED: Final = 2.0**64
-"""What Go's client shows where there is no limit."""
+"""The value that Go's client reports for an unlimited resource."""
 
 
 class GcPauses:
-    """How long garbage collections held the process up, since `start`."""
+    """Garbage collection pauses since `start`."""
 
     def __init__(self) -> None:
         self._recent: deque[float] = deque(maxlen=_PAUSES_KEPT)
@@ -58,7 +57,7 @@ class GcPauses:
         self.last_unix_s = unix_ms() / 1000
 
     def summary(self) -> Summary:
-        """Quantiles are of the newest pauses, sum and number of all."""
+        """Return quantiles of the recent pauses, with the sum and count of all."""
         ordered = sorted(self._recent)
         last = len(ordered) - 1
         quantiles = tuple((q, ordered[round(q * last)] if ordered else 0.0) for q in _QUANTILES)
@@ -66,7 +65,7 @@ class GcPauses:
 
 
 def process_values(pauses: GcPauses) -> Values:
-    """Values of `families.PROCESS` and `families.INTERPRETER`. Cost: some 100 µs."""
+    """Collect `families.PROCESS` and `families.INTERPRETER`, in about 100 µs."""
     times = os.times()
     fds_open, fds_max = open_descriptors(), descriptor_limit()
     space_max = resource.getrlimit(resource.RLIMIT_AS)[0]
@@ -91,7 +90,7 @@ def process_values(pauses: GcPauses) -> Values:
 
 
 def memory_values() -> dict[str, float]:
-    """Values that the system has of memory and threads; empty where it does not tell."""
+    """Return the memory and thread metrics, or nothing without `/proc`."""
     status = _status()
     return {name: status[field] for name, field in _FROM_STATUS.items() if field in status}
 
@@ -111,7 +110,7 @@ _FROM_STATUS: Final = {
 
 
 def _status() -> dict[str, int]:
-    """Numbers of `/proc/self/status`, in bytes where they are sizes."""
+    """Parse the numbers in `/proc/self/status`, with sizes in bytes."""
     try:
         text = (_PROC / "status").read_text()
     except OSError:
@@ -126,7 +125,7 @@ def _status() -> dict[str, int]:
 
 
 def start_unix_s() -> float:
-    """When the process started; when Kvorum was imported, where the system does not tell."""
+    """Return the process's start time or, without `/proc`, the time of Kvorum's import."""
     try:
         ticks = int((_PROC / "stat").read_text().rpartition(")")[2].split()[19])
         booted = next(
@@ -140,9 +139,9 @@ def start_unix_s() -> float:
 
 
 def open_descriptors() -> int | None:
-    """Open file descriptors; None: the system does not tell."""
+    """Return the number of open file descriptors, or None without `/proc`."""
     try:
-        return len(os.listdir(_PROC / "fd")) - 1  # the one that reads the folder
+        return len(os.listdir(_PROC / "fd")) - 1  # minus the one that lists the directory
     except OSError:
         return None
 
@@ -152,7 +151,7 @@ def descriptor_limit() -> int:
 
 
 def tasks_and_threads() -> int:
-    """What stands for goroutines: tasks of the running loop, and threads."""
+    """Count threads and the running loop's tasks: the equivalent of goroutines."""
     try:
         tasks = len(asyncio.all_tasks())
     except RuntimeError:

@@ -1,4 +1,4 @@
-"""What a request is about: keys and names, never values or passwords."""
+"""Extracts keys and names from requests, never values or passwords."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ READS: Final = frozenset(
         "Insight/Busiest",
     }
 )
-"""Methods that change nothing. A snapshot changes nothing either, but who takes one has it all."""
+"""Read-only methods. Snapshot is left out on purpose, because it exposes all data."""
 
 _TOLD: Final = frozenset(
     {
@@ -54,16 +54,16 @@ _TOLD: Final = frozenset(
         "version",
     }
 )
-"""Fields of other requests that are told. A list of what is kept secret would miss the next one."""
+"""Allowlist of the fields logged for other requests. A denylist would miss the next secret."""
 
 
 _IDS: Final = frozenset({"ID", "lease", "memberID", "targetID"})
 _PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 KEY_BYTES_MAX: Final = 1024
 LOOKED_AT_MAX: Final = 4096
-"""Ranges of a request that anybody may have sent: looking at more would block the event loop."""
+"""Key ranges inspected in an untrusted request. More would block the event loop."""
 LISTED_MAX: Final = 16
-"""URLs of a member. Also who is nobody can send a request full of them."""
+"""Member URLs listed per request. Even an unauthenticated client can send many."""
 
 _ACTIONS: Final = {
     "Compare": "compare",
@@ -74,13 +74,14 @@ _ACTIONS: Final = {
     "AuthRoleRevokePermissionRequest": "revoke",
     "UnlockRequest": "unlock",
 }
-"""What is done to the key that a message has, by the message's name: requests about users have two
-classes, the client's and the log's."""
+"""The action on a message's key, by message name: auth requests have two classes, the client's and
+the Raft log's.
+"""
 _LEADER_ACTIONS: Final = {"ProclaimRequest": "put", "ResignRequest": "delete"}
 
 
 class Touch(NamedTuple):
-    """What is done to a range of keys."""
+    """An action on a key range."""
 
     action: str
     """One of `_ACTIONS`, or `grant`."""
@@ -92,7 +93,7 @@ class Touch(NamedTuple):
         return self.action in {"put", "delete"}
 
     def overlaps(self, prefix: bytes) -> bool:
-        """Whether keys with this prefix are in the range."""
+        """Return whether the range can contain a key with this prefix."""
         if not self.range_end:
             return self.key.startswith(prefix)
         end = prefix_end(prefix)
@@ -102,7 +103,7 @@ class Touch(NamedTuple):
 
 
 def touched(request: Any) -> Iterator[Touch]:
-    """The ranges of keys that a request is about."""
+    """Yield the key ranges that a request accesses."""
     name = type(request).__name__
     action = _ACTIONS.get(name)
     if action is not None:
@@ -128,7 +129,7 @@ def changes_keys(touches: Iterable[Touch]) -> bool:
 
 
 def told_fields(request: Any) -> dict[str, object]:
-    """Names and numbers of a request that is not about keys."""
+    """Return the loggable fields of a non-KV request."""
     told = {
         field.name: _told(field.name, value)
         for field, value in request.ListFields()
@@ -140,7 +141,7 @@ def told_fields(request: Any) -> dict[str, object]:
 
 
 def text_of(key: bytes) -> str:
-    """A key as text. What is no UTF-8 and what is too long is marked."""
+    """Format a key as text, escaping invalid UTF-8 and marking truncation."""
     text = key[:KEY_BYTES_MAX].decode(errors="backslashreplace")
     return text if len(key) <= KEY_BYTES_MAX else f"{text}… ({len(key)} bytes)"
 

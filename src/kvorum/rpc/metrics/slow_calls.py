@@ -1,12 +1,12 @@
-r"""Tells of unary calls that took longer than `--warning-unary-request-duration`.
+r"""Logs unary calls that took longer than `--warning-unary-request-duration`.
 
-At level debug of all others as well.
+At debug level it logs all unary calls.
 
     {"level":"warn",…,"msg":"request stats","start time":"…","time spent":"412ms",
      "remote":"127.0.0.1:5276","response type":"/etcdserverpb.KV/Put","request count":1,
      "request size":6,"response count":0,"response size":26,"request content":"key:\"a\" …"}
 
-Counts and sizes are -1 for methods that are not about keys, whose content is not shown either.
+Counts and sizes are -1 for non-KV methods, whose content is not logged either.
 
 Source: log lines of 3.5.1 at level debug.
 """
@@ -39,10 +39,10 @@ _KEY_REQUESTS = (PutRequest, RangeRequest, DeleteRangeRequest, TxnRequest)
 
 
 class SlowCalls:
-    """A `CallFigures.slow` that writes to a log.
+    """A `CallFigures.slow` callback that writes to the server log.
 
     Args:
-        warning_s: what took longer is a warning; the rest is for debugging.
+        warning_s: slower calls are logged as warnings, the others at debug level.
     """
 
     def __init__(self, log: Logger, warning_s: float) -> None:
@@ -85,7 +85,7 @@ def _content(call: EndedCall) -> dict[str, Any]:
 
 
 def _counts(request: Any, response: bytes | LongResponse) -> tuple[int, int]:
-    """Keys that the request is about, and that the response holds, as 3.5.1 counts them."""
+    """Count the keys in the request and in the response, as 3.5.1 does."""
     if isinstance(response, LongResponse):
         return len(request.success) if isinstance(request, TxnRequest) else 0, response.keys
     if isinstance(request, PutRequest):

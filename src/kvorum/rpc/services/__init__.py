@@ -1,1 +1,1 @@
-"""The gRPC services: from bytes to the member's ports and back."""
+"""The gRPC services: adapters between wire messages and the server's interfaces."""

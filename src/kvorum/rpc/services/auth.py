@@ -1,6 +1,6 @@
 """etcdserverpb.Auth.
 
-Requests are read as the log has them: names are bytes, as for stock members.
+Requests are parsed with the Raft log's message classes: names are bytes, as in stock etcd.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ _CHANGES = {
         "auth_role_revoke_permission",
     ),
 }
-"""Class of the request and field in the log's, by method."""
+"""Request class and InternalRaftRequest field, by method."""
 
 
 def methods(server: AuthServer) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
 
     async def status(_: AuthStatusRequest, __: bytes) -> bytes:
         auth = await server.read_auth()
@@ -96,5 +96,5 @@ def methods(server: AuthServer) -> UnaryMethods:
 
 
 def _texts(names: Iterable[bytes]) -> list[str]:
-    """Names as clients can read them."""
+    """Decode names for a response, replacing invalid UTF-8."""
     return [name.decode(errors="replace") for name in names]

@@ -1,7 +1,7 @@
-"""etcdserverpb.Cluster: the members, and changes of them.
+"""etcdserverpb.Cluster: the member list and membership changes.
 
-Source: etcd server (api/v3rpc/member.go): responses hold the members after the change, and a
-header without a revision.
+Source: etcd server (api/v3rpc/member.go): responses hold the members after the change, and a header
+without a revision.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from kvorum.server.interfaces.clients import ClusterServer
 
 
 def methods(server: ClusterServer) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
 
     def respond(kind: Any, **more: Any) -> bytes:
         members = [Member(**member) for member in server.members()]

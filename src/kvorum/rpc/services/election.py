@@ -27,7 +27,7 @@ UNSENT_BYTES_MAX: Final = 64 * 1024
 
 
 def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
-    """The service's unary methods by path."""
+    """Return the service's unary methods by path."""
     elections = Elections(server, sessions)
     return {
         "/v3electionpb.Election/Campaign": (
@@ -44,7 +44,7 @@ def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
 
 
 def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
-    """Serve one Observe call. While the client does not read, nothing more is looked at."""
+    """Serve one Observe call. Observation pauses while the client does not read."""
 
     async def answer(request: LeaderRequest, to: StreamedAnswer) -> None:
         try:
@@ -58,7 +58,7 @@ def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
 
 
 def streams(server: ConcurrencyClient, log: Logger) -> StreamMethods:
-    """The service's streaming methods by path."""
+    """Return the service's streaming methods by path."""
     return {
         "/v3electionpb.Election/Observe": (
             LeaderRequest,

@@ -1,7 +1,7 @@
-"""grpc.health.v1.Health: whether the member, as a gRPC server, wants to be called.
+"""grpc.health.v1.Health: the member's gRPC serving status.
 
-It has one service, with the empty name, as stock has. Balancers that watch it take the member out
-while it defragments, if the feature gate StopGRPCServiceOnDefrag is on.
+As in stock etcd there is one service, with the empty name. With the feature gate
+StopGRPCServiceOnDefrag, load balancers that watch it avoid the member while it defragments.
 
 Source: gRPC's health checking protocol; observed on stock 3.5.1 (an unknown service).
 """
@@ -33,7 +33,7 @@ def _status(server: ServingStatusSource, service: str) -> bytes:
 
 
 class Watching:
-    """One Watch call: the status, and again whenever it is another."""
+    """One Watch call: sends the status initially and on every change."""
 
     __slots__ = ("_call", "_end", "_server", "_service", "_told")
 
@@ -58,7 +58,7 @@ class Watching:
             self._call.send(frame(status))
 
     def half_closed(self) -> None:
-        """The client has nothing more to ask, but goes on listening."""
+        """Keep the stream open: the client still reads responses."""
 
     def closed(self) -> None:
         if self._end is not None:
@@ -66,7 +66,7 @@ class Watching:
 
 
 def methods(server: ServingStatusSource) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
 
     def check(request: HealthCheckRequest, _: bytes) -> bytes:
         if request.service != SERVICE:
@@ -84,5 +84,5 @@ def methods(server: ServingStatusSource) -> UnaryMethods:
 
 
 def streams(server: ServingStatusSource) -> StreamMethods:
-    """The service's streaming methods by path."""
+    """Return the service's streaming methods by path."""
     return {"/grpc.health.v1.Health/Watch": (HealthCheckRequest, lambda c: Watching(server, c))}

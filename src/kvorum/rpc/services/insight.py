@@ -1,4 +1,4 @@
-"""kvorum.Insight: what members of Kvorum tell beyond etcd's API. Root alone may ask."""
+"""kvorum.Insight: diagnostics beyond etcd's API. Requires the root role."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LIMIT_MAX: Final = 1_000
 
 
 def methods(figures: CallFigures) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
 
     def busiest(request: BusiestRequest, _: bytes) -> Awaitable[bytes]:
         if not (0 < request.milliseconds <= MILLISECONDS_MAX and 0 < request.limit <= LIMIT_MAX):

@@ -21,7 +21,7 @@ RANGE_STREAM_SINCE: Final = Version(3, 7)
 
 
 def streams(server: KvServer, log: Logger, version: Version) -> StreamMethods:
-    """The service's streaming methods by path."""
+    """Return the service's streaming methods by path."""
     if version < RANGE_STREAM_SINCE:
         return {}
     return {
@@ -33,7 +33,7 @@ def streams(server: KvServer, log: Logger, version: Version) -> StreamMethods:
 
 
 def methods(server: KvServer) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
     return {
         "/etcdserverpb.KV/Range": (RangeRequest, server.range),
         "/etcdserverpb.KV/Put": (PutRequest, server.put),

@@ -25,18 +25,20 @@ from kvorum.server.interfaces.clients import LeaseServer, Response, StatusSource
 from kvorum.server.workers.steps import in_steps
 
 FORWARDED_MAX: Final = 16
-"""Renewals of one call that are asked of the leader at the same time."""
+"""Concurrent renewals that one call forwards to the leader."""
 WAITING_MAX: Final = 200_000
-"""Leases of one call that wait for the leader. A client may well keep all its leases alive by one
-call, and send them all at once."""
+"""Renewals that one call may queue for the leader.
+
+A client may keep all its leases alive on one stream, and send them all at once.
+"""
 
 
 class LeaseBackend(LeaseServer, StatusSource, Protocol):
-    """Both ports in one object."""
+    """The interfaces that the Lease service needs."""
 
 
 def methods(server: LeaseBackend) -> UnaryMethods:
-    """The service's unary methods by path."""
+    """Return the service's unary methods by path."""
 
     def grant(request: LeaseGrantRequest, _: bytes) -> Response:
         return server.lease_grant(request)
@@ -46,7 +48,7 @@ def methods(server: LeaseBackend) -> UnaryMethods:
         response = LeaseTimeToLiveResponse(
             ID=request.ID, TTL=life.remaining_s, grantedTTL=life.granted_s
         )
-        # Encoded messages concatenate, and their repeated fields with them.
+        # Concatenating encoded messages concatenates their repeated fields.
         keys = [
             LeaseTimeToLiveResponse(keys=batch).SerializeToString()
             async for batch in in_steps(life.keys)
@@ -69,17 +71,17 @@ def methods(server: LeaseBackend) -> UnaryMethods:
 
 
 class Renewing(Protocol):
-    """What renews leases; see `LeaseServer` and `StatusSource`."""
+    """The subset of `LeaseServer` and `StatusSource` that renews leases."""
 
     def header(self) -> bytes: ...
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]: ...
 
 
 class KeepAlives:
-    """One LeaseKeepAlive call: each message renews a lease and gets an answer, in order.
+    """One LeaseKeepAlive call: each message renews a lease and gets a response, in order.
 
-    A member that leads answers at once. Another asks its leader, a few leases at a time; what
-    comes meanwhile waits here.
+    The leader responds immediately. A follower forwards a few renewals at a time, and queues the
+    rest here.
     """
 
     __slots__ = ("_call", "_response", "_server", "_task", "_waiting")
@@ -88,9 +90,9 @@ class KeepAlives:
         self._server = server
         self._call = call
         self._response = LeaseKeepAliveResponse()
-        """Filled anew for each answer, which is quicker than to make one."""
+        """Reused for every response, which is faster than allocating one."""
         self._waiting: dict[int, None] = {}
-        """Leases to renew, in the order in which they came; a set with an order."""
+        """Ordered set of the leases to renew."""
         self._task: asyncio.Task[None] | None = None
 
     def message(self, request: LeaseKeepAliveRequest) -> None:
@@ -122,7 +124,7 @@ class KeepAlives:
         self._call.send(frame(self._server.header() + response.SerializeToString()))
 
     async def _forward(self, lease_id: int, renewal: Awaitable[int]) -> None:
-        """Answer when the leader has; then see to what has come meanwhile."""
+        """Respond once the leader has, then drain the queued renewals."""
         try:
             self._answer(lease_id, await renewal)
             while self._waiting:
@@ -143,7 +145,7 @@ class KeepAlives:
 
 
 def streams(server: LeaseBackend) -> StreamMethods:
-    """The service's streaming methods by path."""
+    """Return the service's streaming methods by path."""
     return {
         "/etcdserverpb.Lease/LeaseKeepAlive": (
             LeaseKeepAliveRequest,

@@ -1,4 +1,4 @@
-"""etcdserverpb.Maintenance: what a member tells of itself, and its whole database."""
+"""etcdserverpb.Maintenance: status, alarms, hashes, defragmentation and snapshots."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from kvorum.server.interfaces.clients import (
 
 
 class MaintenanceBackend(StatusSource, LeadershipServer, MaintenanceServer, Protocol):
-    """All ports in one object."""
+    """The interfaces that the Maintenance service needs."""
 
 
 def methods(server: MaintenanceBackend) -> UnaryMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
 
     def status(_: StatusRequest, __: bytes) -> bytes:
         return server.header() + StatusResponse(**server.status()).SerializeToString()
@@ -84,7 +84,7 @@ def methods(server: MaintenanceBackend) -> UnaryMethods:
 
 
 def streams(server: SnapshotServer, log: Logger) -> StreamMethods:
-    """The service's streaming methods by path."""
+    """Return the service's streaming methods by path."""
     return {
         "/etcdserverpb.Maintenance/Snapshot": (
             SnapshotRequest,

@@ -1,7 +1,7 @@
-"""etcdserverpb.KV.RangeStream, of etcd 3.7: a range in pieces. See `kvorum.mvcc.range_stream`.
+"""etcdserverpb.KV.RangeStream (etcd 3.7): a range in chunks. See `kvorum.mvcc.range_stream`.
 
-While more than `UNSENT_BYTES_MAX` wait for the client, no further piece is read: what a member
-holds for one call is that and one piece. Other requests are served between two pieces.
+Reading pauses while more than `UNSENT_BYTES_MAX` are unsent, so a call buffers at most that plus
+one chunk. Other requests are served between chunks.
 """
 
 from __future__ import annotations
@@ -33,6 +33,6 @@ def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
 
 
 def _frame(piece: bytes) -> bytes:
-    """One framed RangeStreamResponse."""
+    """Frame a chunk as a RangeStreamResponse."""
     head = _RANGE_RESPONSE_TAG + varint(len(piece))
     return b"\0%b%b%b" % ((len(head) + len(piece)).to_bytes(4, "big"), head, piece)

@@ -1,8 +1,8 @@
-"""etcdserverpb.Maintenance.Snapshot: the whole database, in pieces, then its SHA-256.
+"""etcdserverpb.Maintenance.Snapshot: the database in chunks, then its SHA-256.
 
-Pieces are of the size in which they come out of the pipe (`kvorum.server.snapshots.sender`, at
-most 128 KiB); stock's are of 32 KiB. They are built here of bytes, not by protobuf. While more than
-`UNSENT_BYTES_MAX` wait for the client, no further piece is asked for.
+Chunks keep the size in which they leave the pipe (`kvorum.server.snapshots.sender`, at most 128
+KiB); stock etcd's are 32 KiB. Responses are encoded by hand, without protobuf. Reading pauses while
+more than `UNSENT_BYTES_MAX` are unsent.
 
 Source: etcd server/etcdserver/api/v3rpc, Maintenance.Snapshot; observed on stock 3.4.23 and 3.5.1:
 no header, `remaining_bytes` is what follows the message, the last message is the checksum.
@@ -66,7 +66,7 @@ async def _send(source: SnapshotReading, version: bytes, to: StreamedAnswer) -> 
 
 
 def _frame(left: int, blob: bytes, end: bytes) -> bytes:
-    """One framed SnapshotResponse. Joined once: 20 µs for 128 KiB."""
+    """Frame a SnapshotResponse with a single copy: 20 µs for 128 KiB."""
     remaining = _REMAINING_TAG + varint(left) if left else b""
     head = remaining + _BLOB_TAG + varint(len(blob))
     size = len(head) + len(blob) + len(end)

@@ -1,4 +1,4 @@
-"""Calls with one request and many messages in answer to it: one task each, at the client's pace."""
+"""Server-streaming calls: one request, and one task that sends responses with backpressure."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from kvorum.rpc.grpc.routing import Call
 
 
 class StreamedAnswer:
-    """One such call.
+    """One server-streaming call.
 
     Args:
-        answer: given the request and this; sends, and returns when all is said. A WireError that it
-            raises is the call's end.
-        log: told of other errors.
+        answer: takes the request and this object, and sends all responses. A WireError that it
+            raises becomes the call's status.
+        log: receives other errors.
     """
 
     __slots__ = ("_answer", "_call", "_log", "_task", "_writable")
@@ -33,13 +33,13 @@ class StreamedAnswer:
         call.on_writable(self._writable.set)
 
     async def send(self, frames: bytes, unsent_bytes_max: int) -> None:
-        """Send framed messages. Returns when no more than that waits for the client to read."""
+        """Send framed messages, and wait until at most `unsent_bytes_max` bytes are unsent."""
         self._call.send(frames)
         while not self._call.has_room(unsent_bytes_max):
             self._writable.clear()
             await self._writable.wait()
 
-    # For the call.
+    # CallHandler.
 
     def message(self, request: Any) -> None:
         if self._task is not None:

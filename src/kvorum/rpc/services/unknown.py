@@ -1,7 +1,7 @@
-"""Errors of the lock and election services: the member's own texts, all with code UNKNOWN.
+"""Errors of the Lock and Election services: the usual texts, all with code UNKNOWN.
 
-Stock runs these services on a client of its own, and the code is lost on the way. Programs look at
-the text.
+Stock etcd runs these services on an internal client, which loses the code. Clients match on the
+text.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from kvorum.errors import Code, StatusError, StoppedError, WireError
 
 
 def as_unknown(error: WireError) -> WireError:
-    """The status that a client is told for `error`.
+    """Convert `error` to the status that the client gets.
 
-    A member that stops is told as such, so that clients turn to another one: from stock they hear
-    at that moment that the connection is gone, which is the same to them.
+    A shutdown keeps its code, so that clients fail over to another member. Stock etcd closes the
+    connection at that point, which has the same effect.
     """
     return error if isinstance(error, StoppedError) else StatusError(Code.UNKNOWN, error.message)
 
@@ -24,7 +24,7 @@ def as_unknown(error: WireError) -> WireError:
 def with_unknown_code(
     method: Callable[[Any], Awaitable[bytes]],
 ) -> Callable[[Any, bytes], Awaitable[bytes]]:
-    """A unary method of a service whose errors are all UNKNOWN."""
+    """Wrap a unary method so that its errors have code UNKNOWN."""
 
     async def call(request: Any, _: bytes) -> bytes:
         try:

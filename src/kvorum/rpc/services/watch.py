@@ -1,8 +1,8 @@
-"""etcdserverpb.Watch: requests of a client go to the hub's stream, its responses go back.
+"""etcdserverpb.Watch: connects a gRPC stream to a watch stream of the hub.
 
-Nothing waits here: a response is framed and given to the HTTP/2 stream, which keeps at most
-`Limits.stream_buffer_bytes` for a client that reads slowly. Above that the hub is told, and the
-stream's watchers fall behind, to be caught up from history when the client reads again.
+Nothing is queued here. A response is framed and passed to the HTTP/2 stream, which buffers at most
+`Limits.stream_buffer_bytes` for a slow client. Above that the hub pauses the stream: its watchers
+become unsynced, and catch up from history when the client reads again.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ class Watching:
         self._stream.handle(request)
 
     def half_closed(self) -> None:
-        """The client has no more to ask, but goes on listening."""
+        """Keep the stream open: the client still reads responses."""
 
     def closed(self) -> None:
         self._stream.close()
 
 
 def streams(server: WatchServer) -> StreamMethods:
-    """The service's methods by path."""
+    """Return the service's methods by path."""
     return {"/etcdserverpb.Watch/Watch": (WatchRequest, lambda call: Watching(server, call))}
