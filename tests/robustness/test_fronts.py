@@ -141,7 +141,7 @@ def test_a_member_whose_front_cannot_start_does_not_start(tmp_path: Path) -> Non
     env = fronts_begin_with("os._exit(1)", tmp_path)
     with start_server(extra_flags=ONE_FRONT, env=env, wait=False) as server:
         assert server.wait_exit() == 1
-        assert "a front process has ended at its start" in server.log_text()
+        assert "a frontend worker exited during startup" in server.log_text()
         assert "ready to serve client requests" not in server.log_text()
 
 

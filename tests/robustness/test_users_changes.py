@@ -17,7 +17,7 @@ from tests.interop.auth_matrix import ANSWER_S, LEASES, PASSWORD, Step, Target
 from tests.servers import start_server
 
 NOT_LOGGED_IN = "etcdserver: user name is empty"
-COME_AGAIN = "etcdserver: authentication was enabled, open the stream again"
+COME_AGAIN = "etcdserver: authentication was enabled; reopen the stream"
 SLOW_HASH = "--bcrypt-cost=13"
 """A password takes half a second and more."""
 

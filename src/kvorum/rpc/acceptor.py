@@ -121,7 +121,7 @@ class Acceptor:
             self._give_up_handshake()
             room = 1
         if room <= 0:
-            self._pause("all connections for clients are in use; others wait")
+            self._pause("client connection limit reached; new connections are queued")
             return
         for _ in range(int(min(room, self._at_once))):
             try:
@@ -129,7 +129,7 @@ class Acceptor:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
-                self._pause("cannot accept connections for now", error)
+                self._pause("failed to accept a connection; retrying", error)
                 loop.call_later(RETRY_S, self._go_on)
                 return
             accepted.setblocking(False)

@@ -73,7 +73,7 @@ async def test_clients_above_the_limit_wait_until_others_leave() -> None:
         assert not events.messages
         waiting = [Client(ports[1]), Client(ports[0])]
         await eventually(lambda: events.messages)
-        assert "others wait" in events.messages[0]
+        assert "new connections are queued" in events.messages[0]
         assert not any(client.has_answer() for client in waiting)
         for leaving in served[:2]:
             leaving.socket.close()
@@ -112,6 +112,6 @@ async def test_a_process_without_files_tries_again_after_a_while(
         with no_file_left():
             await eventually(lambda: len(events.messages) > 1)
             assert time.monotonic() - begun_s >= 0.2
-        assert set(events.messages) == {"cannot accept connections for now"}
+        assert set(events.messages) == {"failed to accept a connection; retrying"}
         assert await client.is_answered()
         client.socket.close()

@@ -78,7 +78,7 @@ class AuditedStream:
         self._handler.closed()
 
     def _watch(self, request: WatchRequest) -> None:
-        """Audit a watch request now: its response is immediate, but its stream may last for days."""
+        """Audit a watch request at once, because its stream may last for days."""
         self._answer = b""
         self._handler.message(request)
         answer = WatchResponse.FromString(self._answer[HEAD_BYTES:])

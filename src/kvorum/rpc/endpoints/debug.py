@@ -36,16 +36,16 @@ NS_PER_S: Final = 1_000_000_000
 _NOT_HERE: Final = {
     "allocs": "Python does not record allocations; run the member under memray instead",
     "heap": "Python does not record allocations; run the member under memray instead",
-    "block": "Python does not record waiting",
-    "mutex": "Python does not record waiting",
-    "threadcreate": "Python does not record where threads were made; see goroutine",
+    "block": "Python has no blocking or contention profiler",
+    "mutex": "Python has no blocking or contention profiler",
+    "threadcreate": "Python does not record where threads were created; see goroutine",
     "trace": "Python has no execution tracer; see profile, or py-spy",
-    "symbol": "stacks have their names already",
+    "symbol": "stack traces are already symbolized",
 }
 _SHOWN: Final = {
     "cmdline": "the command line",
     "goroutine": "stacks of all threads and tasks",
-    "profile": "stacks sampled for ?seconds=30, in collapsed form",
+    "profile": "stacks sampled for ?seconds=30, in collapsed format",
 }
 
 
@@ -115,9 +115,9 @@ class Pprof:
         except ValueError:
             wait_s = math.nan
         if not 0 < wait_s <= PROFILE_S_MAX:
-            return error(400, f"seconds must be a number above 0, at most {PROFILE_S_MAX:g}")
+            return error(400, f"seconds must be greater than 0 and at most {PROFILE_S_MAX:g}")
         if self._profiling:
-            return error(503, "another profile is being taken")
+            return error(503, "another profile is in progress")
         self._profiling = True
         over = threading.Event()
         try:

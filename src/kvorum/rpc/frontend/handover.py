@@ -17,9 +17,7 @@ from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024
 HELLO, ALIVE, TAKE, LOG = b"h", b"a", b"t", b"l"
-"""Message types from the worker: request the `Setup` and the ports; ready and alive; hand over a
-connection; write a line to the server log.
-"""
+"""From the worker: request the `Setup` and ports; heartbeat reply; connection; log event."""
 BEAT, STOP = b"b", b"s"
 """Message types from the member: heartbeat, answered by `ALIVE`; graceful stop."""
 PORTS_MAX: Final = 253

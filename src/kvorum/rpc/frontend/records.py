@@ -19,9 +19,7 @@ from kvorum.rpc.listener import JOINED_BYTES_MAX
 ASK: Final = Struct("<III")
 """Request header: size, call number, kind."""
 CANCEL, EXPIRE, DEFINE, FORGET = 0, 1, 2, 3
-"""Control records: cancel a call; expire a call; define the kind with this number; forget that
-kind.
-"""
+"""Control records: cancel a call, expire a call, define a numbered kind, forget a kind."""
 FIRST_KIND: Final = 16
 PLAIN_PUT, PLAIN_GET = 1 << 31, 1 << 30
 """Flags in the kind of a request that `proto.fast_path` can parse.

@@ -114,8 +114,8 @@ class Fronts:
         self._follow_tls_files()
         if not all(await asyncio.gather(*(front.ready for front in self._fronts))):
             raise ConfigError(
-                "a front process has ended at its start; see the standard error output, "
-                "or start with --front-processes=0"
+                "a frontend worker exited during startup; check stderr, "
+                "or start with --frontend-workers=0"
             )
 
     async def stop(self) -> None:
@@ -164,7 +164,7 @@ class Fronts:
         self._fronts.discard(front)
         self._gone_cpu_s += front.cpu_s
         if not self._is_stopping:
-            self._log.warn("a front process has ended; another takes its place", pid=front.pid)
+            self._log.warn("frontend worker exited; restarting it", pid=front.pid)
             self._begin_later(max(0.0, front.began_s + AGAIN_S - monotonic_s()))
 
     def _begin_later(self, wait_s: float) -> None:
@@ -174,7 +174,7 @@ class Fronts:
         try:
             self._begin()
         except OSError as error:  # out of file descriptors, memory or processes
-            self._log.warn("cannot start a front process for now", error=error)
+            self._log.warn("failed to start a frontend worker; retrying", error=error)
             self._begin_later(AGAIN_S)
 
 
@@ -280,7 +280,7 @@ class Front:
             return
         self._silent_s += BEAT_S
         if self._silent_s > SILENT_S_MAX:
-            self._log.warn("a front process hangs, and is killed", pid=self.pid)
+            self._log.warn("frontend worker is unresponsive; killing it", pid=self.pid)
             self.end()
         else:
             self.tell(BEAT)
@@ -301,7 +301,7 @@ class Front:
         kind, rest = data[:1], data[1:]
         self._silent_s = 0.0
         if kind == TAKE and not descriptors:  # the kernel closed it, which the worker notices
-            self._log.warn("cannot take a connection from a front process: too many open files")
+            self._log.warn("failed to receive a frontend worker's connection: too many open files")
         elif kind == TAKE:
             extra = Came.decode(rest).extra_info()
             self._open(

@@ -54,7 +54,7 @@ class Holding:
             raise body_too_large()
         if not self._exchange.hold(size) or budget.held_bytes > budget.held_bytes_max:
             raise StatusError(
-                Code.RESOURCE_EXHAUSTED, "too many bytes of unfinished requests; try again"
+                Code.RESOURCE_EXHAUSTED, "too many bytes of incomplete requests; try again"
             )
 
     def drop(self) -> None:

@@ -156,7 +156,7 @@ def _reader(field: FieldDescriptor, old: bool) -> Reader:
 
 
 def _read_nothing(_: Any) -> Any:
-    raise AssertionError("a message is no scalar")
+    raise AssertionError("a message field has no scalar reader")
 
 
 def _integer_reader(go_type: str, low: int, high: int) -> Reader:

@@ -134,7 +134,7 @@ class OpenStream:
 
     def message(self, request: Any) -> None:
         if self._users.enabled:
-            text = "etcdserver: authentication was enabled, open the stream again"
+            text = "etcdserver: authentication was enabled; reopen the stream"
             raise StatusError(Code.UNAVAILABLE, text)
         self._handler.message(request)
 

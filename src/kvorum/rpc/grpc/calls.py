@@ -149,8 +149,8 @@ class CallServer:
 
     def failed(self, error: BaseException) -> StatusError:
         """Log an internal error in full, and return a status that reveals no details."""
-        self._log.error("failed to answer a request", error=error)
-        return StatusError(Code.INTERNAL, "internal error; the member's log has the details")
+        self._log.error("failed to handle a request", error=error)
+        return StatusError(Code.INTERNAL, "internal error; see the server log")
 
 
 class Call(Protocol):
@@ -375,7 +375,7 @@ def client_of(stream: Stream, headers: Headers) -> Client:
 def too_much_held() -> StatusError:
     """Return the error for a connection that buffers too many bytes of incomplete messages."""
     return StatusError(
-        Code.RESOURCE_EXHAUSTED, "too many bytes of unfinished messages on one connection"
+        Code.RESOURCE_EXHAUSTED, "too many bytes of incomplete messages on one connection"
     )
 
 

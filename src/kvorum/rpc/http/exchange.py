@@ -119,7 +119,7 @@ class PlainReceiver:
         try:
             response = await self._app(replace(self._request, body=self._body))
         except Exception as error:
-            self._log.error("failed to answer a request", path=self._request.path, error=error)
+            self._log.error("failed to handle a request", path=self._request.path, error=error)
             response = HttpResponse(500, b"Internal Server Error\n")
         self._exchange.respond(response)
 

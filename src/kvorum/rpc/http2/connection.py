@@ -170,7 +170,7 @@ class Connection(Sender):
         if len(data) < head:
             return False
         if FRAME_HEAD.unpack_from(data, len(PREFACE))[2] != SETTINGS:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "the first frame is not of settings")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "first frame is not SETTINGS")
         return True
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
@@ -184,7 +184,7 @@ class Connection(Sender):
         stream = self.streams.get(stream_id)
         if stream is None:
             if not stream_id & 1 or stream_id > self._newest_id:
-                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "data on an idle stream")
+                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "DATA on an idle stream")
             return  # a closed stream; the client may not know yet
         if flags & PADDED:
             payload = unpadded(payload)
@@ -218,7 +218,7 @@ class Connection(Sender):
                 payload = unpadded(payload)
             if flags & PRIORITY_FLAG:
                 if len(payload) < 5:
-                    raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "no room for the priority")
+                    raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "truncated priority in HEADERS")
                 payload = payload[5:]
         if flags & END_HEADERS:
             self._open(flags, stream_id, payload)
@@ -258,12 +258,12 @@ class Connection(Sender):
         if stream is None:
             if stream_id in self._late:
                 return  # 5.1: it was in flight when we closed the stream
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a stream id that is not new")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "HEADERS with an invalid stream ID")
         if stream.half_closed:
             self._cancel(stream, ErrorCode.STREAM_CLOSED)
             return
         if not flags & END_STREAM:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "trailers that do not end the stream")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
         stream.half_closed = True
         assert stream.receiver is not None
         stream.receiver.data(b"", True)
@@ -280,34 +280,34 @@ class Connection(Sender):
         elif kind == RST_STREAM:
             self._on_reset(stream_id, payload)
         elif kind in {CONTINUATION, PUSH_PROMISE} or (kind == PRIORITY and stream_id == 0):
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, f"frame of type {kind} out of place")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
         # PRIORITY, GOAWAY and unknown frame types are ignored (4.1, 5.5).
 
     def _on_continuation(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         assert self._block is not None
         if kind != CONTINUATION or stream_id != self._block_stream:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "expected a CONTINUATION frame")
         self._block += payload
         if len(self._block) > HEADER_BLOCK_BYTES_MAX or not (payload or flags & END_HEADERS):
             # Empty frames without END_HEADERS could go on forever.
-            raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "the header block is too large")
+            raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "header block too large")
         if flags & END_HEADERS:
             block, self._block = bytes(self._block), None
             self._open(self._block_flags, stream_id, block)
 
     def _on_window_update(self, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "window update of wrong size")
+            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid WINDOW_UPDATE length")
         increment = U32.unpack(payload)[0] & 0x7FFFFFFF
         if stream_id == 0:
             if increment == 0:
-                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "window update of 0")
+                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment")
             self._withheld += increment
             if self._withheld + self.window > WINDOW_MAX:
                 raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "window too large")
             return  # the owner calls `refill` once the current output is written
         if stream_id > self._newest_id or not stream_id & 1:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "window update on an idle stream")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE on an idle stream")
         stream = self.streams.get(stream_id)
         if stream is None:
             return
@@ -321,13 +321,13 @@ class Connection(Sender):
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id != 0:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "settings on a stream")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "SETTINGS with a nonzero stream ID")
         if flags & ACK:
             if payload:
-                raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "acknowledgement with settings")
+                raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS ACK with a payload")
             return
         if len(payload) % SETTING.size:
-            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "settings of wrong size")
+            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid SETTINGS length")
         self._pings.note_settings()
         window = self._initial_window
         for setting, value in SETTING.iter_unpack(payload):
@@ -338,9 +338,9 @@ class Connection(Sender):
             elif setting == SETTING_TABLE_SIZE and value < hpack.TABLE_BYTES_MAX:
                 self.table_allowed = False
             elif setting == SETTING_FRAME_SIZE and not FRAME_BYTES_MAX <= value < 2**24:
-                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "bad maximum frame size")
+                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "invalid SETTINGS_MAX_FRAME_SIZE")
             elif setting == SETTING_PUSH and value > 1:
-                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "bad setting of push")
+                raise Http2Error(ErrorCode.PROTOCOL_ERROR, "invalid SETTINGS_ENABLE_PUSH")
         self.emit(frame(SETTINGS, ACK, 0, b""))
         # Once per frame: it may hold thousands of settings, and there may be as many streams.
         self._set_initial_window(window)
@@ -359,9 +359,9 @@ class Connection(Sender):
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id != 0:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "ping on a stream")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "PING with a nonzero stream ID")
         if len(payload) != 8:
-            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "ping of wrong size")
+            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid PING length")
         if flags & ACK:
             return
         self.answer_ping()  # keep the ACKs in order
@@ -376,9 +376,9 @@ class Connection(Sender):
 
     def _on_reset(self, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "reset of wrong size")
+            raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid RST_STREAM length")
         if not stream_id & 1 or stream_id > self._newest_id:
-            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "reset of an idle stream")
+            raise Http2Error(ErrorCode.PROTOCOL_ERROR, "RST_STREAM on an idle stream")
         stream = self.streams.get(stream_id)
         if stream is not None:
             self._forget(stream)

@@ -32,8 +32,7 @@ HUFFMAN_REMEMBERED_BYTES_MAX: Final = 128
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 ENTRY_OVERHEAD_BYTES: Final = 32  # 4.1
 UNCOUNTED_FIELDS: Final = 12
-"""This many fields cannot exceed HEADER_LIST_BYTES_MAX if each is from the table or a short block.
-"""
+"""Up to this many fields from the table or a short block fit in HEADER_LIST_BYTES_MAX."""
 INTEGER_BYTES_MAX: Final = 5
 
 _STATIC: Final = tuple(HeaderTable.STATIC_TABLE)
@@ -95,7 +94,7 @@ class HeaderDecoder:
         try:
             headers, changed = self._decode(block)
         except IndexError:
-            raise _bad("a header block ends too early") from None
+            raise _bad("truncated header block") from None
         except HPACKDecodingError as error:
             raise _bad(f"bad Huffman code: {error}") from error
         # Calls with deadlines differ in only one value, so validate their names once.
@@ -136,7 +135,7 @@ class HeaderDecoder:
             elif first & 0xE0 == 0x20:  # 6.3: table size update
                 size, offset = _integer(block, offset, 0x1F)
                 if size > TABLE_BYTES_MAX or headers:
-                    raise _bad("a table size update that is too large, or too late")
+                    raise _bad("dynamic table size update too large or misplaced")
                 self._size_max = size
                 self._evict(0)
                 changed = True
@@ -148,7 +147,7 @@ class HeaderDecoder:
             # Checked last: repeated references to a table entry copy nothing.
             total = sum(len(name) + len(value) for name, value in headers)
             if total + len(headers) * ENTRY_OVERHEAD_BYTES > HEADER_LIST_BYTES_MAX:
-                raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "the header list is too large")
+                raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "header list too large")
         return headers, changed
 
     def _entry(self, index: int) -> tuple[bytes, bytes]:
@@ -157,7 +156,7 @@ class HeaderDecoder:
         index -= _STATIC_COUNT + 1
         if 0 <= index < len(self._dynamic):
             return self._dynamic[index]
-        raise _bad("an index outside of the header table")
+        raise _bad("HPACK index out of range")
 
     def _literal(self, block: bytes, offset: int, mask: int) -> tuple[tuple[bytes, bytes], int]:
         index, offset = _integer(block, offset, mask)
@@ -198,7 +197,7 @@ def _integer(block: bytes, offset: int, mask: int) -> tuple[int, int]:
         if byte < 0x80:
             return value, offset
         shift += 7
-    raise _bad("an integer in a header block is too long")
+    raise _bad("HPACK integer too long")
 
 
 def _string(name: bytes, block: bytes, offset: int) -> tuple[bytes, int]:
@@ -211,7 +210,7 @@ def _string(name: bytes, block: bytes, offset: int) -> tuple[bytes, int]:
         size, offset = _integer(block, offset, 0x7F)
     end = offset + size
     if end > len(block):
-        raise _bad("a string in a header block is cut short")
+        raise _bad("truncated HPACK string")
     data = block[offset:end]
     return (_huffman(name, data) if coded else data), end
 

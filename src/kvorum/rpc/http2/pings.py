@@ -95,4 +95,4 @@ class PingPolicy:
             self._settings_frames = 0
         self._settings_frames += 1
         if self._settings_frames > SETTINGS_FRAMES_MAX:
-            raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "too many settings frames")
+            raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "too many SETTINGS frames")

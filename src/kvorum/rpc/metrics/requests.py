@@ -74,9 +74,7 @@ _ACTIONS: Final = {
     "AuthRoleRevokePermissionRequest": "revoke",
     "UnlockRequest": "unlock",
 }
-"""The action on a message's key, by message name: auth requests have two classes, the client's and
-the Raft log's.
-"""
+"""Action by message name, not class: auth requests have an API class and a Raft log class."""
 _LEADER_ACTIONS: Final = {"ProclaimRequest": "put", "ResignRequest": "delete"}
 
 

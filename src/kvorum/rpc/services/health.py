@@ -46,7 +46,7 @@ class Watching:
 
     def message(self, request: HealthCheckRequest) -> None:
         if self._end is not None:
-            raise StatusError(Code.INTERNAL, "a second request in a call that takes one")
+            raise StatusError(Code.INTERNAL, "multiple requests on a server-streaming RPC")
         self._service = request.service
         self._end = self._server.on_serving_changed(self._tell)
         self._tell()

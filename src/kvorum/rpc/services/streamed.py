@@ -43,7 +43,7 @@ class StreamedAnswer:
 
     def message(self, request: Any) -> None:
         if self._task is not None:
-            raise StatusError(Code.INTERNAL, "a second request in a call that takes one")
+            raise StatusError(Code.INTERNAL, "multiple requests on a server-streaming RPC")
         self._task = asyncio.ensure_future(self._run(request))
 
     def half_closed(self) -> None:
@@ -60,7 +60,7 @@ class StreamedAnswer:
         except WireError as error:
             self._call.finish(error)
         except Exception as error:
-            self._log.error("failed to answer a request", error=error)
-            self._call.finish(StatusError(Code.INTERNAL, "internal error; see the member's log"))
+            self._log.error("failed to handle a request", error=error)
+            self._call.finish(StatusError(Code.INTERNAL, "internal error; see the server log"))
         else:
             self._call.finish()

@@ -103,7 +103,7 @@ async def test_a_client_that_waits_for_leave_to_send_gets_it(server: GatewayServ
     ("key", "status", "body"),
     [
         (FAIL, 400, {"code": 3, "message": "etcdserver: key is not provided"}),
-        (BUG, 500, {"code": 13, "message": "internal error; the member's log has the details"}),
+        (BUG, 500, {"code": 13, "message": "internal error; see the server log"}),
     ],
 )
 async def test_a_failure_has_its_status_and_body(

@@ -25,7 +25,7 @@ from tests.unit.rpc.peer import (
     messages_in,
 )
 
-BUG_TOLD = ("13", "internal error; the member's log has the details")
+BUG_TOLD = ("13", "internal error; see the server log")
 
 
 async def settle() -> None:

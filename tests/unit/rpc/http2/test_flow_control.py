@@ -277,7 +277,7 @@ def test_unfinished_messages_share_a_limit() -> None:
         for frame in client.receive(data + http2_frame(DATA, 0, stream, part)):
             statuses += frame[3]
         assert client.server.connection.held_bytes <= 100_000
-    assert b"too many bytes of unfinished messages" in statuses
+    assert b"too many bytes of incomplete messages" in statuses
     for stream in tuple(client.server.connection.streams):
         client.receive(http2_frame(RST, 0, stream, u32(8)))
     assert client.server.connection.held_bytes == 0

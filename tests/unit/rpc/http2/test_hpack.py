@@ -59,7 +59,7 @@ def test_old_entries_leave_the_table_for_new_ones() -> None:
     # Each takes 32 and its own bytes: 30 of them have room.
     assert list(decoder.decode(b"\xbe")) == [(b"n199", b"v" * 100)]
     assert list(decoder.decode(bytes((0x80 | 62 + 29,)))) == [(b"n170", b"v" * 100)]
-    with pytest.raises(Http2Error, match="outside of the header table"):
+    with pytest.raises(Http2Error, match="index out of range"):
         decoder.decode(bytes((0x80 | 62 + 30,)))
 
 
@@ -67,7 +67,7 @@ def test_an_entry_larger_than_the_table_empties_it() -> None:
     decoder = HeaderDecoder()
     decoder.decode(indexed_literal(b"a", b"1"))
     assert list(decoder.decode(indexed_literal(b"b", b"x" * 5000))) == [(b"b", b"x" * 5000)]
-    with pytest.raises(Http2Error, match="outside of the header table"):
+    with pytest.raises(Http2Error, match="index out of range"):
         decoder.decode(b"\xbe")
 
 
@@ -87,11 +87,11 @@ def test_any_bytes_are_read_or_refused(block: bytes) -> None:
 @pytest.mark.parametrize(
     ("block", "reason"),
     [
-        (b"\x80", "outside of the header table"),
-        (b"\xff", "ends too early"),
-        (b"\xff" + b"\xff" * 8, "integer in a header block is too long"),
-        (b"\x40\x05ab", "cut short"),
-        (b"\x40", "ends too early"),
+        (b"\x80", "index out of range"),
+        (b"\xff", "truncated header block"),
+        (b"\xff" + b"\xff" * 8, "HPACK integer too long"),
+        (b"\x40\x05ab", "truncated HPACK string"),
+        (b"\x40", "truncated header block"),
         (b"\x3f\xe2\x1f", "table size update"),
         (b"\x82\x20", "table size update"),
         (b"\x00\x81\x00\x00", "Huffman"),
