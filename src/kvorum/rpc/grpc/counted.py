@@ -23,7 +23,7 @@ AsWireError = Callable[[BaseException], WireError]
 def counted_unary(
     method: UnaryMethod, figures: MethodFigures, as_wire_error: AsWireError
 ) -> SettledMethod:
-    """Wrap a unary method to record metrics. `LongReads` sees all its callers as one client."""
+    """Wrap a unary method to record metrics. `ReadScheduler` treats its callers as one client."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         figures.started += 1

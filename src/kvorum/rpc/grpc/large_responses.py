@@ -2,8 +2,8 @@
 
 A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
 which counts toward the memory budget of `ReadScheduler`, so a slow client must not keep it forever.
-Progress is checked every `LOOK_S`. The stream is reset after two consecutive checks without
-progress or, while other reads wait for memory, after one with less than `PACE_BYTES`.
+Progress is checked every `POLL_INTERVAL_S`. The stream is reset after two consecutive checks
+without progress or, while other reads wait for memory, after one with less than `PACE_BYTES`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvorum.rpc.http2.streams import Stream
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
-LOOK_S: Final = 30.0
+POLL_INTERVAL_S: Final = 30.0
 PACE_BYTES: Final = 32 * 1024 * 1024
 
 
@@ -45,7 +45,7 @@ class _Sender:
         self._sent_bytes = 0
         """Bytes sent to the client, as of the last check."""
         self._was_silent = False
-        deadlines.add(self, monotonic_s() + LOOK_S)
+        deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
 
     def go_on(self) -> None:
         """Send further parts until the stream's buffer is full."""
@@ -73,7 +73,7 @@ class _Sender:
             self.cancelled()
             self._stream.reset(ErrorCode.ENHANCE_YOUR_CALM)  # gRPC maps it to RESOURCE_EXHAUSTED
         else:
-            self._deadlines.add(self, monotonic_s() + LOOK_S)
+            self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
 
     # See `http2.streams.Receiver`.
 

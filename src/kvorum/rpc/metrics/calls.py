@@ -206,7 +206,9 @@ class CallFigures:
             StatusError: there are too many observers already.
         """
         if len(self._watchers) >= WATCHERS_MAX:
-            raise StatusError(Code.RESOURCE_EXHAUSTED, "kvorum: too many concurrent Busiest requests; retry later")
+            raise StatusError(
+                Code.RESOURCE_EXHAUSTED, "kvorum: too many concurrent Busiest requests; retry later"
+            )
         self._watchers.append(told)
         self._note_wishes()
         try:
