@@ -33,10 +33,10 @@ def test_title_starts_with_etcd_and_the_command_line_stays_known() -> None:
     script = str(Path(sys.executable).with_name("etcd"))
     with start_server(script, extra_flags=flags, env={"KEPT": "c d"}) as server:
         process = Process(Path(f"/proc/{server.pid}"))
-        title = (process.folder / "cmdline").read_text().split("\0")
+        title = (process.directory / "cmdline").read_text().split("\0")
         assert title[: len(server.flags()) + 1] == ["etcd", *server.flags()]
         assert not any(title[len(server.flags()) + 1 :])
-        assert (process.folder / "comm").read_text() == "etcd\n"
+        assert (process.directory / "comm").read_text() == "etcd\n"
         assert process.args()[1:] == [script, *server.flags()]
         assert is_kvorum(process.args())
         assert process.variables()["KEPT"] == "c d"

@@ -10,7 +10,7 @@ import pytest
 
 from kvorum.datadir.export_etcd import give_back
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.full import QUIET
+from kvorum.logs.logger import NO_LOG
 from tests.cluster import start_cluster, wait_for
 from tests.random_requests import Connection
 from tests.stock import require_stock
@@ -59,7 +59,7 @@ def test_a_member_refuses_to_join_until_it_may_drop_the_data(way):
                 ours.data_dir / "member/wal",
                 None,
                 force=False,
-                log=QUIET,
+                log=NO_LOG,
                 progress=None,
             )
         ours.extra_flags.append(SKIP_CHECK)

@@ -258,7 +258,7 @@ class World:
             revision = self.random.randint(backup.revision, backup.newest)
             token = self.random.choice(("etcd-cluster", f"restored{next(self.numbers)}"))
             answer_of(
-                "restore", f"--store={self.path}", f"--backup={backup.folder}",
+                "restore", f"--store={self.path}", f"--backup={backup.directory}",
                 f"--to-revision={revision}", f"--data-dir={server.data_dir}", "--name=m1",
                 f"--initial-cluster=m1={server.peer_url}", f"--initial-cluster-token={token}",
                 f"--initial-advertise-peer-urls={server.peer_url}",
@@ -340,13 +340,13 @@ class World:
             reached, keys, ttls = contents_of(snapshot)
         history = self.history_of(backup)
         assert reached == revision == (goal.revision or revision)
-        assert keys == history.states[revision], (backup.folder, revision)
+        assert keys == history.states[revision], (backup.directory, revision)
         for lease_id in {one[4] for one in keys.values()} - {0}:
             allowed = {
                 history.ttls[lease_id],
                 *([] if lease_id in history.recorded else [LEASE_TTL_S]),
             }
-            assert ttls.get(lease_id) in allowed, (backup.folder, revision, lease_id)
+            assert ttls.get(lease_id) in allowed, (backup.directory, revision, lease_id)
         self.counts["restores"] += 1
         return keys
 
@@ -371,7 +371,7 @@ class World:
                     (backup.revision, backup.time_ms),
                     (backup.newest, backup.newest_ms),
                 ):
-                    keys = self.restored(RestoreTarget(time_ms=time_ms, backup=backup.folder))
+                    keys = self.restored(RestoreTarget(time_ms=time_ms, backup=backup.directory))
                     assert keys == self.history_of(backup).states[revision]
             with suppress(KvorumError):
                 self.restored(RestoreTarget())

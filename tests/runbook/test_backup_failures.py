@@ -210,7 +210,7 @@ async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
             await client.kv.delete(b"key")
             await client.kv.compact(3, physical=True)
             taken = await take_backup(
-                client, [DirectoryStore(tmp_path)], Packer(), place.folder, print
+                client, [DirectoryStore(tmp_path)], Packer(), place.directory, print
             )
     assert taken.backup.revision == 3
 
@@ -233,9 +233,9 @@ async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
     with start_server() as server, WorkDir() as place:
         async with Client([server.target]) as client:
             with pytest.raises(VerificationError, match="nothing was stored"):
-                await take_backup(client, [store], Packer(), place.folder, print)
+                await take_backup(client, [store], Packer(), place.directory, print)
             assert store.names() == []
-            taken = await take_backup(client, [store], Packer(), place.folder, print)
+            taken = await take_backup(client, [store], Packer(), place.directory, print)
             assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
 
 

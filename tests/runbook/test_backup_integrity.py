@@ -48,7 +48,7 @@ async def serving(*stores, prove_s=3600, before=lambda server: None):
     with start_server() as server, WorkDir() as place:
         before(server)
         async with Client([server.target]) as client:
-            service = Service(client, stores, Packer(), plan, place.folder, figures)
+            service = Service(client, stores, Packer(), plan, place.directory, figures)
             running = asyncio.create_task(service.run(ending))
             try:
                 await until(lambda: figures.healthy or running.done())
@@ -195,11 +195,11 @@ async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
 async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, down, monkeypatch):
     monkeypatch.setattr("kvorum.ops.backup.service.SYNC_INTERVAL_S", 0.2)
     stores = [DirectoryStore(tmp_path / name) for name in ("one", "other")]
-    stores[1 - down].folder.mkdir()
+    stores[1 - down].directory.mkdir()
     async with serving(*stores) as (client, figures):
         await stored(client, figures)
         assert figures.stores_differ
-        stores[down].folder.mkdir()
+        stores[down].directory.mkdir()
         await until(lambda: not figures.stores_differ)
     assert read_catalog(stores[0]) == read_catalog(stores[1])
     assert figures.last_error == ""
@@ -229,7 +229,7 @@ def test_damaged_backup_is_reported_passed_over_and_never_copied(tmp_path):
         assert keys_in(restore(store)) == {b"key": b"value"}
         assert keys_in(restore(store, f"--to-time={good['time']}")) == {b"key": b"value"}
         assert kvorum(*once, f"--secondary-store={second}").returncode == FAILED
-    assert bad["name"] not in [one.folder for one in backups_of(str(second))]
+    assert bad["name"] not in [one.directory for one in backups_of(str(second))]
     assert len(backups_of(str(second))) == 2
 
 

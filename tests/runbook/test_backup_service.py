@@ -295,12 +295,12 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         for _ in range(2):
             answer_of("backup", "--once", f"--store={store}", f"--endpoints={server.target}")
     first, last = backups_of(str(store))
-    (store / last.folder / MANIFEST).unlink()
+    (store / last.directory / MANIFEST).unlink()
     snapshot = tmp_path / "snapshot.db"
     words = ["restore", f"--store={store}", f"--save-snapshot={snapshot}"]
-    assert answer_of(*words)["from"] == first.folder
+    assert answer_of(*words)["from"] == first.directory
     snapshot.unlink()
-    file = store / first.folder / first.file
+    file = store / first.directory / first.file
     file.write_bytes(file.read_bytes()[:-1])
     done = kvorum(*words)
     assert (done.returncode, snapshot.exists()) == (1, False)

@@ -115,8 +115,8 @@ class ClusterView:
 
     def named(self, word: str) -> list[MemberView]:
         """Return the members that match a name, an ID or a URL."""
-        found = [member for member in self.members if word and member.name == word]
-        return found or [
+        by_name = [member for member in self.members if word and member.name == word]
+        return by_name or [
             member
             for member in self.members
             if member.has_id(word) or word in (*member.peer_urls, *member.client_urls)
@@ -156,17 +156,17 @@ class ClusterView:
                 f"{self.quorum}"
             )
         applied = max((member.applied_index for member in self.members), default=0)
-        for one in self.members:
-            if one.status is None:
+        for other in self.members:
+            if other.status is None:
                 problems.append(
-                    f"{one.label} is unreachable: {one.error}"
-                    if one.name
-                    else f"{one.label} has not been started ({', '.join(one.peer_urls)})"
+                    f"{other.label} is unreachable: {other.error}"
+                    if other.name
+                    else f"{other.label} has not been started ({', '.join(other.peer_urls)})"
                 )
-            elif one.status.leader != self.leader_id:
-                problems.append(f"{one.label} has no leader, or a different one")
-            elif (behind := applied - one.applied_index) > LAG_ENTRIES_MAX:
-                problems.append(f"{one.label} is {behind} entries behind")
+            elif other.status.leader != self.leader_id:
+                problems.append(f"{other.label} has no leader, or a different one")
+            elif (behind := applied - other.applied_index) > LAG_ENTRIES_MAX:
+                problems.append(f"{other.label} is {behind} entries behind")
         for alarm in self.alarms:
             member = self.member(alarm.memberID)
             label = member.label if member else f"{alarm.memberID:x}"
@@ -305,13 +305,13 @@ def _member_view(
 
     A URL such as http://localhost:2379 may lead to a different member than the one advertising it.
     """
-    found, error = None, ""
+    reached, error = None, ""
     for url in (*endpoints, *member.clientURLs):
         response = responses[url]
         if isinstance(response, str):
             error = error or (response if url in member.clientURLs else "")
         elif (response.header.cluster_id, response.header.member_id) == (cluster_id, member.ID):
-            found = (url, response)
+            reached = (url, response)
             break
     return MemberView(
         id=member.ID,
@@ -319,9 +319,9 @@ def _member_view(
         peer_urls=tuple(member.peerURLs),
         client_urls=tuple(member.clientURLs),
         is_learner=member.isLearner,
-        endpoint=found[0] if found else "",
-        status=found[1] if found else None,
-        error="" if found else error or "another member responds at its client URLs",
+        endpoint=reached[0] if reached else "",
+        status=reached[1] if reached else None,
+        error="" if reached else error or "another member responds at its client URLs",
     )
 
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from pathlib import PurePath
 
 
-def flags_of(words: Sequence[str]) -> dict[str, str]:
+def flags_of(args: Sequence[str]) -> dict[str, str]:
     """Return the flags of an `etcd` command line with their values; the last occurrence wins."""
     flags = {}
-    for word, following in zip(words, [*words[1:], ""], strict=False):
+    for word, following in zip(args, [*args[1:], ""], strict=False):
         if word.startswith("-"):
             name, has_value, value = word.lstrip("-").partition("=")
             is_flag = following.startswith("-") and not following[1:].isdigit()
@@ -18,9 +18,9 @@ def flags_of(words: Sequence[str]) -> dict[str, str]:
     return flags
 
 
-def is_kvorum(words: Sequence[str]) -> bool:
+def is_kvorum(args: Sequence[str]) -> bool:
     """Return whether a command line is that of Kvorum's `etcd`, which is a Python program."""
-    return bool(words) and PurePath(words[0]).name.startswith("python")
+    return bool(args) and PurePath(args[0]).name.startswith("python")
 
 
 def command_line_of(variables: bytes) -> list[str]:

@@ -74,15 +74,19 @@ async def _hashes(client: Client, members: Sequence[MemberView], s_max: float) -
         return await _range_hashes(client, members)
     if len({response.compact_revision for response in responses}) > 1:
         return None
-    return Hashes({one.id: response.hash for one, response in zip(members, responses, strict=True)})
+    return Hashes(
+        {member.id: response.hash for member, response in zip(members, responses, strict=True)}
+    )
 
 
 async def _range_hashes(client: Client, members: Sequence[MemberView]) -> Hashes:
     # The revisions of linearizable reads never decrease, unless the members have diverged.
-    revisions = [await _revision(client, one) for one in (*members, *members)]
+    revisions = [await _revision(client, member) for member in (*members, *members)]
     if any(later < earlier for earlier, later in pairwise(revisions)):
         last = revisions[len(members) :]
-        return Hashes({one.id: at for one, at in zip(members, last, strict=True)}, method="Range")
+        return Hashes(
+            {member.id: at for member, at in zip(members, last, strict=True)}, method="Range"
+        )
     hashes = {member.id: await _range_hash(client, member, revisions[-1]) for member in members}
     return Hashes(hashes, method="Range")
 
@@ -98,6 +102,6 @@ async def _range_hash(client: Client, member: MemberView, revision: int) -> int:
         member_client(client, member) as single,
         aclosing(read(single, (b"\0", EVERYTHING_AFTER), revision)) as keys,
     ):
-        async for one in keys:
-            value = zlib.crc32(one.SerializeToString(), value)
+        async for key in keys:
+            value = zlib.crc32(key.SerializeToString(), value)
     return value

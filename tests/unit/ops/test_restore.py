@@ -25,7 +25,7 @@ def backup(
         name="", first=revision + 1, last=last, begin_ms=time_ms + 10, end_ms=last_ms, sha256=""
     )
     return Backup(
-        folder=name,
+        directory=name,
         file="",
         cluster_id=cluster,
         lineage=lineage,
@@ -41,7 +41,7 @@ def backup(
 
 
 def chosen(goal: RestoreTarget, *backups: Backup) -> str:
-    return choose_backups(Catalog(backups), goal)[0].folder
+    return choose_backups(Catalog(backups), goal)[0].directory
 
 
 FIRST = backup("first", 100, 1000, 210, 2050)

@@ -10,29 +10,29 @@ from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.legacy import with_legacy_fields
 
 
-def backup_document(one: Backup) -> dict[str, object]:
+def backup_document(backup: Backup) -> dict[str, object]:
     """Return a backup's JSON form."""
     document = {
-        "name": one.folder,
-        "format": one.format,
-        "lineage": one.lineage,
-        "cluster_id": one.cluster_id,
-        "member": one.member,
-        "cross_checked_with": one.cross_checked_with,
-        "implementation": one.implementation,
-        "server_version": one.server_version,
-        "member_count": one.member_count,
-        "revision": one.revision,
-        "compact_revision": one.compact_revision,
-        "time": format_time(one.time_ms),
-        "newest_revision": one.newest,
-        "newest_time": format_time(one.newest_ms),
-        "size_bytes": one.size_bytes,
-        "sha256": one.sha256,
-        "hash_kv": one.hash_kv,
-        "segments": len(one.segments),
-        "stranded_segments": len(one.stranded),
-        "gap": one.gap,
+        "name": backup.directory,
+        "format": backup.format,
+        "lineage": backup.lineage,
+        "cluster_id": backup.cluster_id,
+        "member": backup.member,
+        "cross_checked_with": backup.cross_checked_with,
+        "implementation": backup.implementation,
+        "server_version": backup.server_version,
+        "member_count": backup.member_count,
+        "revision": backup.revision,
+        "compact_revision": backup.compact_revision,
+        "time": format_time(backup.time_ms),
+        "newest_revision": backup.newest,
+        "newest_time": format_time(backup.newest_ms),
+        "size_bytes": backup.size_bytes,
+        "sha256": backup.sha256,
+        "hash_kv": backup.hash_kv,
+        "segments": len(backup.segments),
+        "stranded_segments": len(backup.stranded),
+        "gap": backup.gap,
     }
     return with_legacy_fields(document, segments="pieces")
 
@@ -43,15 +43,17 @@ def catalog_document(catalog: Catalog) -> dict[str, object]:
         "backups": [backup_document(backup) for backup in catalog.backups],
         "lineages": [
             {
-                "id": one.id,
-                "cluster_id": one.last.cluster_id,
-                "backups": [backup.folder for backup in one.backups],
-                "ranges": one.ranges,
-                "gaps": one.gaps,
+                "id": lineage.id,
+                "cluster_id": lineage.last.cluster_id,
+                "backups": [backup.directory for backup in lineage.backups],
+                "ranges": lineage.ranges,
+                "gaps": lineage.gaps,
             }
-            for one in group_lineages(catalog.backups)
+            for lineage in group_lineages(catalog.backups)
         ],
-        "unusable": [{"name": entry.folder, "reason": entry.reason} for entry in catalog.unusable],
+        "unusable": [
+            {"name": entry.directory, "reason": entry.reason} for entry in catalog.unusable
+        ],
     }
 
 
@@ -61,7 +63,9 @@ def catalog_text(catalog: Catalog) -> str:
         "\n".join(_lineage_lines(lineage, is_newest=lineage is lineages[-1]))
         for lineage in lineages
     ]
-    parts += [f"{entry.folder}  cannot be restored: {entry.reason}" for entry in catalog.unusable]
+    parts += [
+        f"{entry.directory}  cannot be restored: {entry.reason}" for entry in catalog.unusable
+    ]
     return "\n\n".join(parts) or "no complete backup"
 
 
@@ -77,7 +81,7 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
         ("BACKUP", "REVISION", "TIME", "LATEST REVISION", "LATEST TIME", "SEGMENTS"),
         [
             (
-                backup.folder,
+                backup.directory,
                 backup.revision,
                 format_time(backup.time_ms),
                 backup.newest,

@@ -25,11 +25,11 @@ from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 
 def snapshot_of_newest(
     data_dirs: Sequence[Path],
-    folder: Path,
+    directory: Path,
     report_progress: ProgressCallback,
     wal_dirs: Sequence[Path] = (),
 ) -> Path:
-    """Write the latest state of the data directories to a snapshot file in `folder`.
+    """Write the latest state of the data directories to a snapshot file in `directory`.
 
     `wal_dirs` is empty, or has the WAL directory of each data directory, in the same order.
 
@@ -45,12 +45,12 @@ def snapshot_of_newest(
             f"{survivor.last_term}"
         )
         report_progress(f"{end}: using it" if survivor is chosen else end)
-    copy = folder / "survivor"
+    copy = directory / "survivor"
     with StoppedMember(chosen.data_dir):
         chosen.copy_member_to(copy)
-    snapshot = folder / "survivor.db"
+    snapshot = directory / "survivor.db"
     version = max(DEFAULT_SERVER_VERSION, parse_version(chosen.cluster_version))
-    with TemporaryDirectory() as sockets:  # the path of `folder` may be too long for a socket
+    with TemporaryDirectory() as sockets:  # the path of `directory` may be too long for a socket
         asyncio.run(_save(copy, snapshot, version, sockets))
     shutil.rmtree(copy)
     return snapshot

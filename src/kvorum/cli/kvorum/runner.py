@@ -109,7 +109,7 @@ class Operation:
         """Print a progress line to stderr, so that stdout has only the result."""
         report_progress(text)
 
-    def command_line(self, *words: str) -> str:
+    def command_line(self, *args: str) -> str:
         """Return a `kvorum` command for a shell that reaches this cluster, without a password."""
         flag_set, flags = self.call.flag_set, []
         for name in CONNECTION_FLAGS:
@@ -121,8 +121,8 @@ class Operation:
                     else flag_set.flags[name].kind.show(value)
                 )
                 flags.append(f"--{name}={text.partition(':')[0] if name == 'user' else text}")
-        end = words.index("--") if "--" in words else len(words)
-        return " ".join(map(_shell_word, ("kvorum", *words[:end], *flags, *words[end:])))
+        end = args.index("--") if "--" in args else len(args)
+        return " ".join(map(_shell_word, ("kvorum", *args[:end], *flags, *args[end:])))
 
     def result(self, document: Mapping[str, Any], text: str = "") -> None:
         """Print the result: `text`, or `document` with --output=json."""

@@ -195,9 +195,9 @@ class Group:
     def child(self, name: str) -> Command | Group:
         """Import and return a subcommand."""
         module, _, attribute = self._modules[name].partition(":")
-        found = getattr(import_module(module), attribute)
-        assert isinstance(found, (Command, Group)), found
-        return found
+        child = getattr(import_module(module), attribute)
+        assert isinstance(child, (Command, Group)), child
+        return child
 
     def named(self, word: str) -> str | None:
         """Return the subcommand whose name is `word`, or the only one that starts with it."""

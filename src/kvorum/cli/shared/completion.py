@@ -84,7 +84,10 @@ def _awaiting_value(words: Sequence[str], known: dict[str, Flag]) -> Flag | None
     if words[-1].startswith("--"):
         flag = known.get(words[-1][2:])
     elif words[-1].startswith("-"):
-        flag = next((one for one in known.values() if one.shorthand == words[-1][1:]), None)
+        flag = next(
+            (candidate for candidate in known.values() if candidate.shorthand == words[-1][1:]),
+            None,
+        )
     return None if flag is None or flag.kind.is_bool else flag
 
 

@@ -80,23 +80,23 @@ def tls_options(settings: Settings) -> TlsOptions | None:
 
 def with_discovered(settings: Settings) -> Settings:
     """Return the settings with the endpoints from DNS SRV discovery, if that is enabled."""
-    if settings.discovery_srv and (found := _discovered(settings)):
-        return settings.but(endpoints=found)
+    if settings.discovery_srv and (endpoints := _discovered(settings)):
+        return settings.but(endpoints=endpoints)
     return settings
 
 
 def _discovered(settings: Settings) -> tuple[str, ...]:
     """Look up the endpoints in DNS. Without --insecure-discovery, only https ones are kept."""
     try:
-        found = client_endpoints(settings.discovery_srv, settings.discovery_srv_name)
+        endpoints = client_endpoints(settings.discovery_srv, settings.discovery_srv_name)
     except LookupFailedError as error:
         raise CommandError(Exit.ERROR, str(error)) from None
     if settings.insecure_discovery:
-        return tuple(found)
-    for endpoint in found:
+        return tuple(endpoints)
+    for endpoint in endpoints:
         if not endpoint.startswith("https://"):
             write_error(f"ignoring discovered insecure endpoint {quote(endpoint)}\n")
-    return tuple(endpoint for endpoint in found if endpoint.startswith("https://"))
+    return tuple(endpoint for endpoint in endpoints if endpoint.startswith("https://"))
 
 
 def http_get(settings: Settings, endpoint: str, path: str) -> bytes:

@@ -94,8 +94,8 @@ async def unless_interrupted(event: asyncio.Event, work: Coroutine[Any, Any, T])
             return task.result()
         return None
     finally:
-        for one in (task, waiting):
-            if not one.done():
-                one.cancel()
+        for future in (task, waiting):
+            if not future.done():
+                future.cancel()
                 with suppress(asyncio.CancelledError):
-                    await one
+                    await future

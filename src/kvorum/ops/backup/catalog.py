@@ -33,7 +33,7 @@ REFUTED: Final = "refuted-after-"
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX: Final = 10**14
-_FOLDER = re.compile(r"(\d{6,})-(\d{8}T\d{6}Z)-[0-9a-f]{4}")
+_DIRECTORY = re.compile(r"(\d{6,})-(\d{8}T\d{6}Z)-[0-9a-f]{4}")
 _FULL = re.compile(r"full\.db\.zst(\.age)?")
 _SEGMENT = re.compile(
     r"(\d+)-(\d+)-(\d{1,14})-(\d{1,14})-([0-9a-f]{32})"
@@ -42,7 +42,6 @@ _SEGMENT = re.compile(
 _ROW = re.compile(r"[0-9a-f]{34}")
 _REFUTED = re.compile(rf"{REFUTED}(\d+)")
 _REQUIRED_FIELDS: Final = {
-    "folder": str,
     "file": str,
     "cluster_id": str,
     "member": str,
@@ -65,7 +64,7 @@ _MANIFEST_FIELDS: Final = _REQUIRED_FIELDS | {
     "witnesses": dict,
     "gap": list,
 }
-"""The fields of manifest.json, with their JSON types. This is an on-disk format."""
+"""The JSON types of manifest.json's fields, besides `folder` and `time`. An on-disk format."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,7 +89,7 @@ class Segment:
 class Backup:
     """A full backup and its chain of segments."""
 
-    folder: str
+    directory: str
     file: str
     cluster_id: str
     member: str
@@ -149,8 +148,8 @@ class Backup:
 
     def manifest(self) -> bytes:
         """Return the content of manifest.json."""
-        document = {key: getattr(self, key) for key in _MANIFEST_FIELDS}
-        document["time"] = format_time(self.time_ms)
+        fields = {key: getattr(self, key) for key in _MANIFEST_FIELDS}
+        document = {"folder": self.directory, **fields, "time": format_time(self.time_ms)}
         return json.dumps(document, indent=1).encode() + b"\n"
 
 
@@ -158,7 +157,7 @@ class Backup:
 class Unusable:
     """A backup that nothing can be restored from."""
 
-    folder: str
+    directory: str
     reason: str
     newest_ms: int = 0
     """The end time of its last segment; 0 if it has none, or that is unknown."""
@@ -180,21 +179,21 @@ def format_time(unix_ms: int) -> str:
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def sequence_number(folder: str) -> int:
+def sequence_number(directory: str) -> int:
     """Return the sequence number in a backup's name, or 0 if it is not a backup's name."""
-    found = _FOLDER.fullmatch(folder)
-    return int(found[1]) if found else 0
+    match = _DIRECTORY.fullmatch(directory)
+    return int(match[1]) if match else 0
 
 
-def time_of(folder: str) -> datetime:
+def time_of(directory: str) -> datetime:
     """Return the time in a backup's name, or the epoch if it is not a valid date."""
     try:
-        return datetime.strptime(folder.split("-")[1], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
+        return datetime.strptime(directory.split("-")[1], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
     except ValueError:
         return EPOCH
 
 
-def new_folder(names: Iterable[str], unix_ms: int) -> str:
+def new_directory_name(names: Iterable[str], unix_ms: int) -> str:
     """Return the directory name for the next backup in a store that contains `names`."""
     last = max((sequence_number(name.partition("/")[0]) for name in names), default=0)
     moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
@@ -210,7 +209,7 @@ def segment_name(segment: Segment, suffix: str) -> str:
 
 def parse_segments(files: Iterable[str]) -> list[Segment]:
     """Parse the segments among a directory's files, sorted by revision."""
-    found = [
+    segments = [
         Segment(
             name=name,
             first=int(read[1]),
@@ -224,17 +223,17 @@ def parse_segments(files: Iterable[str]) -> list[Segment]:
         for name in files
         if (read := _SEGMENT.fullmatch(name))
     ]
-    return sorted(found, key=lambda one: (one.first, one.last))
+    return sorted(segments, key=lambda one: (one.first, one.last))
 
 
 def group_by_backup(names: Iterable[str]) -> dict[str, list[str]]:
     """Group file names by backup directory, oldest first."""
-    found: dict[str, list[str]] = {}
+    files_by_backup: dict[str, list[str]] = {}
     for name in names:
-        folder, _, file = name.partition("/")
-        if file and sequence_number(folder):
-            found.setdefault(folder, []).append(file)
-    return dict(sorted(found.items(), key=lambda one: (sequence_number(one[0]), one[0])))
+        directory, _, file = name.partition("/")
+        if file and sequence_number(directory):
+            files_by_backup.setdefault(directory, []).append(file)
+    return dict(sorted(files_by_backup.items(), key=lambda one: (sequence_number(one[0]), one[0])))
 
 
 def read_catalog(store: Store, names: Iterable[str] | None = None) -> Catalog:
@@ -245,25 +244,27 @@ def read_catalog(store: Store, names: Iterable[str] | None = None) -> Catalog:
     """
     backups: list[Backup] = []
     unusable = []
-    for folder, files in group_by_backup(store.names() if names is None else names).items():
+    for directory, files in group_by_backup(store.names() if names is None else names).items():
         segments = parse_segments(files)
         if MANIFEST not in files and not segments:
             continue  # still being written, or its writer was killed
         try:
-            backup = _with_chain(_read_manifest(store, folder, files), segments, files)
+            backup = _with_chain(_read_manifest(store, directory, files), segments, files)
         except (StoreError, ValueError) as error:
             newest_ms = max((segment.end_ms for segment in segments), default=0)
-            unusable.append(Unusable(folder, str(error), newest_ms, isinstance(error, StoreError)))
+            unusable.append(
+                Unusable(directory, str(error), newest_ms, isinstance(error, StoreError))
+            )
         else:
             backups.append(backup if backup.lineage else _with_lineage(backup, backups))
     return Catalog(backups, unusable)
 
 
-def _read_manifest(store: Store, folder: str, files: Sequence[str]) -> Backup:
+def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup:
     """Read and validate a manifest. Raises ValueError or StoreError."""
     if MANIFEST not in files:
         raise ValueError(f"{MANIFEST} is missing")
-    with translate_store_errors(store.url), store.open(f"{folder}/{MANIFEST}") as file:
+    with translate_store_errors(store.url), store.open(f"{directory}/{MANIFEST}") as file:
         content = file.read(MANIFEST_BYTES_MAX)
     try:
         document = dict(json.loads(content))
@@ -272,12 +273,13 @@ def _read_manifest(store: Store, folder: str, files: Sequence[str]) -> Backup:
     if document.get("format", 1) not in range(1, FORMAT + 1):
         raise ValueError(f"it has format {document['format']!r}; upgrade Kvorum to read it")
     given = {}
-    for key, kind in _MANIFEST_FIELDS.items():
-        if key in _REQUIRED_FIELDS or key in document:
+    for key, kind in {"folder": str, **_MANIFEST_FIELDS}.items():
+        if key == "folder" or key in _REQUIRED_FIELDS or key in document:
             if type(document.get(key)) is not kind:
                 raise ValueError(f"{MANIFEST} is corrupt: the field {key} is missing or invalid")
             given[key] = document[key]
-    backup = replace(Backup(**given), folder=folder)
+    del given["folder"]  # the directory may have been renamed
+    backup = Backup(directory=directory, **given)
     if not (_FULL.fullmatch(backup.file) and 0 <= backup.time_ms < _TIME_MS_MAX and backup.sha256):
         raise ValueError(f"{MANIFEST} is corrupt: its file name, time or checksum is invalid")
     if not all(map(_ROW.fullmatch, backup.witnesses)):
@@ -289,7 +291,7 @@ def _read_manifest(store: Store, folder: str, files: Sequence[str]) -> Backup:
 
 def _with_chain(backup: Backup, segments: Sequence[Segment], files: Sequence[str]) -> Backup:
     """Attach the contiguous segments. They may overlap, but must not skip a revision."""
-    limits = [int(found[1]) for name in files if (found := _REFUTED.fullmatch(name))]
+    limits = [int(match[1]) for name in files if (match := _REFUTED.fullmatch(name))]
     chain, rest = [], []
     reached, digest = backup.revision, backup.sha256
     for segment in segments:
@@ -306,10 +308,14 @@ def _with_chain(backup: Backup, segments: Sequence[Segment], files: Sequence[str
 
 def _with_lineage(backup: Backup, earlier: Sequence[Backup]) -> Backup:
     """Infer the lineage of a format 1 backup: it ends where the revision goes back."""
-    before = [one for one in earlier if one.format == 1 and one.cluster_id == backup.cluster_id]
+    before = [
+        previous
+        for previous in earlier
+        if previous.format == 1 and previous.cluster_id == backup.cluster_id
+    ]
     if before:
         last = before[-1]
         reached = [segment.last for segment in last.segments if segment.end_ms < backup.time_ms]
         if backup.revision >= max(last.revision, *reached, 0):
             return replace(backup, lineage=last.lineage)
-    return replace(backup, lineage=f"v1-{sequence_number(backup.folder)}")
+    return replace(backup, lineage=f"v1-{sequence_number(backup.directory)}")

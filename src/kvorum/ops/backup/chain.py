@@ -74,7 +74,7 @@ class Chain:
 
     async def _put(self, name: str, path: Path) -> set[Store]:
         def put(store: Store) -> None:
-            put_verified(store, f"{self.backup.folder}/{name}", path)
+            put_verified(store, f"{self.backup.directory}/{name}", path)
 
         return await to_daemon_thread(run_on_stores, self._stores, put, self._report_progress)
 
@@ -84,25 +84,25 @@ class Chain:
         Raises:
             StoreError: no store can be listed.
         """
-        found: dict[Store, Backup] = {}
+        listed: dict[Store, Backup] = {}
         reached = self.reached
 
         def read(store: Store) -> None:
-            catalog = read_catalog(store, store.names(self.backup.folder))
+            catalog = read_catalog(store, store.names(self.backup.directory))
             for unusable in catalog.unusable:
                 if unusable.is_unreadable:  # the store may have gone down after the listing
                     raise StoreError(unusable.reason)
             for stored in catalog.backups:
                 if stored.newest >= reached and stored.sha256 == self.backup.sha256:
-                    found[store] = stored
+                    listed[store] = stored
 
         await to_daemon_thread(run_on_stores, self._stores, read, self._report_progress)
-        intact = {store: stored for store, stored in found.items() if store not in self._damaged}
+        intact = {store: stored for store, stored in listed.items() if store not in self._damaged}
         if self.reached == reached or not intact:
             self.complete = set(intact)
         return intact
 
-    async def verify(self, client: Client, unpacker: Unpacker, folder: Path) -> bool:
+    async def verify(self, client: Client, unpacker: Unpacker, directory: Path) -> bool:
         """Read the chain back from the stores, and compare it with the members' hashes.
 
         Returns:
@@ -113,12 +113,12 @@ class Chain:
             StoreError, WireError, OperationError: the verification could not be run.
         """
         stored = await self.audit()
-        revision = min((one.newest for one in stored.values()), default=self.reached)
+        revision = min((copy.newest for copy in stored.values()), default=self.reached)
         compacted = self.backup.compact_revision
         first, *others = choose_members(await fetch_cluster_status(client))
         # Hash before the download: the revision may be compacted meanwhile.
         response = await fetch_hash(client, first, revision, compacted)
-        with TemporaryDirectory(dir=folder, ignore_cleanup_errors=True) as temp_dir:
+        with TemporaryDirectory(dir=directory, ignore_cleanup_errors=True) as temp_dir:
             full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
             if not await self._read_back(stored, unpacker, full, changes):
                 return True
@@ -156,8 +156,8 @@ class Chain:
         """Whether any store has a corrupt file of this chain."""
         return bool(self._damaged)
 
-    async def refute(self, folder: Path) -> None:
+    async def refute(self, directory: Path) -> None:
         """Mark the segments that no hash has confirmed, so that they are never restored."""
-        marker = folder / "refuted"
+        marker = directory / "refuted"
         marker.write_text("The later segments did not match the hash of any member.\n")
         await self._put(f"{REFUTED}{self.verified}", marker)

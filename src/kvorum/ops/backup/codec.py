@@ -40,7 +40,7 @@ class Packer:
 
     def __init__(self, recipients: Iterable[str] = ()) -> None:
         self._zstd = _zstd()
-        self._recipients = [_recipient(one) for one in recipients]
+        self._recipients = [_recipient(recipient) for recipient in recipients]
         self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
         self.suffix = COMPRESSED + (ENCRYPTED if self._recipients else "")
@@ -159,9 +159,9 @@ def _identities(path: Path) -> list[Any]:
         if b"PRIVATE KEY" in content:
             return [age.ssh.Identity.from_buffer(content)]
         lines = content.decode(errors="replace").split()
-        keys = [one for one in lines if one.startswith(PRIVATE)]
+        keys = [line for line in lines if line.startswith(PRIVATE)]
         if keys:
-            return [age.x25519.Identity.from_str(one) for one in keys]
+            return [age.x25519.Identity.from_str(key) for key in keys]
     except age.IdentityError as error:
         raise ConfigError(f"{path}: {error}") from None
     raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` generates one")

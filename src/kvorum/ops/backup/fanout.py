@@ -74,8 +74,8 @@ def run_on_stores(
             raise error
     _hanging.update(waiting)
     errors += [
-        StoreError(f"the store {one.url} is not responding; it will be synced later")
-        for one in waiting
+        StoreError(f"the store {item.url} is not responding; it will be synced later")
+        for item in waiting
     ]
     if deadline_s is None:
         raise errors[0]

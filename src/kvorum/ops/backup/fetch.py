@@ -43,9 +43,9 @@ def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | N
 
 def check_files(store: Store, backup: Backup) -> None:
     """Verify the checksum of every file of a chain. Raises StoreError or CorruptionError."""
-    download(store, f"{backup.folder}/{backup.file}", backup.sha256, None)
+    download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
     for segment in backup.segments:
-        download(store, f"{backup.folder}/{segment.name}", segment.sha256, None)
+        download(store, f"{backup.directory}/{segment.name}", segment.sha256, None)
 
 
 def fetch_full(store: Store, backup: Backup, unpacker: Unpacker, path: Path) -> None:
@@ -55,7 +55,7 @@ def fetch_full(store: Store, backup: Backup, unpacker: Unpacker, path: Path) -> 
         StoreError, CorruptionError
         ConfigError: it is encrypted for another key.
     """
-    name = f"{backup.folder}/{backup.file}"
+    name = f"{backup.directory}/{backup.file}"
     _fetch(store, name, backup.sha256, unpacker, path, "wb")
     if revisions_of(path) != (backup.compact_revision, backup.revision):
         raise _damaged(store, name, "its revisions do not match its manifest")
@@ -80,11 +80,11 @@ def fetch_segments(
     """
     path.write_bytes(b"")
     for segment in segments:
-        _fetch(store, f"{backup.folder}/{segment.name}", segment.sha256, unpacker, path, "ab")
+        _fetch(store, f"{backup.directory}/{segment.name}", segment.sha256, unpacker, path, "ab")
     if segments:
         reached = last_contiguous(path, max(segments[0].first - 1, backup.revision))
         if reached < (segments[-1].last if until is None else until):
-            raise _damaged(store, backup.folder, f"its segments lack revision {reached + 1}")
+            raise _damaged(store, backup.directory, f"its segments lack revision {reached + 1}")
 
 
 def revisions_of(snapshot: Path) -> tuple[int, int]:

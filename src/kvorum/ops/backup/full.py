@@ -32,7 +32,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog import (
     FORMAT,
     Backup,
-    new_folder,
+    new_directory_name,
     read_catalog,
     sequence_number,
 )
@@ -117,7 +117,7 @@ async def take_backup(
         snapshot = Path(temp_dir, "full.db")
         backup, position = await _receive_from_any(client, view, snapshot, report_progress)
         backup = replace(
-            backup, folder=new_folder(names, unix_ms()), file=f"full.db{packer.suffix}"
+            backup, directory=new_directory_name(names, unix_ms()), file=f"full.db{packer.suffix}"
         )
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         # Only a cluster's latest lineage can continue: an older one ended with a restore.
@@ -145,15 +145,15 @@ def _read_stores(
 ) -> tuple[list[str], list[Lineage]]:
     """Return the file names and the lineages of all stores together."""
     names: list[str] = []
-    found: list[Backup] = []
+    backups: list[Backup] = []
 
     def read(store: Store) -> None:
         own = store.names()
         names.extend(own)
-        found.extend(read_catalog(store, own).backups)
+        backups.extend(read_catalog(store, own).backups)
 
     run_on_stores(stores, read, report_progress)
-    return names[:], group_lineages(sorted(found, key=lambda one: sequence_number(one.folder)))
+    return names[:], group_lineages(sorted(backups, key=lambda one: sequence_number(one.directory)))
 
 
 def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
@@ -193,7 +193,7 @@ async def _receive_from(
     report_progress: ProgressCallback,
 ) -> tuple[Backup, Position]:
     report_progress(f"taking a backup from {member.label}{_role(view, member)}")
-    others = [one for one in members if one is not member and not one.is_learner]
+    others = [other for other in members if other is not member and not other.is_learner]
     async with member_client(client, member) as source:
         try:
             position = await read_position(source, serializable=not view.has_quorum)
@@ -230,7 +230,7 @@ async def _receive_from(
         report_progress(f"no second member could confirm the hash of {member.label}")
     voters = [f"{member.label}={url}" for member in view.voters for url in member.peer_urls]
     backup = Backup(
-        folder="",
+        directory="",
         file="",
         cluster_id=f"{response.header.cluster_id:x}",
         member=member.label,
@@ -271,13 +271,15 @@ async def _cross_check(
     (compacted, revision), differing = revisions, []
     for number, other in enumerate(others):
         is_known = number < len(known)
-        found = known[number] if is_known else await fetch_hash(client, other, revision, compacted)
-        if found and (found.hash, found.compact_revision) == (
+        other_hash = (
+            known[number] if is_known else await fetch_hash(client, other, revision, compacted)
+        )
+        if other_hash and (other_hash.hash, other_hash.compact_revision) == (
             response.hash,
             response.compact_revision,
         ):
             return other.label
-        verdict = await matches_hash(found, snapshot, None, revision)
+        verdict = await matches_hash(other_hash, snapshot, None, revision)
         if verdict:
             return other.label
         differing += [other.label] if verdict is False else []
@@ -388,7 +390,7 @@ def _store(
     manifest.write_bytes(backup.manifest())
 
     def put(store: Store) -> None:
-        put_verified(store, f"{backup.folder}/{backup.file}", packed, backup.sha256)
-        put_verified(store, f"{backup.folder}/{MANIFEST}", manifest)
+        put_verified(store, f"{backup.directory}/{backup.file}", packed, backup.sha256)
+        put_verified(store, f"{backup.directory}/{MANIFEST}", manifest)
 
     return backup, run_on_stores(stores, put, report_progress)

@@ -74,13 +74,13 @@ class Spool:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         packer: Packer,
         leases: LeaseTtls,
         incremental: IncrementalOptions,
         metrics: ServiceMetrics,
     ) -> None:
-        self._folder, self._packer, self._leases = folder, packer, leases
+        self._directory, self._packer, self._leases = directory, packer, leases
         self._incremental, self._metrics = incremental, metrics
         self.segments: deque[SpooledSegment] = deque()
         self.released = 0
@@ -168,7 +168,10 @@ class Spool:
             self.notify()
 
     def _pack(self, unpacked: _OpenSegment, content: bytes) -> SpooledSegment:
-        packed, path = self._packer.pack_bytes(content), self._folder / f"{unpacked.first}.segment"
+        packed, path = (
+            self._packer.pack_bytes(content),
+            self._directory / f"{unpacked.first}.segment",
+        )
         path.write_bytes(packed)
         segment = Segment(
             name="",

@@ -53,7 +53,7 @@ class LeaseTtls:
             await self._has_work.wait()
             batch = list(islice(self._wanted, CONCURRENT_MAX))
             results = await asyncio.gather(*map(self._fetch, batch), return_exceptions=True)
-            error = next((one for one in results if one is not None), None)
+            error = next((outcome for outcome in results if outcome is not None), None)
             if isinstance(error, WireError):
                 self._metrics.failed("leases", f"cannot fetch a lease TTL: {error}; retrying")
                 await backoff.wait()
@@ -86,4 +86,4 @@ class LeaseTtls:
             self._ttls = dict(islice(self._ttls.items(), len(self._ttls) - CACHED_MAX // 2, None))
         if len(self._current) > CACHED_MAX // 4:
             self._current.clear()
-        return b"".join(encode(GRANT_KIND, lease_key(one.id), one.encode()) for one in known)
+        return b"".join(encode(GRANT_KIND, lease_key(lease.id), lease.encode()) for lease in known)

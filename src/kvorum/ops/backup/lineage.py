@@ -107,8 +107,8 @@ def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
     if rows:
         first = max(backup.revision - WITNESSES_MAX, backup.compact_revision, 0) + 1
         rows += map(row_key, range(first, backup.revision + 1))
-    found = ((row, _witness(snapshot, row, backup)) for row in rows)
-    return {row.hex(): checksum for row, checksum in found if checksum is not None}
+    checksums = ((row, _witness(snapshot, row, backup)) for row in rows)
+    return {row.hex(): checksum for row, checksum in checksums if checksum is not None}
 
 
 def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
@@ -138,11 +138,13 @@ def divergence(
     is_confirmed = is_watched or not last.witnesses
     for text, expected in last.witnesses.items():
         row = bytes.fromhex(text)
-        found = _witness(snapshot, row, last)
-        if found != expected and (found is not None or main_of(row) > new.compact_revision):
+        checksum = _witness(snapshot, row, last)
+        if checksum != expected and (checksum is not None or main_of(row) > new.compact_revision):
             return f"revision {main_of(row)} is not the one that was backed up"
-        is_confirmed |= found == expected
-    segments = (one for backup in lineage.backups for one in (*backup.segments, *backup.stranded))
+        is_confirmed |= checksum == expected
+    segments = (
+        segment for backup in lineage.backups for segment in (*backup.segments, *backup.stranded)
+    )
     tail = max(segments, key=lambda segment: segment.last, default=None)
     if tail is not None and tail.last > last.revision and not is_watched:
         row = row_key(tail.last)

@@ -62,20 +62,20 @@ class StoreLock:
 
     async def _renew(self) -> None:
         if isinstance(self.store, DirectoryStore):
-            await to_daemon_thread(self._lock_folder, self.store)
+            await to_daemon_thread(self._lock_directory, self.store)
         elif self._beats:
             await self._check()
             await to_daemon_thread(self._write)
         else:
             await self._take_over()
 
-    def _lock_folder(self, store: DirectoryStore) -> None:
+    def _lock_directory(self, store: DirectoryStore) -> None:
         with translate_store_errors(store.url):
             store.check_present()
             if self._lock is not None and not self._lock.has_name():  # another disk was mounted
                 self._unlock()
             try:
-                self._lock = self._lock or FileLock(store.folder / LOCK, wait_s=LOCK_WAIT_S)
+                self._lock = self._lock or FileLock(store.directory / LOCK, wait_s=LOCK_WAIT_S)
             except ConfigError:
                 raise self._refusal(socket.gethostname()) from None
 

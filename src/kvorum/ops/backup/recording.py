@@ -56,9 +56,9 @@ class Recording:
         self._client, self._stores, self._packer = client, stores, packer
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
-        self._folder = Path(mkdtemp(dir=work_dir))
+        self._directory = Path(mkdtemp(dir=work_dir))
         self._leases = LeaseTtls(client, metrics)
-        self._spool = Spool(self._folder, packer, self._leases, incremental, metrics)
+        self._spool = Spool(self._directory, packer, self._leases, incremental, metrics)
         self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
@@ -73,7 +73,7 @@ class Recording:
             work = self._leases.run(), self._spool.run(), self._run_upload()
             await race(self._run_capture(), *work, self._run_audits(), self._run_verifications())
         finally:
-            shutil.rmtree(self._folder, ignore_errors=True)
+            shutil.rmtree(self._directory, ignore_errors=True)
 
     # Called by the service.
 
@@ -138,7 +138,7 @@ class Recording:
     async def audit(self) -> None:
         """Drop the latest chain if no store has all of it. Raises StoreError."""
         if self.chains and not await (chain := self.chains[-1]).audit():
-            self._drop(chain, f"no store has all of {chain.backup.folder} any more")
+            self._drop(chain, f"no store has all of {chain.backup.directory} any more")
         self._metrics.store_seen_s = monotonic_s()
 
     # Capturing and storing.
@@ -192,7 +192,7 @@ class Recording:
         self._spool.release(min(needed, default=self._capture.revision))
         self._report()
         waiting = (chain for chain in self.chains if self._spool.after(chain.reached))
-        return next((one for one in waiting if one.is_confirmed), None)
+        return next((item for item in waiting if item.is_confirmed), None)
 
     async def _run_upload(self) -> None:
         backoff, metrics = Backoff(), self._metrics
@@ -263,15 +263,15 @@ class Recording:
         return True
 
     async def _verify(self, chain: Chain) -> None:
-        if await chain.verify(self._client, self._packer.unpacker(), self._folder):
+        if await chain.verify(self._client, self._packer.unpacker(), self._directory):
             self._metrics.verified_revision = max(self._metrics.verified_revision, chain.verified)
             if chain.is_damaged and not chain.complete:
-                self._drop(chain, f"{chain.backup.folder} is corrupt")
+                self._drop(chain, f"{chain.backup.directory} is corrupt")
             return
         # Hashes of another history would say nothing about these segments.
         await self.catch_up()
         if self.broken is None:
-            await chain.refute(self._folder)
+            await chain.refute(self._directory)
             text = f"the segments after revision {chain.verified} do not match the members' hash"
             self._drop(chain, text)
             self._break(BrokenChainError(text))

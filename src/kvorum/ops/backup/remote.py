@@ -112,13 +112,13 @@ class RemoteStore:
                 except ValueError as error:
                     raise ConfigError(f"{url}: {error}") from None
 
-    def names(self, folder: str = "") -> list[str]:
+    def names(self, directory: str = "") -> list[str]:
         with self._session() as (files, root):
             files.invalidate_cache()
-            if folder and self._protocol in S3:
-                paths = files.find(root, prefix=f"{folder}/")  # one request, even if it is empty
+            if directory and self._protocol in S3:
+                paths = files.find(root, prefix=f"{directory}/")  # one request, even if it is empty
             else:
-                paths = files.find(f"{root}/{folder}" if folder else root)
+                paths = files.find(f"{root}/{directory}" if directory else root)
         skipped = len(root.strip("/")) + 1
         names = (path.lstrip("/")[skipped:] for path in paths)
         # Neither is a file: the root, which older s3fs lists, and a web console's folder marker.

@@ -52,7 +52,7 @@ def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
     elif target.time_ms is not None:
         # A cluster has one history at a time, so the time says which lineage is meant.
         is_named = target.backup or target.lineage
-        same = [one for one in lineages if one.last.cluster_id == lineage.last.cluster_id]
+        same = [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
         covering = (_covering_time(lineage, target.time_ms) for lineage in reversed(same))
         found = (
             _covering_time(lineage, target.time_ms)
@@ -71,13 +71,13 @@ def _choose_lineage(
     catalog: Catalog, lineages: Sequence[Lineage], target: RestoreTarget
 ) -> Lineage:
     for unusable in catalog.unusable:
-        if target.backup == unusable.folder or not lineages:
-            raise OperationError(f"{unusable.folder} cannot be restored: {unusable.reason}")
+        if target.backup == unusable.directory or not lineages:
+            raise OperationError(f"{unusable.directory} cannot be restored: {unusable.reason}")
     if not lineages:
         raise ConfigError("no complete backup in the store")
     if target.backup:
         lineages = [
-            Lineage([backup]) for backup in catalog.backups if backup.folder == target.backup
+            Lineage([backup]) for backup in catalog.backups if backup.directory == target.backup
         ]
     named = [lineage for lineage in lineages if target.lineage in {"", lineage.id}]
     if not named:
@@ -97,13 +97,15 @@ def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
 def _covering_time(lineage: Lineage, time_ms: int) -> list[Backup]:
     backups = lineage.backups
     # While a full backup is taken, the previous chain records the changes and their times.
-    found = [backup for backup in backups if backup.time_ms <= time_ms <= backup.newest_ms]
-    found.sort(key=lambda one: one.time_ms != time_ms)
+    covering = [backup for backup in backups if backup.time_ms <= time_ms <= backup.newest_ms]
+    covering.sort(key=lambda one: one.time_ms != time_ms)
     for backup in reversed(backups):  # or nothing changed between its end and a later backup
-        later = (one for one in backups if one.time_ms >= time_ms > backup.newest_ms)
-        if any(one.revision == backup.newest for one in later):
-            found.append(backup)
-    return found
+        later = (
+            candidate for candidate in backups if candidate.time_ms >= time_ms > backup.newest_ms
+        )
+        if any(candidate.revision == backup.newest for candidate in later):
+            covering.append(backup)
+    return covering
 
 
 def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> None:
@@ -116,13 +118,14 @@ def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> 
             f"{instead}"
         )
     newest_ms = lineage.newest_ms
-    for one in () if target.backup or target.lineage else catalog.unusable:
+    for entry in () if target.backup or target.lineage else catalog.unusable:
         if (
-            sequence_number(one.folder) > sequence_number(lineage.last.folder)
-            or one.newest_ms > newest_ms
+            sequence_number(entry.directory) > sequence_number(lineage.last.directory)
+            or entry.newest_ms > newest_ms
         ):
             raise OperationError(
-                f"the latest backup, {one.folder}, cannot be restored: {one.reason}. The others "
+                f"the latest backup, {entry.directory}, cannot be restored: {entry.reason}. The "
+                "others "
                 f"end at revision {lineage.newest} of {format_time(newest_ms)}. {instead}"
             )
 
@@ -139,14 +142,14 @@ def _describe_missing(
         wanted = target.time_ms
         points = [end for backup in lineage.backups for end in (backup.time_ms, backup.newest_ms)]
         text = f"{where} does not record the state at {format_time(wanted)}"
-    nearest = sorted(one for one in points if one < wanted)[-1:]
-    nearest += sorted(one for one in points if one > wanted)[:1]
+    nearest = sorted(point for point in points if point < wanted)[-1:]
+    nearest += sorted(point for point in points if point > wanted)[:1]
     flags = [
-        f"--to-revision={one}" if target.revision else f"--to-time={format_time(one)}"
-        for one in nearest
+        f"--to-revision={point}" if target.revision else f"--to-time={format_time(point)}"
+        for point in nearest
     ]
     lines = [f"{text}. Nearest: {' or '.join(flags)}"]
-    others = [one for one in lineages if target.backup or one.id != lineage.id]
+    others = [other for other in lineages if target.backup or other.id != lineage.id]
     lines += [
         f"--lineage={lineage.id} (cluster {lineage.last.cluster_id}) has revisions"
         f" {format_ranges(lineage.ranges)}, from {format_time(lineage.backups[0].time_ms)} to"
@@ -154,7 +157,8 @@ def _describe_missing(
         for lineage in others[-NAMED_MAX:]
     ]
     lines += [
-        f"{entry.folder} cannot be used: {entry.reason}" for entry in catalog.unusable[-NAMED_MAX:]
+        f"{entry.directory} cannot be used: {entry.reason}"
+        for entry in catalog.unusable[-NAMED_MAX:]
     ]
     return "\n".join(lines)
 
@@ -164,10 +168,10 @@ def build_snapshot(
     backups: Sequence[Backup],
     target: RestoreTarget,
     unpacker: Unpacker,
-    folder: Path,
+    directory: Path,
     report_progress: ProgressCallback,
 ) -> tuple[Path, int, Backup]:
-    """Build a snapshot file of the target in `folder`, from the first intact one of `backups`.
+    """Build a snapshot file of the target in `directory`, from the first intact one of `backups`.
 
     Returns:
         The file, its revision, and the backup that it came from.
@@ -179,10 +183,12 @@ def build_snapshot(
     """
     for backup in backups[:-1]:
         try:
-            return *_build_from(store, backup, target, unpacker, folder, report_progress), backup
+            return *_build_from(store, backup, target, unpacker, directory, report_progress), backup
         except (StoreError, CorruptionError) as error:
             report_progress(f"{error}\ntrying another backup that has the same state")
-    return *_build_from(store, backups[-1], target, unpacker, folder, report_progress), backups[-1]
+    return *_build_from(store, backups[-1], target, unpacker, directory, report_progress), backups[
+        -1
+    ]
 
 
 def _build_from(
@@ -190,14 +196,15 @@ def _build_from(
     backup: Backup,
     target: RestoreTarget,
     unpacker: Unpacker,
-    folder: Path,
+    directory: Path,
     report_progress: ProgressCallback,
 ) -> tuple[Path, int]:
     segments = [segment for segment in backup.segments if _is_needed(backup, segment, target)]
     report_progress(
-        f"fetching {backup.folder} of {format_time(backup.time_ms)}, and {len(segments)} segments"
+        f"fetching {backup.directory} of {format_time(backup.time_ms)}, and {len(segments)} "
+        "segments"
     )
-    full, changes = folder / "full.db", folder / "changes"
+    full, changes = directory / "full.db", directory / "changes"
     fetch_full(store, backup, unpacker, full)
     fetch_segments(store, backup, segments, unpacker, changes, until=target.revision)
     revision = target.revision or backup.newest

@@ -51,20 +51,22 @@ class Retention:
     """Whether to apply the tiers in `TIERS`."""
 
 
-def expired_backups(folders: Sequence[str], keep: int, *, tiered: bool, now: datetime) -> list[str]:
+def expired_backups(
+    directories: Sequence[str], keep: int, *, tiered: bool, now: datetime
+) -> list[str]:
     """Return the backups of one lineage, given oldest first, that no rule keeps."""
     if not keep and not tiered:
         return []
-    kept = set(folders[-keep:] if keep else ())
+    kept = set(directories[-keep:] if keep else ())
     if tiered:
-        kept.update(folders[-ALWAYS_KEPT:])
+        kept.update(directories[-ALWAYS_KEPT:])
         slots: set[tuple[timedelta, int]] = set()
-        for folder in folders:
-            slot = _slot(time_of(folder), now)
+        for directory in directories:
+            slot = _slot(time_of(directory), now)
             if slot is not None and not (slot[0] and slot in slots):
                 slots.add(slot)
-                kept.add(folder)
-    return [name for name in folders if name not in kept]
+                kept.add(directory)
+    return [name for name in directories if name not in kept]
 
 
 def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:
@@ -78,9 +80,9 @@ def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:
 def expired_in_lineage(lineage: Lineage, retention: Retention, now: datetime) -> list[str]:
     """Return the backups of a lineage that retention removes."""
     furthest = max(reversed(lineage.backups), key=lambda backup: backup.newest)
-    folders = [backup.folder for backup in lineage.backups]
-    expired = expired_backups(folders, retention.keep, tiered=retention.tiered, now=now)
-    return [name for name in expired if name != furthest.folder]
+    directories = [backup.directory for backup in lineage.backups]
+    expired = expired_backups(directories, retention.keep, tiered=retention.tiered, now=now)
+    return [name for name in expired if name != furthest.directory]
 
 
 async def apply_retention(
@@ -100,8 +102,8 @@ async def apply_retention(
         report_progress(f"retention skipped for {store.url}: the CORRUPT alarm is active")
         return
     now = datetime.fromtimestamp(unix_ms() / 1000, UTC)
-    for folder in await to_daemon_thread(remove_expired, store, retention, newest, in_use, now):
-        report_progress(f"removed {folder} from {store.url}")
+    for directory in await to_daemon_thread(remove_expired, store, retention, newest, in_use, now):
+        report_progress(f"removed {directory} from {store.url}")
 
 
 def remove_expired(
@@ -115,26 +117,26 @@ def remove_expired(
         read_catalog(store, names).backups if retention != Retention() else ()
     ):
         if lineage.last.cluster_id == newest.cluster_id:
-            found = [
-                one for one in expired_in_lineage(lineage, retention, now) if one not in in_use
+            removable = [
+                name for name in expired_in_lineage(lineage, retention, now) if name not in in_use
             ]
-            if found and lineage.last.folder != newest.folder:
+            if removable and lineage.last.directory != newest.directory:
                 check_files(store, lineage.last)  # it may be all that the lineage has left
-            expired += found
+            expired += removable
     # A directory from the last day may still be being written. One with segments and a snapshot has
     # lost only its manifest, which the secondary store may have.
     partial = [
-        folder
-        for folder, found in files.items()
-        if MANIFEST not in found
-        and len(parse_segments(found)) in {0, len(found)}
-        and sequence_number(folder) < sequence_number(newest.folder)
-        and now - time_of(folder) > _DAY
+        directory
+        for directory, removable in files.items()
+        if MANIFEST not in removable
+        and len(parse_segments(removable)) in {0, len(removable)}
+        and sequence_number(directory) < sequence_number(newest.directory)
+        and now - time_of(directory) > _DAY
     ]
-    for folder in (*expired, *partial):
+    for directory in (*expired, *partial):
         # Latest segment first, snapshot last: after an interruption the rest is still valid.
-        segments = [one.name for one in reversed(parse_segments(files[folder]))]
-        rest = sorted(set(files[folder]).difference(segments), key=lambda one: one != MANIFEST)
+        segments = [segment.name for segment in reversed(parse_segments(files[directory]))]
+        rest = sorted(set(files[directory]).difference(segments), key=lambda one: one != MANIFEST)
         for file in (*segments, *rest):
-            store.remove(f"{folder}/{file}")
+            store.remove(f"{directory}/{file}")
     return expired

@@ -183,7 +183,7 @@ class Service:
         metrics.full_backups_total += 1
         metrics.full_revision, metrics.full_size_bytes = backup.revision, backup.size_bytes
         metrics.full_time_seconds, metrics.lineage = backup.time_ms / 1000, backup.lineage
-        metrics.report_progress(f"stored {backup.folder}, revision {backup.revision}")
+        metrics.report_progress(f"stored {backup.directory}, revision {backup.revision}")
 
     async def _wait_until_due(self, recording: Recording) -> None:
         """Return when a full backup is due: by the schedule, or because the chain needs one."""
@@ -233,7 +233,7 @@ class Service:
         assert self._newest is not None
         assert self._recording is not None
         newest = self._newest.backup
-        in_use = {newest.folder, *(chain.backup.folder for chain in self._recording.chains)}
+        in_use = {newest.directory, *(chain.backup.directory for chain in self._recording.chains)}
         work = apply_retention(
             self._client, store, self._plan.retention, newest, in_use, self._metrics.report_progress
         )

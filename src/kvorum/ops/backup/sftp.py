@@ -64,25 +64,25 @@ class SftpStore:
         self._idle: deque[Any] = deque()
         weakref.finalize(self, _close_all, self._idle)
 
-    def names(self, folder: str = "") -> list[str]:
+    def names(self, directory: str = "") -> list[str]:
         with self._session() as ftp:
             try:
-                if folder:
-                    found = self._list_folder(ftp, folder)
+                if directory:
+                    names = self._list_directory(ftp, directory)
                 else:
                     entries = ftp.listdir_attr(self._root)
-                    found = [entry.filename for entry in entries if not _is_directory(entry)]
+                    names = [entry.filename for entry in entries if not _is_directory(entry)]
                     for entry in filter(_is_directory, entries):
-                        found += self._list_folder(ftp, entry.filename)
+                        names += self._list_directory(ftp, entry.filename)
             except FileNotFoundError:
                 raise StoreError(f"the store {self.url}: no such directory") from None
-        return sorted(name for name in found if not name.endswith(PART))
+        return sorted(name for name in names if not name.endswith(PART))
 
-    def _list_folder(self, ftp: Any, folder: str) -> list[str]:
+    def _list_directory(self, ftp: Any, directory: str) -> list[str]:
         try:
-            return [join(folder, name) for name in ftp.listdir(join(self._root, folder))]
+            return [join(directory, name) for name in ftp.listdir(join(self._root, directory))]
         except PermissionError:
-            return [join(folder, MANIFEST)]
+            return [join(directory, MANIFEST)]
         except FileNotFoundError:
             ftp.stat(self._root)  # a missing store is not an empty one
             return []
@@ -101,10 +101,10 @@ class SftpStore:
                 with suppress(OSError, StoreError):
                     ftp.remove(part)
                 raise
-            for folder in {dirname(final), self._root}:
+            for directory in {dirname(final), self._root}:
                 # Best effort: not every server lets a directory be opened like a file.
-                with suppress(OSError), ftp.open(folder, "rb") as directory:
-                    self._fsync(ftp, directory)
+                with suppress(OSError), ftp.open(directory, "rb") as handle:
+                    self._fsync(ftp, handle)
 
     def _upload(self, ftp: Any, source: Path, path: str) -> None:
         with source.open("rb") as original, ftp.open(path, "wb") as copy:

@@ -37,7 +37,7 @@ class Store(Protocol):
 
     url: str
 
-    def names(self, folder: str = "") -> list[str]:
+    def names(self, directory: str = "") -> list[str]:
         """Return the names of all complete files, or of those in one directory.
 
         An unreadable directory is listed with only its manifest, so that opening it fails.
@@ -66,10 +66,12 @@ def open_store(url: str, *, may_be_down: bool = False) -> Store:
     """
     protocol, parted, _ = url.partition("://")
     if not parted or protocol == "file":
-        folder = Path(url.removeprefix("file://"))
-        if not (may_be_down or folder.is_dir()):
-            raise ConfigError(f"no such directory: {folder}; create it, or mount its file system")
-        return DirectoryStore(folder)
+        directory = Path(url.removeprefix("file://"))
+        if not (may_be_down or directory.is_dir()):
+            raise ConfigError(
+                f"no such directory: {directory}; create it, or mount its file system"
+            )
+        return DirectoryStore(directory)
     if protocol == "sftp":
         return SftpStore(url)
     return RemoteStore(url, may_be_down=may_be_down)
@@ -87,38 +89,38 @@ def digest_of(store: Store, name: str) -> str:
 class DirectoryStore:
     """A local directory. It is never created: a missing one may be an unmounted disk."""
 
-    def __init__(self, folder: Path) -> None:
-        self.url = str(folder)
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.url = str(directory)
+        self.directory = directory
 
     def check_present(self) -> None:
         """Raise StoreError if the directory is missing."""
-        if not self.folder.is_dir():
+        if not self.directory.is_dir():
             raise StoreError(f"the store {self.url}: the directory is missing or not mounted")
 
-    def names(self, folder: str = "") -> list[str]:
+    def names(self, directory: str = "") -> list[str]:
         with translate_store_errors(self.url):
             self.check_present()
-            found = []
-            for entry in [folder] if folder else os.listdir(self.folder):
+            names = []
+            for entry in [directory] if directory else os.listdir(self.directory):
                 try:
-                    found += [f"{entry}/{file}" for file in os.listdir(self.folder / entry)]
+                    names += [f"{entry}/{file}" for file in os.listdir(self.directory / entry)]
                 except NotADirectoryError:
-                    found.append(entry)
+                    names.append(entry)
                 except PermissionError:
-                    found.append(f"{entry}/{MANIFEST}")
+                    names.append(f"{entry}/{MANIFEST}")
                 except FileNotFoundError:
                     self.check_present()  # otherwise the entry was just removed concurrently
-        return sorted(one for one in found if not one.endswith(PART) and not one.startswith("."))
+        return sorted(one for one in names if not one.endswith(PART) and not one.startswith("."))
 
     def put(self, name: str, source: Path) -> None:
-        final = self.folder / name
+        final = self.directory / name
         part = final.with_name(temp_name(final.name))
         with translate_store_errors(self.url):
             self.check_present()
             if not final.parent.is_dir():
                 final.parent.mkdir(mode=0o700)
-                fsync_directory(self.folder)
+                fsync_directory(self.directory)
             try:
                 with (
                     source.open("rb") as original,
@@ -136,17 +138,17 @@ class DirectoryStore:
 
     def open(self, name: str) -> BinaryIO:
         with translate_store_errors(self.url):
-            return (self.folder / name).open("rb")
+            return (self.directory / name).open("rb")
 
     def remove(self, name: str) -> None:
-        path = self.folder / name
+        path = self.directory / name
         with translate_store_errors(self.url):
-            if path.parent != self.folder and path.parent.is_symlink():
+            if path.parent != self.directory and path.parent.is_symlink():
                 path.parent.unlink()  # its target is outside the store
             path.unlink(missing_ok=True)
-            if path.parent != self.folder:
+            if path.parent != self.directory:
                 left = list(path.parent.glob("*")) if path.parent.is_dir() else []
-                if all(one.suffix == PART for one in left):
+                if all(path.suffix == PART for path in left):
                     shutil.rmtree(path.parent, ignore_errors=True)
 
 

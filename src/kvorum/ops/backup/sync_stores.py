@@ -40,19 +40,19 @@ def _copy_missing(
     source: Store, target: Store, work_dir: Path, damaged: set[str]
 ) -> list[CorruptionError]:
     existing, errors = group_by_backup(target.names()), []
-    for folder, files in group_by_backup(source.names()).items():
-        missing = set(files).difference(existing.get(folder, ()))
+    for directory, files in group_by_backup(source.names()).items():
+        missing = set(files).difference(existing.get(directory, ()))
         if not missing:
             continue
         checksums = {name: "" for name in files if name.startswith(REFUTED)}
-        checksums |= {one.name: one.sha256 for one in parse_segments(files)}
-        for backup in read_catalog(source, (f"{folder}/{file}" for file in files)).backups:
+        checksums |= {segment.name: segment.sha256 for segment in parse_segments(files)}
+        for backup in read_catalog(source, (f"{directory}/{file}" for file in files)).backups:
             # The manifest comes last, because it commits the backup.
             checksums = {backup.file: backup.sha256, **checksums, MANIFEST: ""}
-        if MANIFEST not in checksums and MANIFEST not in existing.get(folder, ()):
+        if MANIFEST not in checksums and MANIFEST not in existing.get(directory, ()):
             continue
         for file in (name for name in checksums if name in missing):
-            name = f"{folder}/{file}"
+            name = f"{directory}/{file}"
             try:
                 if f"{source.url}/{name}" not in damaged:
                     _copy(source, target, name, checksums[file], work_dir)

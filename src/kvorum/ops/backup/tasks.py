@@ -29,7 +29,7 @@ class Backoff:
 
 async def race(*work: Coroutine[Any, Any, T]) -> T:
     """Return or raise the outcome of the first coroutine to finish; cancel and await the rest."""
-    tasks = [asyncio.create_task(one) for one in work]
+    tasks = [asyncio.create_task(coroutine) for coroutine in work]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return next(task for task in tasks if task.done()).result()

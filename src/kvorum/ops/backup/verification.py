@@ -27,7 +27,7 @@ class VerificationResult:
 
 
 def verify_store(
-    store: Store, unpacker: Unpacker, folder: Path, report_progress: ProgressCallback
+    store: Store, unpacker: Unpacker, directory: Path, report_progress: ProgressCallback
 ) -> VerificationResult:
     """Check each file's checksum and, unless it is encrypted and there is no key, its content.
 
@@ -38,12 +38,12 @@ def verify_store(
     listed = read_catalog(store)
     backups, unusable, damage = [], list(listed.unusable), list[str]()
     for backup in listed.backups:
-        report_progress(f"verifying {backup.folder} and {len(backup.segments)} segments")
+        report_progress(f"verifying {backup.directory} and {len(backup.segments)} segments")
         try:
-            backups.append(_verify(store, backup, unpacker, folder / "file", damage))
+            backups.append(_verify(store, backup, unpacker, directory / "file", damage))
         except (StoreError, CorruptionError) as error:
-            unusable.append(Unusable(backup.folder, str(error), backup.newest_ms))
-    not_decrypted = [backup.folder for backup in backups if not unpacker.can_try(backup.file)]
+            unusable.append(Unusable(backup.directory, str(error), backup.newest_ms))
+    not_decrypted = [backup.directory for backup in backups if not unpacker.can_try(backup.file)]
     return VerificationResult(Catalog(backups, unusable), damage, not_decrypted)
 
 
@@ -55,13 +55,13 @@ def _verify(
     if unpacks:
         fetch_full(store, backup, unpacker, path)
     else:
-        download(store, f"{backup.folder}/{backup.file}", backup.sha256, None)
+        download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
     for segment in backup.segments:
         try:
             if unpacks:
                 fetch_segments(store, backup, [segment], unpacker, path)
             else:
-                download(store, f"{backup.folder}/{segment.name}", segment.sha256, None)
+                download(store, f"{backup.directory}/{segment.name}", segment.sha256, None)
         except (StoreError, CorruptionError) as error:
             damage.append(str(error))
             return backup.ending_before(segment)

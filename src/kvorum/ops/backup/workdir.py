@@ -29,8 +29,8 @@ class WorkDir:
         parent = parent or Path(tempfile.gettempdir())
         try:
             _remove_stale(parent)
-            self.folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-            self._lock = FileLock(self.folder / _LOCK, wait_s=0)
+            self.directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
+            self._lock = FileLock(self.directory / _LOCK, wait_s=0)
         except OSError as error:
             raise ConfigError(f"--work-dir {parent}: {(error.strerror or '').lower()}") from None
 
@@ -38,7 +38,7 @@ class WorkDir:
         return self
 
     def __exit__(self, *_: object) -> None:
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
         self._lock.release()
 
 

@@ -26,7 +26,7 @@ class Access:
 
     def files(self) -> dict[str, str]:
         """Return the TLS files by flag name."""
-        if all(one.startswith("http://") for one in self.endpoints.split(",")):
+        if all(url.startswith("http://") for url in self.endpoints.split(",")):
             return {}
         return {"cacert": self.cacert, "cert": self.cert, "key": self.key}
 
@@ -48,8 +48,8 @@ class Job:
 
     def backup_service(self, store: str, schedule: str, keep: int) -> str:
         """Return the unit of the continuous backup service."""
-        words = [
-            *self._words("backup"),
+        args = [
+            *self._args("backup"),
             f"--store={store}",
             f"--schedule={schedule}",
             f"--keep={keep}",
@@ -64,39 +64,39 @@ class Job:
             "KillMode=mixed",  # its ssh must outlive SIGTERM, for the last upload
             f"CacheDirectory={BACKUP}",
         ]
-        return service("Backup of the etcd cluster", words, options, user=self.user)
+        return service("Backup of the etcd cluster", args, options, user=self.user)
 
     def backup_cron_job(self, store: str, schedule: str, keep: int) -> str:
         """Return a CronJob that takes one full backup per run."""
-        words = [
-            *self._words("backup"),
+        args = [
+            *self._args("backup"),
             "--once",
             f"--store={store}",
             f"--keep={keep}",
             *self.extra_flags,
         ]
-        return self._cron_job(BACKUP, schedule, words)
+        return self._cron_job(BACKUP, schedule, args)
 
     def defrag_service(self, rule: str) -> str:
         """Return the unit that the timer of the same name starts."""
-        words = self._defrag_words(rule, f"--keep-revisions={KEEP_REVISIONS}")
+        args = self._defrag_args(rule, f"--keep-revisions={KEEP_REVISIONS}")
         name = "Defragmentation of the etcd cluster"
-        return service(name, words, ["Type=oneshot"], user=self.user, installed=False)
+        return service(name, args, ["Type=oneshot"], user=self.user, installed=False)
 
     def defrag_cron_job(self, rule: str, schedule: str) -> str:
         # The API server does its own compaction.
-        return self._cron_job(DEFRAG, schedule, self._defrag_words(rule, "--compaction=false"))
+        return self._cron_job(DEFRAG, schedule, self._defrag_args(rule, "--compaction=false"))
 
-    def _defrag_words(self, rule: str, history_flag: str) -> list[str]:
+    def _defrag_args(self, rule: str, history_flag: str) -> list[str]:
         """Return the command line.
 
         `history_flag` preserves the history that backups and rollbacks read.
         """
         own = ["--cluster", history_flag, f"--defrag-rule={rule}"]
-        return [*self._words("defrag"), *own, *self.extra_flags]
+        return [*self._args("defrag"), *own, *self.extra_flags]
 
-    def _words(self, command: str) -> list[str]:
+    def _args(self, command: str) -> list[str]:
         return [self.program, command, *self.access.flags()]
 
-    def _cron_job(self, name: str, schedule: str, words: list[str]) -> str:
-        return CronJob(name=name, schedule=schedule, image=self.image, words=words).text()
+    def _cron_job(self, name: str, schedule: str, args: list[str]) -> str:
+        return CronJob(name=name, schedule=schedule, image=self.image, args=args).text()

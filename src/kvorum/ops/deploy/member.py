@@ -91,7 +91,7 @@ class MemberSpec:
             *self.extra_flags,
         ]
 
-    def _folders(self) -> list[str]:
+    def _directories(self) -> list[str]:
         """Return the data directory, and the WAL directory if that is outside it."""
         wal_dir = flags_of(self.extra_flags).get("wal-dir")
         is_inside = not wal_dir or PurePosixPath(wal_dir).is_relative_to(self.data_dir)
@@ -109,19 +109,19 @@ class MemberSpec:
             "TimeoutStartSec=infinity",
         ]
         program, *flags = self.args()
-        words = [f"{self.bin}/{program}", *flags]
+        args = [f"{self.bin}/{program}", *flags]
         return service(
             f"etcd member {self.name}",
-            words,
+            args,
             options,
             user=self.user,
             owns_directories=bool(self.user),
         )
 
     def _pod(self) -> str:
-        if not all(PurePosixPath(path).is_absolute() for path in self._folders()):
+        if not all(PurePosixPath(path).is_absolute() for path in self._directories()):
             raise ConfigError("--data-dir and --wal-dir of a Pod must be absolute paths")
-        paths = list(map(HostPath, ("etcd-data", "etcd-wal"), self._folders()))
+        paths = list(map(HostPath, ("etcd-data", "etcd-wal"), self._directories()))
         if self._has_tls():
             paths.append(HostPath("etcd-certs", KUBEADM_PKI))
         paths = host_paths(self.pod_args(), paths)
@@ -158,8 +158,8 @@ class MemberSpec:
         if self._has_tls():
             more += tls_flags(KUBEADM_PKI, server="server", peer="peer")
         given = {word.partition("=")[0] for word in self.extra_flags}
-        words = [_with_localhost(word) for word in self.args()]
-        return words + [one for one in more if one.partition("=")[0] not in given]
+        args = [_with_localhost(word) for word in self.args()]
+        return args + [flag for flag in more if flag.partition("=")[0] not in given]
 
     def _has_tls(self) -> bool:
         return any(url.startswith("https://") for url in (*self.peer_urls, *self.client_urls))
@@ -167,7 +167,7 @@ class MemberSpec:
 
 def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
     """Return the `SHARED_FLAGS` on which the command lines of the running members agree."""
-    first, *others = [flags_of(words) for words in command_lines if words] or [{}]
+    first, *others = [flags_of(args) for args in command_lines if args] or [{}]
     return {
         name: first[name]
         for name in SHARED_FLAGS
@@ -175,17 +175,17 @@ def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
     }
 
 
-def tls_flags(folder: str, *, server: str, peer: str) -> list[str]:
-    """Return the flags for mTLS with the CA and certificates in `folder`."""
+def tls_flags(directory: str, *, server: str, peer: str) -> list[str]:
+    """Return the flags for mTLS with the CA and certificates in `directory`."""
     return [
         "--client-cert-auth=true",
-        f"--trusted-ca-file={folder}/ca.crt",
-        f"--cert-file={folder}/{server}.crt",
-        f"--key-file={folder}/{server}.key",
+        f"--trusted-ca-file={directory}/ca.crt",
+        f"--cert-file={directory}/{server}.crt",
+        f"--key-file={directory}/{server}.key",
         "--peer-client-cert-auth=true",
-        f"--peer-trusted-ca-file={folder}/ca.crt",
-        f"--peer-cert-file={folder}/{peer}.crt",
-        f"--peer-key-file={folder}/{peer}.key",
+        f"--peer-trusted-ca-file={directory}/ca.crt",
+        f"--peer-cert-file={directory}/{peer}.crt",
+        f"--peer-key-file={directory}/{peer}.key",
     ]
 
 
@@ -223,15 +223,15 @@ def _with_localhost(word: str) -> str:
 
 def _listen_urls(urls: Iterable[str]) -> str:
     """Return the listen URLs for advertised URLs: members bind IP addresses, not host names."""
-    found = []
+    listen_urls = []
     for url in urls:
         parts = urlsplit(url)
         try:
             ip_address(parts.hostname or "")
-            found.append(url)
+            listen_urls.append(url)
         except ValueError:
-            found.append(f"{parts.scheme}://0.0.0.0:{parts.port}")
-    return ",".join(found)
+            listen_urls.append(f"{parts.scheme}://0.0.0.0:{parts.port}")
+    return ",".join(listen_urls)
 
 
 def default_client_url(peer_url: str) -> str:

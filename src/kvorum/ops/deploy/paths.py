@@ -30,10 +30,10 @@ class FlagPath:
         return any(PurePosixPath(self.path).is_relative_to(parent) for parent in directories)
 
 
-def flag_paths(words: Sequence[str]) -> list[FlagPath]:
+def flag_paths(args: Sequence[str]) -> list[FlagPath]:
     """Return the paths in the flags of `etcd`, `kvorum backup` or `kvorum defrag`."""
     paths = []
-    for flag, value in _flag_values(words).items():
+    for flag, value in _flag_values(args).items():
         if flag in _DIRECTORY_FLAGS and not _is_remote(value):
             paths.append(FlagPath(flag, value.removeprefix("file://")))
         elif flag in _FILE_FLAGS or flag.endswith("-file"):
@@ -53,9 +53,9 @@ def flag_paths(words: Sequence[str]) -> list[FlagPath]:
     ]
 
 
-def has_remote_store(words: Sequence[str]) -> bool:
+def has_remote_store(args: Sequence[str]) -> bool:
     """Return whether `kvorum backup` is given a store that it reaches over the network."""
-    values = _flag_values(words)
+    values = _flag_values(args)
     return any(_is_remote(values.get(flag, "")) for flag in STORE_FLAGS)
 
 
@@ -63,10 +63,10 @@ def _is_remote(store: str) -> bool:
     return "://" in store and not store.startswith("file://")
 
 
-def _flag_values(words: Sequence[str]) -> dict[str, str]:
+def _flag_values(args: Sequence[str]) -> dict[str, str]:
     """Parse `--flag=value` and `--flag value`; the last occurrence wins."""
     values = {}
-    for word, following in zip(words, [*words[1:], ""], strict=True):
+    for word, following in zip(args, [*args[1:], ""], strict=True):
         if word.startswith("-"):
             flag, has_value, value = word.lstrip("-").partition("=")
             values[flag] = value if has_value else following

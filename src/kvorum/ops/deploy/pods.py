@@ -55,10 +55,10 @@ class HostPath:
         return {"name": self.name, "hostPath": {"path": self.path, "type": kind}}
 
 
-def host_paths(words: Sequence[str], given: Sequence[HostPath] = ()) -> list[HostPath]:
+def host_paths(args: Sequence[str], given: Sequence[HostPath] = ()) -> list[HostPath]:
     """Return `given`, and a volume for each path in the flags that no other volume holds."""
     volumes = list(given)
-    for path in flag_paths(words):
+    for path in flag_paths(args):
         if not path.is_below(*(volume.path for volume in volumes)):
             is_taken = any(volume.name == path.flag for volume in volumes)
             name = f"{path.flag}-{len(volumes)}" if is_taken else path.flag
@@ -66,9 +66,9 @@ def host_paths(words: Sequence[str], given: Sequence[HostPath] = ()) -> list[Hos
     return volumes
 
 
-def container_command(words: Sequence[str]) -> list[str]:
+def container_command(args: Sequence[str]) -> list[str]:
     """Escape a command line: the kubelet expands `$(NAME)`, and reads `$$` as `$`."""
-    return [word.replace("$", "$$") for word in words]
+    return [word.replace("$", "$$") for word in args]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,7 +79,7 @@ class CronJob:
     schedule: str
     """In Kubernetes' cron dialect and the controller manager's time zone, usually UTC."""
     image: str
-    words: Sequence[str]
+    args: Sequence[str]
 
     def text(self) -> str:
         job = {
@@ -98,7 +98,7 @@ class CronJob:
         )
 
     def _pod(self) -> Document:
-        paths = host_paths(self.words)
+        paths = host_paths(self.args)
         mounts, volumes = [path.mount() for path in paths], [path.volume() for path in paths]
         if all(path.path != SCRATCH for path in paths):
             mounts.insert(0, {"name": "scratch", "mountPath": SCRATCH})
@@ -107,10 +107,10 @@ class CronJob:
             "name": self.name,
             "image": self.image,
             "imagePullPolicy": "IfNotPresent",
-            "command": container_command(self.words),
+            "command": container_command(self.args),
             "volumeMounts": mounts,
         }
-        if has_remote_store(self.words):  # its credentials
+        if has_remote_store(self.args):  # its credentials
             container["envFrom"] = [{"secretRef": {"name": self.name, "optional": True}}]
         return {
             "restartPolicy": "Never",

@@ -49,18 +49,18 @@ _USER_NAME = re.compile(r"[\w.@$-]+", re.ASCII)
 
 def service(
     description: str,
-    words: Sequence[str],
+    args: Sequence[str],
     options: Iterable[str],
     *,
     user: str = "",
     installed: bool = True,
     owns_directories: bool = True,
 ) -> str:
-    """Return a service unit that runs `words`, sandboxed to fit the paths in them.
+    """Return a service unit that runs `args`, sandboxed to fit the paths in them.
 
     Args:
         description: the text that `systemctl status` shows.
-        words: the command line.
+        args: the command line.
         options: further lines of the [Service] section.
         user: the user to run as; empty for root.
         installed: whether it starts at boot, rather than from a timer.
@@ -69,7 +69,7 @@ def service(
     Raises:
         ConfigError: a value cannot be expressed in a unit file.
     """
-    lines = [*options, *_path_settings(words, owns_directories), f"ExecStart={command_line(words)}"]
+    lines = [*options, *_path_settings(args, owns_directories), f"ExecStart={command_line(args)}"]
     if user:
         if not _USER_NAME.fullmatch(user):
             raise ConfigError(f"{user!r} is not a valid user name")
@@ -102,14 +102,14 @@ WantedBy=timers.target
 """
 
 
-def command_line(words: Sequence[str]) -> str:
+def command_line(args: Sequence[str]) -> str:
     """Quote a command line for ExecStart, one argument per line."""
-    program, *arguments = words
+    program, *arguments = args
     return " \\\n    ".join([_quoted_path(program), *map(_quoted_argument, arguments)])
 
 
-def _path_settings(words: Sequence[str], owns_directories: bool) -> list[str]:
-    paths = [FlagPath("", words[0], is_file=True), *flag_paths(words)]
+def _path_settings(args: Sequence[str], owns_directories: bool) -> list[str]:
+    paths = [FlagPath("", args[0], is_file=True), *flag_paths(args)]
     lines = []
     for directory in (path for path in paths if not path.is_file):
         if directory.is_below(*_READ_ONLY):

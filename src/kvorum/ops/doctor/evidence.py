@@ -68,8 +68,8 @@ async def collect_evidence(
     pings = [await _ping_s(client, member) for member in reached]
     return Evidence(
         view=view,
-        probes={one.id: probe for one, probe in zip(reached, plain, strict=True)},
-        ping_s={one.id: s for one, s in zip(reached, pings, strict=True) if s is not None},
+        probes={member.id: probe for member, probe in zip(reached, plain, strict=True)},
+        ping_s={member.id: s for member, s in zip(reached, pings, strict=True) if s is not None},
         read_s=await _read_s(client),
         hashes=await compare_members(client, reached, hash_s_max)
         if hashes

@@ -93,18 +93,18 @@ def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, floa
 def _certificate_until(connection: http.client.HTTPConnection) -> datetime | None:
     if not isinstance(connection.sock, ssl.SSLSocket):
         return None
-    found = connection.sock.getpeercert(binary_form=True)
-    return Cert(found).valid_until if found else None
+    der = connection.sock.getpeercert(binary_form=True)
+    return Cert(der).valid_until if der else None
 
 
 def parse_metrics(metrics: str) -> dict[str, float]:
     """Parse the Prometheus text format into `name{labels}` → value."""
-    found = {}
+    samples = {}
     for line in metrics.splitlines():
         name, _, value = line.rpartition(" ")
         if name and not line.startswith("#"):
-            found[name] = float(value)
-    return found
+            samples[name] = float(value)
+    return samples
 
 
 def quantile_s(values: dict[str, float], name: str, part: float) -> float | None:

@@ -91,16 +91,16 @@ async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busies
         except TimeoutError:
             pass
     keys = [Busy(name=key, writes=count) for key, count in counts.items()]
-    folders = [Busy(name=one.name[: one.name.rfind(b"/") + 1], writes=one.writes) for one in keys]
+    folders = [Busy(name=key.name[: key.name.rfind(b"/") + 1], writes=key.writes) for key in keys]
     return Busiest(_merge_counts([keys]), _merge_counts([folders]), (), writes_only=True)
 
 
 def _merge_counts(results: Iterable[Sequence[Busy]]) -> tuple[RequestCounts, ...]:
     sums: defaultdict[bytes, list[int]] = defaultdict(lambda: [0, 0])
     for result in results:
-        for one in result:
-            counts = sums[one.name]
-            counts[0] += one.reads
-            counts[1] += one.writes
+        for busy in result:
+            counts = sums[busy.name]
+            counts[0] += busy.reads
+            counts[1] += busy.writes
     merged = [RequestCounts(name, reads, writes) for name, (reads, writes) in sums.items()]
     return tuple(sorted(merged, key=lambda one: (-one.reads - one.writes, one.name)))

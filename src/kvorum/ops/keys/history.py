@@ -17,7 +17,7 @@ class History:
 
     versions: tuple[KeyValue, ...]
     """A deletion has version 0."""
-    left_out: int
+    omitted: int
     """The number of older versions that were omitted."""
     oldest_revision: int
     """Earlier revisions have been compacted."""

@@ -248,8 +248,8 @@ def _drop(mapping: Any, *names: str) -> None:
 def flatten(document: Any, path: str = "") -> Iterator[tuple[str, Any]]:
     """Yield every leaf with its path, such as `metadata.labels.app` or `spec.ports[0].port`."""
     if isinstance(document, dict) and document:
-        for name, one in document.items():
-            yield from flatten(one, f"{path}.{name}" if path else str(name))
+        for name, child in document.items():
+            yield from flatten(child, f"{path}.{name}" if path else str(name))
     elif isinstance(document, list) and document:
         for number, one in enumerate(document):
             yield from flatten(one, f"{path}[{number}]")
@@ -262,7 +262,7 @@ def to_serializable(document: Any, *, secrets: bool) -> Any:
     if isinstance(document, Hidden):
         return document.value if secrets else repr(document)
     if isinstance(document, dict):
-        return {name: to_serializable(one, secrets=secrets) for name, one in document.items()}
+        return {name: to_serializable(child, secrets=secrets) for name, child in document.items()}
     if isinstance(document, list):
-        return [to_serializable(one, secrets=secrets) for one in document]
+        return [to_serializable(child, secrets=secrets) for child in document]
     return document

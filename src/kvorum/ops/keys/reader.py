@@ -151,10 +151,10 @@ async def _supports_progress(client: Client) -> bool:
 
 
 def _has_reliable_progress(version: str) -> bool:
-    found = _VERSION.match(version)
-    if found is None:
+    match = _VERSION.match(version)
+    if match is None:
         return False
-    major, minor, patch = map(int, found.groups())
+    major, minor, patch = map(int, match.groups())
     first_patch = {4: 31, 5: 13}.get(minor, 0)
     return (major, minor) >= (3, 4) and patch >= first_patch
 

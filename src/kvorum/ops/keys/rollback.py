@@ -54,7 +54,7 @@ class Plan:
     """The number of keys in the range at that revision."""
     changes: tuple[Difference, ...]
     """From the current values to the restored ones."""
-    left_out: tuple[KeyValue, ...]
+    skipped: tuple[KeyValue, ...]
     """Keys that are skipped because their lease has expired; restored, they would never expire."""
     notes: tuple[str, ...] = ()
 
@@ -84,9 +84,9 @@ async def plan_rollback(
     now, count = await _revision_and_count(client, keys)
     builder = _PlanBuilder(client, without_lease)
     try:
-        async for one in differences(client, keys, from_revision or now, to_revision):
+        async for change in differences(client, keys, from_revision or now, to_revision):
             await builder.add(
-                await _as_of(client, one, now, from_revision) if from_revision else one
+                await _as_of(client, change, now, from_revision) if from_revision else change
             )
     except CompactedError:
         raise await _compacted_error(client, keys, f"revision {to_revision}") from None
@@ -100,7 +100,7 @@ async def _as_of(client: Client, change: Difference, now: int, since: int) -> Di
     """Rebase a change on the key's current state, which must be unchanged since `since`."""
     current = (await client.kv.get(change.key, revision=now)).kvs
     expected = [] if change.before is None else [(change.before.value, change.before.lease)]
-    if [(one.value, one.lease) for one in current] != expected:
+    if [(kv.value, kv.lease) for kv in current] != expected:
         raise RefusedError(
             f"{quote(change.key)} has changed since revision {since}",
             "Omit --from-revision to roll back all later changes too.",
@@ -125,9 +125,9 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
             raise RefusedError(f"more than {DELETED_MAX} keys were deleted", _NARROWER)
     builder = _PlanBuilder(client, without_lease)
     for key, revision in sorted(deleted.items()):
-        found = (await client.kv.get(key, revision=revision - 1)).kvs
-        if found:  # not if one transaction created and deleted it
-            await builder.add(Difference(key, None, found[0]))
+        previous = (await client.kv.get(key, revision=revision - 1)).kvs
+        if previous:  # not if one transaction created and deleted it
+            await builder.add(Difference(key, None, previous[0]))
     _, end = keys
     if not deleted and not end and not count:
         raise await _compacted_error(client, keys, "this key")

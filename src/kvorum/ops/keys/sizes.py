@@ -70,10 +70,10 @@ async def usage_by_prefix(
             usage = result[prefix] = Usage()
         return usage
 
-    async for one in read(client, keys):
-        usage = usage_of(one.key)
+    async for kv in read(client, keys):
+        usage = usage_of(kv.key)
         usage.keys += 1
-        usage.bytes += len(one.key) + len(one.value)
+        usage.bytes += len(kv.key) + len(kv.value)
     if history:
         now = (await client.kv.get(*keys, count_only=True)).header.revision
         async for event in changes(client, keys, await oldest_revision(client, keys), now):
@@ -91,7 +91,7 @@ class PrefixNode:
     """The last path component, with its separator."""
     usage: Usage = field(default_factory=Usage)
     """Includes all descendants."""
-    folders: dict[bytes, PrefixNode] = field(default_factory=dict)
+    children: dict[bytes, PrefixNode] = field(default_factory=dict)
 
 
 def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> PrefixNode:
@@ -107,7 +107,7 @@ def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Prefi
             result = path.find(separator, after)
             end = len(path) if result < 0 else result + len(separator)
             name = path[begin:end]
-            node = node.folders.setdefault(name, PrefixNode(name))
+            node = node.children.setdefault(name, PrefixNode(name))
             _add(node.usage, usage)
             begin = end
     return root

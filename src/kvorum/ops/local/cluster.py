@@ -269,7 +269,7 @@ class LocalCluster:
                 f"{member.name} is the only member, so a new one could not get its data. `restart "
                 "1` restarts it with its data"
             )
-        others = [one for one in self.running() if one is not member]
+        others = [other for other in self.running() if other is not member]
         if not self._is_majority(len(others)):
             raise LocalClusterError(
                 f"to replace {member.name}, a quorum of the {len(self.members)} members must run "
@@ -303,13 +303,13 @@ class LocalCluster:
 
     async def _replace_membership(self, member: LocalMember) -> tuple[list[str], str]:
         """Remove and re-add a member; return the equivalent commands and `--initial-cluster`."""
-        others = [one.client_url for one in self.members if one is not member]
+        others = [other.client_url for other in self.members if other is not member]
         # Use the variable: etcdctl rejects the flag if the variable is already set.
         variables = {"ETCDCTL_ENDPOINTS": ",".join(others)} | self.client_variables
         etcdctl = " ".join([*(f"{name}={text}" for name, text in variables.items()), "etcdctl"])
         async with self._client(others) as client, asyncio.timeout(REPLACE_S_MAX):
             listed = await client.cluster.member_list()
-            old = [one.ID for one in listed.members if member.peer_url in one.peerURLs]
+            old = [entry.ID for entry in listed.members if member.peer_url in entry.peerURLs]
             commands = []
             for member_id in old:
                 await remove_member(client, member_id)
@@ -353,7 +353,7 @@ class LocalCluster:
     def _start(self, member: LocalMember) -> None:
         child = member.start()
         self._children.append(child)
-        running = 1 + sum(one is not member for one in self.running())
+        running = 1 + sum(other is not member for other in self.running())
         if self._is_majority(running):
             wait_ready([child], READY_S_MAX)
             return

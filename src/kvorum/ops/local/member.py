@@ -135,10 +135,10 @@ class LocalMember:
         try:
             pid = int(self._pid_path.read_text())
             # The pid may have been reused.
-            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            args = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except (OSError, ValueError):
             return None
-        return pid if f"--data-dir={self.data_dir}".encode() in words else None
+        return pid if f"--data-dir={self.data_dir}".encode() in args else None
 
     def start(self) -> Starting:
         """Start the process. Raises LocalClusterError if it is already running."""
@@ -218,8 +218,8 @@ def wait_ready(starting: Sequence[Starting], timeout_s: float) -> None:
     """
     deadline = time.monotonic() + timeout_s
     waiting = list(starting)
-    while waiting := [one for one in waiting if not one.is_ready()]:
+    while waiting := [item for item in waiting if not item.is_ready()]:
         if time.monotonic() > deadline:
-            names = ", ".join(one.member.name for one in waiting)
+            names = ", ".join(item.member.name for item in waiting)
             raise NotReadyError(f"not ready after {timeout_s:g} s: {names}")
         time.sleep(POLL_S)

@@ -153,7 +153,7 @@ class PlanExecutor:
             )
         # It may be the only endpoint that was given, and will stop responding.
         self._client.use_endpoints(
-            [one.endpoint for one in view.members if one.endpoint and one.id != member.id]
+            [other.endpoint for other in view.members if other.endpoint and other.id != member.id]
         )
         await self._change(partial(remove_member, self._client, member.id), step)
 

@@ -81,7 +81,7 @@ def plan_add(view: ClusterView, *new: NewMember) -> list[Step]:
     """
     view.require_one_cluster()
     _check_unique(view.members, new)
-    steps = [step for one in new for step in _remaining_steps(view, one)]
+    steps = [step for new_member in new for step in _remaining_steps(view, new_member)]
     if steps:
         _check_can_add(view, new)
     return steps
@@ -123,7 +123,7 @@ def plan_replace(
         is_done = was_removed and member.status is not None
         return new.matches(member) and not member.has_id(word) and (is_joining or is_done)
 
-    named = [one for one in view.named(word) if not is_replacement(one)]
+    named = [match for match in view.named(word) if not is_replacement(match)]
     if not named:
         if was_removed or any(map(new.matches, view.members)):
             return plan_add(view, new)
@@ -152,8 +152,8 @@ def plan_replace(
 
 def add_command(name: str, peer_urls: Sequence[str]) -> str:
     """Return the command that adds a member, or finishes adding it."""
-    words = ["kvorum", "member", "add", name or "NAME", f"--peer-url={','.join(peer_urls)}"]
-    return shlex.join(words)
+    args = ["kvorum", "member", "add", name or "NAME", f"--peer-url={','.join(peer_urls)}"]
+    return shlex.join(args)
 
 
 def remove_command(member: MemberView) -> str:
@@ -163,11 +163,11 @@ def remove_command(member: MemberView) -> str:
 
 def replace_command(member: MemberView) -> str:
     """Return the command that replaces a stopped member with an empty one at the same URLs."""
-    words = ["kvorum", "member", "replace", member.label, f"--name={member.label}"]
-    words.append(f"--peer-url={','.join(member.peer_urls)}")
+    args = ["kvorum", "member", "replace", member.label, f"--name={member.label}"]
+    args.append(f"--peer-url={','.join(member.peer_urls)}")
     if member.client_urls:
-        words.append(f"--client-url={','.join(member.client_urls)}")
-    return shlex.join(words)
+        args.append(f"--client-url={','.join(member.client_urls)}")
+    return shlex.join(args)
 
 
 def plan_scale(
@@ -234,7 +234,7 @@ def _single_match(view: ClusterView, matches: Sequence[MemberView], word: str) -
     if not matches:
         raise _unknown(view, word)
     if len(matches) > 1:
-        ids = " or ".join(f"{one.id:x}" for one in matches)
+        ids = " or ".join(f"{match.id:x}" for match in matches)
         raise ConfigError(f"{len(matches)} members are called {word}: specify {ids}")
     return matches[0]
 
@@ -250,10 +250,10 @@ def _check_unique(members: Sequence[MemberView], new: Sequence[NewMember]) -> No
         others: list[MemberView | NewMember] = [
             member for member in members if not candidate.matches(member)
         ]
-        for one in (*others, *new[:index]):
-            if one.name == candidate.name or {*one.peer_urls} & {*candidate.peer_urls}:
-                urls = ", ".join(one.peer_urls)
-                raise ConfigError(f"there is a member {one.label} at {urls} already")
+        for other in (*others, *new[:index]):
+            if other.name == candidate.name or {*other.peer_urls} & {*candidate.peer_urls}:
+                urls = ", ".join(other.peer_urls)
+                raise ConfigError(f"there is a member {other.label} at {urls} already")
 
 
 def _check_quorum(view: ClusterView) -> None:

@@ -192,10 +192,10 @@ async def check_others_stopped(survivor: Survivor) -> None:
     A member without quorum may not respond to clients, but it still listens on its peer URLs.
     """
     urls = [(member, url) for member in survivor.others for url in member.peer_urls]
-    found = await asyncio.gather(*(_is_listening(url) for _, url in urls))
+    listening = await asyncio.gather(*(_is_listening(url) for _, url in urls))
     running = [
         f"{one.name} ({url})"
-        for (one, url), is_listening in zip(urls, found, strict=True)
+        for (one, url), is_listening in zip(urls, listening, strict=True)
         if is_listening
     ]
     if running:

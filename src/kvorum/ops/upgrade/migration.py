@@ -42,7 +42,7 @@ class Directories:
 def check_cluster(view: ClusterView) -> Iterator[Finding]:
     """Yield the cluster-wide findings that block a migration."""
     yield from check_health(view)
-    versions = sorted({one.short for one in map(minor_version, view.members) if one})
+    versions = sorted({version.short for version in map(minor_version, view.members) if version})
     if len(versions) > 1:
         problem = f"the members run different versions: {' and '.join(versions)}"
         yield Finding("", problem, "Finish the upgrade first: `kvorum upgrade run`")

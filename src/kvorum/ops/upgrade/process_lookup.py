@@ -30,12 +30,12 @@ ORIGINAL_COMMAND_LINE: Final = "kvorum-command-line"
 class Process:
     """A running member. Every method may raise OSError."""
 
-    folder: Path
+    directory: Path
     """Its directory in `/proc`."""
 
     @property
     def pid(self) -> int:
-        return int(self.folder.name)
+        return int(self.directory.name)
 
     def args(self) -> list[str]:
         """Return the original command line; for Kvorum it starts with the Python interpreter."""
@@ -44,16 +44,16 @@ class Process:
         return self._strings("cmdline")
 
     def variables(self) -> dict[str, str]:
-        return dict(one.split("=", 1) for one in self._strings("environ") if "=" in one)
+        return dict(entry.split("=", 1) for entry in self._strings("environ") if "=" in entry)
 
     def numbers(self, name: str) -> list[int]:
         """Return a field of its `status` file, such as `Uid`."""
-        rest = (self.folder / "status").read_text().partition(f"\n{name}:")[2]
+        rest = (self.directory / "status").read_text().partition(f"\n{name}:")[2]
         return [int(word) for word in rest.partition("\n")[0].split()]
 
     def written(self, ending: str) -> Iterator[Path]:
         """Return the files with this suffix that it has open for writing, even in a container."""
-        return (self.folder / "root" / name.lstrip("/") for _, name in self._links(ending))
+        return (self.directory / "root" / name.lstrip("/") for _, name in self._links(ending))
 
     def has_wal_owned_by(self, user: int) -> bool:
         """Return whether it writes a WAL that `user` owns and that is not world-writable."""
@@ -63,14 +63,14 @@ class Process:
         )
 
     def _links(self, ending: str) -> Iterator[tuple[Path, str]]:
-        for link in (self.folder / "fd").iterdir():
+        for link in (self.directory / "fd").iterdir():
             with suppress(FileNotFoundError):  # closed meanwhile
                 name = os.readlink(link)
                 if name.endswith(ending) and link.lstat().st_mode & stat.S_IWUSR and link.is_file():
                     yield link, name
 
     def _strings(self, name: str) -> list[str]:
-        return os.fsdecode((self.folder / name).read_bytes()).split("\0")[:-1]
+        return os.fsdecode((self.directory / name).read_bytes()).split("\0")[:-1]
 
 
 def find_process(cluster_id: int, member_id: int) -> Process | None:
@@ -80,11 +80,15 @@ def find_process(cluster_id: int, member_id: int) -> Process | None:
         OperationError: there are several.
     """
     ids = Metadata(NodeID=member_id, ClusterID=cluster_id).SerializeToString()
-    found = [one for one in map(Process, Path("/proc").glob("[0-9]*")) if ids in _wal_header(one)]
-    if len(found) > 1:
-        pids = ", ".join(str(one.pid) for one in found)
+    processes = [
+        process
+        for process in map(Process, Path("/proc").glob("[0-9]*"))
+        if ids in _wal_header(process)
+    ]
+    if len(processes) > 1:
+        pids = ", ".join(str(one.pid) for one in processes)
         raise OperationError(f"several processes write a WAL of member {member_id:x}: {pids}")
-    return found[0] if found else None
+    return processes[0] if processes else None
 
 
 def _wal_header(process: Process) -> bytes:

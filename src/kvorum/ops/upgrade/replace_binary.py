@@ -59,9 +59,9 @@ class TargetBinary:
     implementation: str = ""
     """Empty: keep the member's implementation."""
 
-    def of(self, words: Sequence[str]) -> TargetBinary:
+    def of(self, args: Sequence[str]) -> TargetBinary:
         """Return a copy whose implementation defaults to that of this command line."""
-        return replace(self, implementation=self.implementation or _implementation(words))
+        return replace(self, implementation=self.implementation or _implementation(args))
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,27 +85,27 @@ def prepare(process: Process, target: TargetBinary) -> BinarySwap:
         RefusedError: the member is started in an unsupported way.
         OperationError, OSError: the detection failed.
     """
-    words, variables = process.args(), process.variables()
-    if is_kvorum(words) and not target.implementation:
+    args, variables = process.args(), process.variables()
+    if is_kvorum(args) and not target.implementation:
         settings = {"config-file", "ETCD_CONFIG_FILE"}
-        if found := settings & {*flags_of(words), *variables}:
+        if sources := settings & {*flags_of(args), *variables}:
             raise RefusedError(
-                f"process {process.pid} has its version from {min(found)}", _MANUAL_HINT
+                f"process {process.pid} has its version from {min(sources)}", _MANUAL_HINT
             )
-    target = target.of(words)
+    target = target.of(args)
     return (
-        _prepare_pod(words, target)
+        _prepare_pod(args, target)
         or _prepare_unit(process, target)
         or _prepare_process(process, target)
     )
 
 
-def arguments_for(words: Sequence[str], implementation: str, version: Version) -> list[str]:
-    """Return the arguments that `implementation` needs in place of the command line `words`."""
-    return _adapt_flags(words[_program_length(words) :], implementation, version)
+def arguments_for(args: Sequence[str], implementation: str, version: Version) -> list[str]:
+    """Return the arguments that `implementation` needs in place of the command line `args`."""
+    return _adapt_flags(args[_program_length(args) :], implementation, version)
 
 
-def _prepare_pod(words: list[str], target: TargetBinary) -> BinarySwap | None:
+def _prepare_pod(args: list[str], target: TargetBinary) -> BinarySwap | None:
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
     path = target.manifest
@@ -118,7 +118,7 @@ def _prepare_pod(words: list[str], target: TargetBinary) -> BinarySwap | None:
         flags = [*container.get("command", [])[1:], *container.get("args", [])]
     except (yaml.YAMLError, LookupError, TypeError, AttributeError):
         raise ConfigError(f"{path} is not the manifest of a Pod") from None
-    if words[-len(flags) :] != flags:
+    if args[-len(flags) :] != flags:
         return None
     for key, skipped in (("command", 1), ("args", 0)):
         if container.get(key):
@@ -126,9 +126,9 @@ def _prepare_pod(words: list[str], target: TargetBinary) -> BinarySwap | None:
             kept = target.implementation if is_last else STOCK
             own = container[key]
             container[key] = own[:skipped] + _adapt_flags(own[skipped:], kept, target.version)
-    if not _keeps_program(words, target):
+    if not _keeps_program(args, target):
         if not target.image:
-            kind = NAMES[_implementation(words)]
+            kind = NAMES[_implementation(args)]
             raise ConfigError(f"{path} is a Pod of {kind}; pass the new image with --image")
         container["image"] = target.image
     write = partial(replace_file, path, mode=stat.S_IMODE(path.stat().st_mode))
@@ -136,10 +136,10 @@ def _prepare_pod(words: list[str], target: TargetBinary) -> BinarySwap | None:
 
 
 def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
-    found = re.search(r"/([^/\n]+\.service)$", (process.folder / "cgroup").read_text(), re.M)
-    if found is None or not Path("/run/systemd/system").exists():
+    match = re.search(r"/([^/\n]+\.service)$", (process.directory / "cgroup").read_text(), re.M)
+    if match is None or not Path("/run/systemd/system").exists():
         return None
-    unit = found[1]
+    unit = match[1]
     if int(_output("systemctl", "show", "--value", "--property=MainPID", unit)) != process.pid:
         return None
     # Edit the unit's text, not the process's arguments, so that variables stay unexpanded.
@@ -174,7 +174,10 @@ def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
 
 
 def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
-    """The process may be an impostor, so its successor gets no other user, file or directory."""
+    """Prepare the restart of a plain process.
+
+    The process may be an impostor, so its successor gets no other user, file or directory.
+    """
 
     def call(*numbers: int) -> int:
         try:
@@ -184,12 +187,12 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
             raise RefusedError(reason, _MANUAL_HINT) from None
 
     pidfd = call(PIDFD_OPEN, process.pid, 0)  # unlike a pid, it is never reused
-    old, variables, folder = process.args(), process.variables(), process.folder
+    old, variables, directory = process.args(), process.variables(), process.directory
     # The variable names the main process of a unit: this one, or its supervisor.
     watched = variables.get("SYSTEMD_EXEC_PID") in {str(process.pid), str(*process.numbers("PPid"))}
-    watched |= any((folder / "fd" / one).is_socket() for one in "12")  # the journal's
+    watched |= any((directory / "fd" / fd).is_socket() for fd in "12")  # the journal's
     if watched or not all(
-        (folder / one).samefile(f"/proc/self/{one}") for one in ("ns/mnt", "ns/net", "root")
+        (directory / link).samefile(f"/proc/self/{link}") for link in ("ns/mnt", "ns/net", "root")
     ):
         raise RefusedError(f"process {process.pid} has a supervisor or a container", _MANUAL_HINT)
     program = (
@@ -209,18 +212,18 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
         if user != os.geteuid():  # root could open for writing what the process may only read
             return call(PIDFD_GETFD, pidfd, number, 0)
         flags = os.O_WRONLY | os.O_APPEND | os.O_NOCTTY | os.O_NONBLOCK
-        fd = os.open(folder / "fd" / str(number), flags)
+        fd = os.open(directory / "fd" / str(number), flags)
         os.set_blocking(fd, True)
         return fd
 
     # These stay open until exit: a rollback needs them, and a pipe must not lose its writer.
-    stdout, stderr, cwd = output(1), output(2), os.open(folder / "cwd", os.O_PATH)
+    stdout, stderr, cwd = output(1), output(2), os.open(directory / "cwd", os.O_PATH)
     call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # still alive, so all of the above is about one process
     pidfds, same = [pidfd], {"folder": cwd, "variables": variables}
     successors: list[subprocess.Popen[bytes]] = []
 
-    def restart(words: list[str]) -> None:
-        order = json.dumps({"words": words, "pidfds": pidfds, **same, **owner})
+    def restart(args: list[str]) -> None:
+        order = json.dumps({"words": args, "pidfds": pidfds, **same, **owner})
         started = subprocess.Popen(
             [sys.executable, "-I", reexec.__file__],
             env={**os.environ, reexec.ORDER: order},
@@ -241,34 +244,34 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
     return BinarySwap(text, partial(restart, new), partial(restart, old), check)
 
 
-def _implementation(words: Sequence[str]) -> str:
-    return KVORUM if is_kvorum(words) else STOCK
+def _implementation(args: Sequence[str]) -> str:
+    return KVORUM if is_kvorum(args) else STOCK
 
 
-def _keeps_program(words: Sequence[str], target: TargetBinary) -> bool:
-    return is_kvorum(words) and target.implementation == KVORUM
+def _keeps_program(args: Sequence[str], target: TargetBinary) -> bool:
+    return is_kvorum(args) and target.implementation == KVORUM
 
 
-def _program_length(words: Sequence[str]) -> int:
+def _program_length(args: Sequence[str]) -> int:
     """Return how many arguments name the program: for Python, its options and script or module."""
-    if not is_kvorum(words):
+    if not is_kvorum(args):
         return 1
-    for at, (before, word) in enumerate(pairwise(words), 2):
+    for at, (before, word) in enumerate(pairwise(args), 2):
         if word and not word.startswith("-") and before not in {"-W", "-X"}:
             return at
-    return len(words)
+    return len(args)
 
 
 def _adapt_flags(arguments: Sequence[str], implementation: str, version: Version) -> list[str]:
     """Add --emulated-version for Kvorum, or remove `OWN_FLAGS` for stock."""
     dropped = OWN_FLAGS[:1] if implementation == KVORUM else OWN_FLAGS
-    kept, words = [], iter(arguments)
-    for word in words:
+    kept, args = [], iter(arguments)
+    for word in args:
         name, has_value, _ = word.lstrip("-").partition("=")
         if not (word.startswith("-") and name in dropped):
             kept.append(word)
         elif not has_value:
-            next(filter(None, words), None)
+            next(filter(None, args), None)
     return [*kept, f"--{OWN_FLAGS[0]}={version.short}"] if implementation == KVORUM else kept
 
 
@@ -279,12 +282,12 @@ def _resolve_binary(process: Process, target: TargetBinary) -> str:
     path = which(target.program or own)
     if path is None:
         what = NAMES[KVORUM] if to_kvorum else version
-        found = (
+        problem = (
             f"{target.program} is not an executable file"
             if target.program
             else "a member runs here"
         )
-        raise ConfigError(f"{found}, so --binary must name the etcd of {what}")
+        raise ConfigError(f"{problem}, so --binary must name the etcd of {what}")
     version_text = _output(path, "--version")
     if ("Git SHA: kvorum" in version_text) != to_kvorum:
         raise ConfigError(f"--binary {path} is not {NAMES[target.implementation]}")
@@ -323,13 +326,13 @@ def _owner(process: Process) -> dict[str, list[int]]:
     return {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
 
 
-def _output(*words: str) -> str:
+def _output(*args: str) -> str:
     try:
         done = subprocess.run(
-            words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
+            args, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
         )
     except subprocess.TimeoutExpired as error:
         raise OperationError(str(error)) from None
     if done.returncode != 0:
-        raise OperationError(f"`{' '.join(words)}` failed: {done.stderr.strip()}")
+        raise OperationError(f"`{' '.join(args)}` failed: {done.stderr.strip()}")
     return done.stdout

@@ -42,7 +42,7 @@ FORMER_FLAGS = [
 ]
 
 BACKUP = Backup(
-    folder="f",
+    directory="f",
     file="full.db.zst",
     cluster_id="1",
     member="m1",

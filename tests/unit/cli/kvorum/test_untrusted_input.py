@@ -68,8 +68,8 @@ def test_tree_has_each_key_at_the_path_of_its_folder() -> None:
         separator = rng.choice([b"/", b"//", b":"])
         path = key_prefix(random_text(rng).encode(), separator, rng.randint(1, 5))
         folder, names = build_tree([(path, Usage(keys=1))], separator), b""
-        while folder.folders:
-            (folder,) = folder.folders.values()
+        while folder.children:
+            (folder,) = folder.children.values()
             names += folder.name
         assert (names, folder.usage.keys) == (path, 1)
 

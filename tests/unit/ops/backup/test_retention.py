@@ -87,7 +87,7 @@ def stored(
 ) -> Backup:
     digest = sha256(b"").hexdigest()
     backup = Backup(
-        folder=name,
+        directory=name,
         file="full.db.zst",
         cluster_id=cluster,
         member="m",
@@ -131,21 +131,23 @@ def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None
 
 def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: Path) -> None:
     good, damaged = (stored(tmp_path, folder(number, HOUR), "old") for number in (1, 2))
-    (tmp_path / damaged.folder / damaged.file).write_bytes(b"x")
+    (tmp_path / damaged.directory / damaged.file).write_bytes(b"x")
     newest = stored(tmp_path, folder(3, HOUR))
     with pytest.raises(CorruptionError):
         remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, (), NOW)
-    assert (tmp_path / good.folder / MANIFEST).exists()
+    assert (tmp_path / good.directory / MANIFEST).exists()
 
 
 def test_retention_removes_a_link_and_not_what_it_leads_to(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
     old, newest = stored(tmp_path, folder(1, HOUR)), stored(store, folder(2, HOUR))
-    (store / old.folder).symlink_to(tmp_path / old.folder)
-    assert remove_expired(DirectoryStore(store), Retention(keep=1), newest, (), NOW) == [old.folder]
-    assert not (store / old.folder).is_symlink()
-    assert len(list((tmp_path / old.folder).iterdir())) == 2
+    (store / old.directory).symlink_to(tmp_path / old.directory)
+    assert remove_expired(DirectoryStore(store), Retention(keep=1), newest, (), NOW) == [
+        old.directory
+    ]
+    assert not (store / old.directory).is_symlink()
+    assert len(list((tmp_path / old.directory).iterdir())) == 2
 
 
 def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:

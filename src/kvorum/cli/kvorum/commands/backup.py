@@ -25,7 +25,7 @@ from kvorum.cli.shared.interrupts import cleaning_up, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.backup.catalog import FORMAT, Backup, new_folder, read_catalog
+from kvorum.ops.backup.catalog import FORMAT, Backup, new_directory_name, read_catalog
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.full import take_backup
 from kvorum.ops.backup.incremental import IncrementalOptions
@@ -136,20 +136,23 @@ def _verify(call: Call) -> None:
     store = open_store(call.text("store"))
     unpacker = Unpacker(map(Path, call.strings("age-identity")))
     with _work_dir(call) as work_dir:
-        found = verify_store(store, unpacker, work_dir.folder, report_progress)
-    catalog = found.catalog
-    problems = [*found.damage, *(f"{entry.folder}: {entry.reason}" for entry in catalog.unusable)]
+        result = verify_store(store, unpacker, work_dir.directory, report_progress)
+    catalog = result.catalog
+    problems = [
+        *result.damage,
+        *(f"{entry.directory}: {entry.reason}" for entry in catalog.unusable),
+    ]
     problems += [
-        f"{backup.folder}: its segments have a gap after revision {backup.newest}"
+        f"{backup.directory}: its segments have a gap after revision {backup.newest}"
         for backup in catalog.backups
         if backup.stranded
     ]
     problems += [] if catalog.backups else ["no complete backup"]
     text = catalog_text(catalog)
-    if found.not_decrypted:
-        text += f"\n\n{len(found.not_decrypted)} backups are encrypted, and only their checksums"
+    if result.not_decrypted:
+        text += f"\n\n{len(result.not_decrypted)} backups are encrypted, and only their checksums"
         text += " were verified; pass --age-identity"
-    document = {"problems": problems, "not_decrypted": found.not_decrypted}
+    document = {"problems": problems, "not_decrypted": result.not_decrypted}
     show_result(call, catalog_document(catalog) | document, text)
     if problems:
         raise OperationError("\n".join(["the store failed verification:", *problems]))
@@ -172,7 +175,7 @@ async def _preview(
             _would_remove, store, view, _retention(operation.call), now
         )
         lines.append(f"would store it in {store.url}")
-        lines += [f"would remove {folder} from {store.url}" for folder in expired[store.url]]
+        lines += [f"would remove {directory} from {store.url}" for directory in expired[store.url]]
     document = {"member": member, "revision": view.revision, "would_remove": expired}
     if plan is not None:
         document["next_full"] = due = f"{plan.schedule.next(now):%Y-%m-%dT%H:%M:%SZ}"
@@ -187,8 +190,8 @@ def _would_remove(store: Store, view: ClusterView, rules: Retention, now: dateti
     lineages = group_lineages(read_catalog(store, names).backups)
     own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
     if own and own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
-        folder = new_folder(names, unix_ms())
-        coming = replace(own[-1].last, folder=folder, revision=view.revision, segments=())
+        directory = new_directory_name(names, unix_ms())
+        coming = replace(own[-1].last, directory=directory, revision=view.revision, segments=())
         own[-1] = Lineage([*own[-1].backups, coming])
     return (
         []
@@ -206,13 +209,15 @@ async def _once(operation: Operation) -> None:
     with _work_dir(call) as work_dir:
         try:
             taken = await take_backup(
-                operation.client, stores, packer, work_dir.folder, operation.report_progress
+                operation.client, stores, packer, work_dir.directory, operation.report_progress
             )
         except OSError as error:
-            raise OperationError(f"{error.filename or work_dir.folder}: {error.strerror}") from None
-        found, failures = taken.backup, []
-        steps = [to_daemon_thread(sync_stores, stores, work_dir.folder, set())]
-        steps += [_prune(operation, store, found, work_dir.folder) for store in taken.stores]
+            raise OperationError(
+                f"{error.filename or work_dir.directory}: {error.strerror}"
+            ) from None
+        stored, failures = taken.backup, []
+        steps = [to_daemon_thread(sync_stores, stores, work_dir.directory, set())]
+        steps += [_prune(operation, store, stored, work_dir.directory) for store in taken.stores]
         for step in steps:
             try:
                 await step
@@ -220,19 +225,19 @@ async def _once(operation: Operation) -> None:
                 failures.append(str(error))
     if failures:
         having = " and ".join(sorted(store.url for store in taken.stores))
-        raise OperationError(f"{found.folder} is in {having}, but {'; '.join(failures)}")
-    operation.result(backup_document(found), f"{found.folder}  revision {found.revision}")
+        raise OperationError(f"{stored.directory} is in {having}, but {'; '.join(failures)}")
+    operation.result(backup_document(stored), f"{stored.directory}  revision {stored.revision}")
 
 
-async def _prune(operation: Operation, store: Store, newest: Backup, folder: Path) -> None:
+async def _prune(operation: Operation, store: Store, newest: Backup, directory: Path) -> None:
     """Apply retention, unless a service holds the store's lock."""
     retention = _retention(operation.call)
-    claim = StoreLock(store, folder, report_progress)
+    claim = StoreLock(store, directory, report_progress)
     try:
         if retention != Retention():
             await claim.renew()
         await apply_retention(
-            operation.client, store, retention, newest, {newest.folder}, report_progress
+            operation.client, store, retention, newest, {newest.directory}, report_progress
         )
     except RefusedError as error:
         report_progress(f"retention skipped: {error.reason}, and applies its own retention")
@@ -266,7 +271,7 @@ async def _serve(operation: Operation) -> None:
     )
     with _work_dir(call) as work_dir, status_page(call.text("listen-status-url"), metrics):
         async with interrupt_event() as stop_event:
-            service = Service(operation.client, stores, packer, plan, work_dir.folder, metrics)
+            service = Service(operation.client, stores, packer, plan, work_dir.directory, metrics)
             await service.run(stop_event)
     if metrics.last_error:
         raise OperationError(f"the backup is incomplete: {metrics.last_error}")
@@ -294,5 +299,5 @@ def _retention(call: Call) -> Retention:
 
 
 def _work_dir(call: Call) -> WorkDir:
-    folder = call.text("work-dir")
-    return WorkDir(Path(folder) if folder else None)
+    directory = call.text("work-dir")
+    return WorkDir(Path(directory) if directory else None)

@@ -187,5 +187,9 @@ def _text_of(report: Report) -> str:
         outcome: [result.member.label for result in report.results if result.outcome == outcome]
         for outcome in ("done", "due", "skipped", "failed")
     }
-    parts = [f"{words.get(one, one)}: {', '.join(names)}" for one, names in counts.items() if names]
+    parts = [
+        f"{words.get(outcome, outcome)}: {', '.join(names)}"
+        for outcome, names in counts.items()
+        if names
+    ]
     return "; ".join(parts) or "no member was selected"

@@ -100,7 +100,7 @@ def most_advanced(view: ClusterView) -> MemberView:
 
 
 def _paths(call: Call, name: str) -> list[Path]:
-    return [Path(one).absolute() for one in call.strings(name)]
+    return [Path(path).absolute() for path in call.strings(name)]
 
 
 async def _recover(operation: Operation) -> None:
@@ -124,7 +124,7 @@ async def _recover(operation: Operation) -> None:
     lines = [
         f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
         "Start the member as usual. Then add the others again, with empty data directories:",
-        *(f"  {one}" for one in joining),
+        *(f"  {command_line}" for command_line in joining),
     ]
     operation.result(
         {"data_dir": str(best.data_dir), "copy": str(copy), "next": joining}, "\n".join(lines)

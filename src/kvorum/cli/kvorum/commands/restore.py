@@ -132,7 +132,7 @@ def _restore(call: Call) -> None:
         if kubernetes:  # more segments were stored while the operator stopped the cluster
             same = replace(target, lineage=backup.lineage) if backup else target
             source, _ = _source(call, same, _silence)
-        snapshot, revision, origin = source(scratch.folder)
+        snapshot, revision, origin = source(scratch.directory)
         document = {"from": origin, "revision": revision}
         if dry_run:
             lines = checklist.LINES if kubernetes else ()
@@ -193,8 +193,8 @@ def _source(
     call: Call, target: RestoreTarget, report: ProgressCallback
 ) -> tuple[Source, Backup | None]:
     """Validate the source flags; return the source and the backup that is tried first."""
-    url, data_dirs = call.text("store"), [Path(one) for one in call.strings("from-data-dir")]
-    wal_dirs = [Path(one) for one in call.strings("from-wal-dir")]
+    url, data_dirs = call.text("store"), [Path(path) for path in call.strings("from-data-dir")]
+    wal_dirs = [Path(path) for path in call.strings("from-wal-dir")]
     if bool(url) == bool(data_dirs):
         raise ConfigError("exactly one source is required: --store or --from-data-dir")
     if len(wal_dirs) not in {0, len(data_dirs)}:
@@ -208,8 +208,8 @@ def _source(
             if not (path / "member").exists():
                 raise ConfigError(f"--from-data-dir: {path / 'member'}: no such file or directory")
 
-        def survivor(folder: Path) -> tuple[Path, int, str]:
-            snapshot = snapshot_of_newest(data_dirs, folder, report_progress, wal_dirs)
+        def survivor(directory: Path) -> tuple[Path, int, str]:
+            snapshot = snapshot_of_newest(data_dirs, directory, report_progress, wal_dirs)
             if target.revision is not None:
                 return (
                     snapshot_at_revision(snapshot, None, target.revision, report_progress),
@@ -224,7 +224,7 @@ def _source(
     catalog = read_catalog(store)
     backups = choose_backups(catalog, target)
     for unusable in catalog.unusable:
-        report(f"skipped: {unusable.folder}: {unusable.reason}")
+        report(f"skipped: {unusable.directory}: {unusable.reason}")
     if (count := len(group_lineages(catalog.backups))) > 1 and not (
         target.backup or target.lineage
     ):
@@ -233,11 +233,11 @@ def _source(
             f" {backups[0].cluster_id}; `kvorum backup --list --store=STORE` shows the others"
         )
 
-    def stored(folder: Path) -> tuple[Path, int, str]:
+    def stored(directory: Path) -> tuple[Path, int, str]:
         snapshot, revision, used = build_snapshot(
-            store, backups, target, unpacker, folder, report_progress
+            store, backups, target, unpacker, directory, report_progress
         )
-        return snapshot, revision, used.folder
+        return snapshot, revision, used.directory
 
     return stored, backups[0]
 

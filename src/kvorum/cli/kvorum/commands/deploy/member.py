@@ -68,13 +68,13 @@ def _member_flags(owner: OwnerT) -> OwnerT:
 )
 @unit_flags
 def etcd_service(call: Call) -> None:
-    folder = call.text("certificates")
+    directory = call.text("certificates")
 
     def tls_flags_of(name: str) -> list[str]:
         return [
-            *tls_flags(folder, server=name, peer=name),
-            f"--client-crl-file={folder}/ca.crl",
-            f"--peer-crl-file={folder}/ca.crl",
+            *tls_flags(directory, server=name, peer=name),
+            f"--client-crl-file={directory}/ca.crl",
+            f"--peer-crl-file={directory}/ca.crl",
         ]
 
     _emit_member_file(

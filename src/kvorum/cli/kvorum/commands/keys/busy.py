@@ -52,8 +52,8 @@ async def _busy(operation: Operation) -> None:
     parts = {"keys": busiest.keys, "prefixes": busiest.folders, "clients": busiest.clients}
     document = {
         name: [
-            {"name": format_key(one.name), "reads": one.reads, "writes": one.writes}
-            for one in part[:limit]
+            {"name": format_key(row.name), "reads": row.reads, "writes": row.writes}
+            for row in part[:limit]
         ]
         for name, part in parts.items()
     }
@@ -69,7 +69,7 @@ async def _busy(operation: Operation) -> None:
 def _table(name: str, part: Sequence[RequestCounts], seconds: int) -> str:
     rows = [("READS/S", "WRITES/S", name.upper())]
     rows += [
-        (f"{one.reads / seconds:.1f}", f"{one.writes / seconds:.1f}", format_key(one.name) or '""')
-        for one in part
+        (f"{row.reads / seconds:.1f}", f"{row.writes / seconds:.1f}", format_key(row.name) or '""')
+        for row in part
     ]
     return "\n".join(columns(rows))

@@ -70,8 +70,8 @@ def top(call: Call) -> None:
 
 async def _top(operation: Operation) -> None:
     call = operation.call
-    found = await _usages(operation, history=call.on("history"))
-    ranked = sorted(found.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
+    usages = await _usages(operation, history=call.on("history"))
+    ranked = sorted(usages.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
     chosen = ranked[: _at_least(call, "limit", 1)]
     rows = [("KEYS", "SIZE", "REVISIONS", "HISTORY SIZE", "PREFIX")]
     rows += [
@@ -115,10 +115,10 @@ async def _tree(operation: Operation) -> None:
     operation.result(document, "\n".join(columns(rows)))
 
 
-def _branches(folder: PrefixNode, depth: int) -> Iterator[tuple[str, ...]]:
-    for _, one in sorted(folder.folders.items()):
-        yield (*_cells(one.usage)[:2], "  " * depth + format_key(one.name))
-        yield from _branches(one, depth + 1)
+def _branches(node: PrefixNode, depth: int) -> Iterator[tuple[str, ...]]:
+    for _, child in sorted(node.children.items()):
+        yield (*_cells(child.usage)[:2], "  " * depth + format_key(child.name))
+        yield from _branches(child, depth + 1)
 
 
 async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
@@ -127,10 +127,10 @@ async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
     if call.on("kubernetes"):
         if separator != b"/":
             raise ConfigError("--separator cannot be combined with --kubernetes")
-        folder = partial(object_prefix, depth=depth)
+        node = partial(object_prefix, depth=depth)
     else:
-        folder = partial(key_prefix, separator=separator, depth=depth)
-    return await usage_by_prefix(operation.client, prefix_of(call), folder, history=history)
+        node = partial(key_prefix, separator=separator, depth=depth)
+    return await usage_by_prefix(operation.client, prefix_of(call), node, history=history)
 
 
 def _at_least(call: Call, name: str, least: int) -> int:
@@ -160,15 +160,15 @@ def _usage_document(name: bytes, usage: Usage) -> dict[str, object]:
     return with_legacy_fields(document, prefix="folder")
 
 
-def _tree_document(folder: PrefixNode, name_field: str, children_field: str) -> dict[str, object]:
+def _tree_document(node: PrefixNode, name_field: str, children_field: str) -> dict[str, object]:
     below = [
         _tree_document(child, name_field, children_field)
-        for _, child in sorted(folder.folders.items())
+        for _, child in sorted(node.children.items())
     ]
     return {
-        name_field: format_key(folder.name) if folder.name else "",
-        "keys": folder.usage.keys,
-        "bytes": folder.usage.bytes,
+        name_field: format_key(node.name) if node.name else "",
+        "keys": node.usage.keys,
+        "bytes": node.usage.bytes,
         children_field: below,
     }
 
@@ -202,7 +202,7 @@ async def _history(operation: Operation) -> None:
     if wants_yaml(operation.call):
         await _print_manifest(operation, key, until)
         return
-    found = await read_history(operation.client, key, limit, until)
+    key_history = await read_history(operation.client, key, limit, until)
     rows = [("REVISION", "VERSION", "LEASE", "VALUE")]
     rows += [
         (
@@ -211,28 +211,31 @@ async def _history(operation: Operation) -> None:
             f"{kv.lease:x}" if kv.lease else "-",
             format_value(kv.value) if kv.version else "(deleted)",
         )
-        for kv in found.versions
+        for kv in key_history.versions
     ]
-    if found.left_out:
-        operation.report_progress(f"{found.left_out} older versions omitted; see --limit")
-    if found.oldest_revision > FIRST_REVISION:
-        operation.report_progress(f"revisions before {found.oldest_revision} have been compacted")
+    if key_history.omitted:
+        operation.report_progress(f"{key_history.omitted} older versions omitted; see --limit")
+    if key_history.oldest_revision > FIRST_REVISION:
+        operation.report_progress(
+            f"revisions before {key_history.oldest_revision} have been compacted"
+        )
     objects = ObjectFormatter(operation.call) if operation.call.on("kubernetes") else None
     document = {
         "versions": [
-            (objects.document_of if objects else key_document)(kv) for kv in found.versions
+            (objects.document_of if objects else key_document)(kv) for kv in key_history.versions
         ],
-        "omitted": found.left_out,
-        "oldest_revision": found.oldest_revision,
+        "omitted": key_history.omitted,
+        "oldest_revision": key_history.oldest_revision,
     }
     document = with_legacy_fields(document, omitted="left_out")
-    text = objects.history(found) if objects else "\n".join(columns(rows))
-    if until and not found.versions:
+    text = objects.history(key_history) if objects else "\n".join(columns(rows))
+    if until and not key_history.versions:
         text = (
-            f"there was no key {format_key(key)} from revision {found.oldest_revision} to {until}"
+            f"there was no key {format_key(key)} from revision {key_history.oldest_revision} to "
+            f"{until}"
         )
-    elif not found.versions:
-        since = found.oldest_revision
+    elif not key_history.versions:
+        since = key_history.oldest_revision
         text = f"there was no key {format_key(key)} since revision {since}"
         if since == FIRST_REVISION:
             text = f"there has never been a key {format_key(key)}"
@@ -242,11 +245,13 @@ async def _history(operation: Operation) -> None:
 async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
     if "limit" in operation.call.flag_set.changed and operation.call.number("limit") != 1:
         raise ConfigError("--output=yaml prints one value: choose it with --to-revision")
-    found = await read_history(operation.client, key, 2, until)  # the last may be its deletion
-    values = [kv for kv in found.versions if kv.version]
+    key_history = await read_history(
+        operation.client, key, 2, until
+    )  # the last may be its deletion
+    values = [kv for kv in key_history.versions if kv.version]
     if not values:
         raise OperationError(
-            f"no value of {format_key(key)} is known since revision {found.oldest_revision}"
+            f"no value of {format_key(key)} is known since revision {key_history.oldest_revision}"
         )
     operation.result({}, ObjectFormatter(operation.call).manifests(values[-1:]))
 
@@ -277,19 +282,19 @@ async def _diff(operation: Operation) -> None:
     keys, as_manifests = prefix_of(call), wants_yaml(call)
     before, after = _at_least(call, "from-revision", 1), _at_least(call, "to-revision", 0)
     after = after or (await client.kv.get(*keys, count_only=True)).header.revision
-    found: list[Difference] = []
+    changes: list[Difference] = []
     try:
-        async for one in differences(client, keys, before, after):
-            if len(found) == DIFFERENCES_MAX:
+        async for change in differences(client, keys, before, after):
+            if len(changes) == DIFFERENCES_MAX:
                 raise ConfigError(f"more than {DIFFERENCES_MAX} keys differ: use a longer prefix")
-            found.append(one)
+            changes.append(change)
     except CompactedError:
         raise ConfigError(
             f"revision {min(before, after)} has been compacted; `kvorum keys history KEY` shows "
             "the oldest available revision"
         ) from None
     if as_manifests:
-        values = [one.before for one in found if one.before is not None]
+        values = [one.before for one in changes if one.before is not None]
         operation.result({}, ObjectFormatter(call).manifests(values))
         return
     to_json, show = key_document, format_difference
@@ -299,24 +304,24 @@ async def _diff(operation: Operation) -> None:
     document = {
         "from_revision": before,
         "to_revision": after,
-        "keys": [{"before": to_json(one.before), "after": to_json(one.after)} for one in found],
+        "keys": [{"before": to_json(one.before), "after": to_json(one.after)} for one in changes],
     }
-    operation.result(document, "\n".join(map(show, found)) or "no difference")
+    operation.result(document, "\n".join(map(show, changes)) or "no difference")
 
 
-def format_difference(one: Difference) -> str:
+def format_difference(change: Difference) -> str:
     """Format an added, deleted or changed key."""
-    if one.before is None:
-        assert one.after is not None
-        return f"+ {format_key(one.key)}  {format_value(one.after.value)}"
-    if one.after is None:
-        return f"- {format_key(one.key)}  {format_value(one.before.value)}"
-    lines = _lines(one.before, one.after)
+    if change.before is None:
+        assert change.after is not None
+        return f"+ {format_key(change.key)}  {format_value(change.after.value)}"
+    if change.after is None:
+        return f"- {format_key(change.key)}  {format_value(change.before.value)}"
+    lines = _lines(change.before, change.after)
     if lines:
-        return "\n".join([f"~ {format_key(one.key)}", *(f"    {line}" for line in lines)])
+        return "\n".join([f"~ {format_key(change.key)}", *(f"    {line}" for line in lines)])
     return (
-        f"~ {format_key(one.key)}  {format_value(one.before.value)} -> "
-        f"{format_value(one.after.value)}"
+        f"~ {format_key(change.key)}  {format_value(change.before.value)} -> "
+        f"{format_value(change.after.value)}"
     )
 
 

@@ -45,17 +45,17 @@ def format_value(value: bytes) -> str:
     return f"{text[:SHOWN_CHARS]}… ({len(value)} bytes)"
 
 
-def key_document(one: KeyValue | None) -> dict[str, object] | None:
+def key_document(kv: KeyValue | None) -> dict[str, object] | None:
     """Return a key's JSON form, with Base64 as in `etcdctl --write-out=json`."""
-    if one is None:
+    if kv is None:
         return None
     return {
-        "key": base64.b64encode(one.key).decode(),
-        "value": base64.b64encode(one.value).decode(),
-        "create_revision": one.create_revision,
-        "mod_revision": one.mod_revision,
-        "version": one.version,
-        "lease": one.lease,
+        "key": base64.b64encode(kv.key).decode(),
+        "value": base64.b64encode(kv.value).decode(),
+        "create_revision": kv.create_revision,
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        "lease": kv.lease,
     }
 
 

@@ -55,21 +55,21 @@ class ObjectFormatter:
     def __init__(self, call: Call) -> None:
         self._secrets = call.on("show-secrets")
 
-    def difference(self, one: Difference) -> str:
+    def difference(self, change: Difference) -> str:
         """Format an added, deleted or changed object."""
-        mark = "+" if one.before is None else "-" if one.after is None else "~"
-        there = one.after or one.before
+        mark = "+" if change.before is None else "-" if change.after is None else "~"
+        there = change.after or change.before
         assert there is not None
-        head = f"{mark} {format_key(one.key)}  {_title(decode(there.value))}".rstrip()
-        if one.before is None or one.after is None:
+        head = f"{mark} {format_key(change.key)}  {_title(decode(there.value))}".rstrip()
+        if change.before is None or change.after is None:
             return head
-        return "\n".join([head, *self._changes(one.before.value, one.after.value)])
+        return "\n".join([head, *self._changes(change.before.value, change.after.value)])
 
-    def history(self, found: History) -> str:
+    def history(self, history: History) -> str:
         """Format a key's versions: the first in full, the others as field diffs."""
         lines: list[str] = []
         before = b""
-        for kv in found.versions:
+        for kv in history.versions:
             head = f"revision {kv.mod_revision}"
             if not kv.version:
                 lines.append(f"{head}: deleted")
@@ -86,7 +86,7 @@ class ObjectFormatter:
         Raises:
             OperationError: all objects were skipped.
         """
-        documents, left_out = [], 0
+        documents, skipped = [], 0
         for stored in values:
             title = f"{format_key(stored.key)}, revision {stored.mod_revision}"
             document = parse_object(stored.value)
@@ -100,28 +100,30 @@ class ObjectFormatter:
                 documents.append(f"---\n# {title}\n{as_yaml(manifest_of(document))}")
                 continue
             report_progress(f"skipped: {title}: {problem}")
-            left_out += 1
-        if left_out and not documents:
+            skipped += 1
+        if skipped and not documents:
             raise OperationError("there is no object to print")
         return "".join(documents) or "# no objects"
 
-    def document_of(self, one: KeyValue | None) -> dict[str, object] | None:
+    def document_of(self, kv: KeyValue | None) -> dict[str, object] | None:
         """Return a key's JSON form, with the decoded object in place of the value."""
-        if one is None:
+        if kv is None:
             return None
         return {
-            "key": format_key(one.key),
-            "object": to_serializable(decode(one.value), secrets=self._secrets),
-            "create_revision": one.create_revision,
-            "mod_revision": one.mod_revision,
-            "version": one.version,
-            "lease": one.lease,
+            "key": format_key(kv.key),
+            "object": to_serializable(decode(kv.value), secrets=self._secrets),
+            "create_revision": kv.create_revision,
+            "mod_revision": kv.mod_revision,
+            "version": kv.version,
+            "lease": kv.lease,
         }
 
     def _changes(self, before: bytes, after: bytes) -> Iterator[str]:
         documents = decode(before) if before else {}, decode(after)
         old_writers, new_writers = map(_pop_managed_fields, documents)
-        if writers := {str(one.get("manager")) for one in new_writers if one not in old_writers}:
+        if writers := {
+            str(writer.get("manager")) for writer in new_writers if writer not in old_writers
+        }:
             yield f"    written by {_one_line(', '.join(sorted(writers)))}"
         old, new = (dict(flatten(document)) if document else {} for document in documents)
         for path in {**old, **new}:

@@ -142,7 +142,7 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
         operation.report_progress(show(change))
     for note in plan.notes:
         operation.report_progress(f"note: {note}")
-    for kv in plan.left_out:
+    for kv in plan.skipped:
         operation.report_progress(
             f"skipped: {format_key(kv.key)}: its lease has expired; see --without-lease"
         )
@@ -174,7 +174,7 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
             {"before": to_json(change.before), "after": to_json(change.after)}
             for change in plan.changes
         ],
-        "skipped": [to_json(kv) for kv in plan.left_out],
+        "skipped": [to_json(kv) for kv in plan.skipped],
         "notes": list(plan.notes),
     }
     operation.result(with_legacy_fields(document, skipped="left_out"), text)

@@ -129,4 +129,6 @@ def _text(cert: Certificate) -> str:
 
 def _printable(text: str) -> str:
     """Replace terminal control characters: a certificate is untrusted input."""
-    return "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in text)
+    return "".join(
+        character if character.isprintable() else "\N{REPLACEMENT CHARACTER}" for character in text
+    )

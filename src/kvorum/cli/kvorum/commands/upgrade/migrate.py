@@ -115,8 +115,8 @@ async def _restart_member(
     swap = rolling.prepare_swap(operation.call, view, member, target)
     if target.implementation == STOCK:
         await _export_on_shutdown(operation, member)
-    elif swap and (found := directories_of(find_process(view.id, member.id))):
-        swap = replace(swap, repair=partial(export_when_stopped, found, swap.roll_back))
+    elif swap and (directories := directories_of(find_process(view.id, member.id))):
+        swap = replace(swap, repair=partial(export_when_stopped, directories, swap.roll_back))
     if swap:
         operation.report_progress(f"  local member: will {swap.text}")
         swap.apply()

@@ -83,9 +83,9 @@ def directories_of(process: Process | None) -> Directories | None:
         process.written("/snap/db"), process.written(".wal"), strict=False
     ):
         inside = (database.parents[2], segment.parent)
-        outside = [Path("/", path.relative_to(process.folder / "root")) for path in inside]
+        outside = [Path("/", path.relative_to(process.directory / "root")) for path in inside]
         if all(
-            one.exists() and one.samefile(own) for one, own in zip(outside, inside, strict=True)
+            path.exists() and path.samefile(own) for path, own in zip(outside, inside, strict=True)
         ):
             return Directories(*outside)
     return None
@@ -101,7 +101,7 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
     variables = process.variables()
     if path := flags_of(arguments).get(_CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
         arguments = [*arguments, f"--{_CONFIG_FILE}={_host_path(process, path)}"]
-    with chdir(process.folder / "cwd"):
+    with chdir(process.directory / "cwd"):
         config = _load(arguments, variables)
         if refusal := tls_refusal(replace(config, **_host_files(process, config))):
             raise KvorumError(refusal)
@@ -145,7 +145,7 @@ def _load(arguments: Sequence[str], variables: Mapping[str, str]) -> Config:
 
 def _host_path(process: Process, path: str) -> str:
     """Translate a path in the process's mount namespace to one that is valid here."""
-    root = process.folder / "root"
+    root = process.directory / "root"
     return path if not path.startswith("/") or root.samefile("/") else f"{root}{path}"
 
 

@@ -50,8 +50,8 @@ _FLAGS = (
 
 def rolling_flags(owner: OwnerT) -> OwnerT:
     """Add the flags of a rolling restart to a command."""
-    for one in reversed(_FLAGS):
-        owner = one(owner)
+    for add_flag in reversed(_FLAGS):
+        owner = add_flag(owner)
     return owner
 
 
@@ -134,13 +134,13 @@ async def back_up(operation: Operation, pending: Sequence[MemberView], to: str) 
         file.finish()
 
 
-def _free_path(operation: Operation, wanted: Path) -> Path:
+def _free_path(operation: Operation, requested: Path) -> Path:
     """Return an unused path for the backup. An existing file may be unrelated or stale."""
-    path, count = wanted, 1
+    path, count = requested, 1
     while path.exists():
         count += 1
-        path = wanted.with_name(f"{wanted.stem}-{count}{wanted.suffix}")
-    if path != wanted:
-        age = format_duration((unix_ms() // 1000 - int(wanted.stat().st_mtime)) * NS)
-        operation.report_progress(f"{wanted} already exists ({age} old) and is kept")
+        path = requested.with_name(f"{requested.stem}-{count}{requested.suffix}")
+    if path != requested:
+        age = format_duration((unix_ms() // 1000 - int(requested.stat().st_mtime)) * NS)
+        operation.report_progress(f"{requested} already exists ({age} old) and is kept")
     return path
