@@ -336,8 +336,8 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
 def test_a_program_ends_though_its_store_hangs() -> None:
     code = (
         "import asyncio, time\n"
-        "from kvorum.ops.backup.threads import apart\n"
-        "asyncio.run(asyncio.wait_for(apart(time.sleep, 1000), 0.1))\n"
+        "from kvorum.ops.backup.threads import to_daemon_thread\n"
+        "asyncio.run(asyncio.wait_for(to_daemon_thread(time.sleep, 1000), 0.1))\n"
     )
     done = subprocess.run(
         [sys.executable, "-c", code],

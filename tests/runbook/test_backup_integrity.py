@@ -40,10 +40,12 @@ async def until(condition):
 
 
 @asynccontextmanager
-async def serving(*stores, prove_s=3600, before=lambda server: None):
+async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
     """A member and a service in this process, once its first full backup is stored."""
     figures, ending = ServiceMetrics(healthy_s_max=DEADLINE_S), asyncio.Event()
-    pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=prove_s)
+    pace = IncrementalOptions(
+        interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=verify_interval_s
+    )
     plan = ServiceOptions(schedule=Schedule("0 0 29 2 *"), incremental=pace, retention=Retention())
     with start_server() as server, WorkDir() as place:
         before(server)

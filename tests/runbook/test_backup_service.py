@@ -165,7 +165,8 @@ def test_a_dry_run_tells_what_would_happen_and_changes_nothing(tmp_path: Path) -
         assert answer_of(*words, "--once", "--dry-run")["would_remove"] == {str(tmp_path): [name]}
         assert "would store an incremental segment every 5 s" in kvorum(*words, "--dry-run").stdout
     told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
-    assert told == {"from": name, "revision": 1, "would_make": [data_dir], "steps": []}
+    planned = {"would_create": [data_dir], "would_make": [data_dir]}
+    assert told == {"from": name, "revision": 1, **planned, "steps": []}
     assert set(tmp_path.rglob("*")) == before
 
 
@@ -219,7 +220,10 @@ def test_a_store_that_was_away_gets_what_has_changed_meanwhile(tmp_path: Path) -
             wait_until(lambda: page(f"{url}/")["healthy"], "the service is well")
             store.rename(away)
             calls.put(b"key", b"while it was away")
-            wait_until(lambda: "is gone" in str(page(f"{url}/")["last_error"]), "the failure")
+            wait_until(
+                lambda: "is missing or not mounted" in str(page(f"{url}/")["last_error"]),
+                "the failure",
+            )
             away.rename(store)
             wait_until(lambda: newest_of(str(store)) == 2, "the change")
             wait_until(lambda: page(f"{url}/")["last_error"] == "", "no failure any more")
@@ -318,8 +322,14 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--store=.", "--data-dir=x", "--to-time=noon"], "must be like"),
         (["restore", "--store=.", "--data-dir=x", "--to-time=2999-01-01"], "in the future"),
         (["restore", "--store=.", "--save-snapshot=x", "--kubernetes"], "pass --data-dir"),
-        (["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"], "give both"),
-        (["restore", "--store=.", "--data-dir=x", "--for-stock=3.8"], "ends at 3.7"),
+        (
+            ["restore", "--store=.", "--data-dir=x", "--mark-compacted", "--dry-run"],
+            "set both flags",
+        ),
+        (
+            ["restore", "--store=.", "--data-dir=x", "--for-stock=3.8"],
+            "supports versions up to 3.7",
+        ),
         (["restore", "--store=."], "--data-dir"),
         (["restore", "--store=.", "--data-dir=x", "--to-revision=0"], "must be at least 1"),
         (["restore", "--store=.", "--save-snapshot=x", "--bump-revision=1"], "pass --data-dir"),

@@ -71,7 +71,7 @@ def test_full_members_take_writes_again() -> None:
         kept = answer_of("defrag", at, "--cluster", "--compaction=false", "--auto-disalarm")
         assert (kept["alarms_disarmed"], kept["alarms_left"] > 0) == (0, True), "still full"
         told = answer_of("defrag", at, "--cluster", env={"ETCD_DEFRAG_AUTO_DISALARM": "true"})
-        assert told["alarms_left"] == 0
+        assert told["alarms_remaining"] == told["alarms_left"] == 0
         assert not cluster.status(1).errors
         with Calls(cluster.targets[1]) as calls:
             calls.put(b"new", b"value")

@@ -53,12 +53,16 @@ def test_the_folder_that_fills_the_database_is_found(server: Server, calls: Call
     at = f"--endpoints={server.target}"
     told = answer_of("keys", "top", "/top/", at)["folders"]
     assert [one["folder"] for one in told] == ["/top/busy/", "/top/small/"]
+    assert answer_of("keys", "top", "/top/", at)["prefixes"] == told
+    assert [one["prefix"] for one in told] == ["/top/busy/", "/top/small/"]
     assert (told[0]["keys"], told[0]["revisions"]) == (1, 70)
     assert told[0]["revisions_bytes"] > 700_000 > told[0]["bytes"] > 10_000
     assert (told[1]["keys"], told[1]["revisions"]) == (69, 71)
     (tree,) = answer_of("keys", "tree", "/top/", at)["folders"]
     assert (tree["folder"], tree["keys"]) == ("/top/", 70)
     assert [one["folder"] for one in tree["folders"]] == ["busy/", "small/"]
+    (tree,) = answer_of("keys", "tree", "/top/", at)["prefixes"]
+    assert [one["prefix"] for one in tree["prefixes"]] == ["busy/", "small/"]
     assert "/top/busy/" in kvorum("keys", "top", at).stdout
 
 
@@ -144,6 +148,7 @@ def test_a_deleted_key_comes_back(server: Server, calls: Calls) -> None:
     }
     told = answer_of("keys", "undelete", "/gone/", "--prefix", at)
     assert (told["created"], len(told["left_out"])) == (0, 1)
+    assert told["skipped"] == told["left_out"]
     told = answer_of("keys", "undelete", "/gone/", "--prefix", "--without-lease", at)
     assert (told["created"], values(calls, b"/gone/")[b"/gone/leased"]) == (1, b"leased")
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED

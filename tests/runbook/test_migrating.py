@@ -175,7 +175,7 @@ def test_the_preflight_reads_the_configuration_file_and_its_certificates(tmp_pat
 
 @pytest.mark.parametrize(
     ("flag", "text"),
-    [("--kvorum-nospace-cure", "does not have --kvorum-"), ("--max-learners=2", "-max-learners")],
+    [("--kvorum-nospace-cure", "unknown flags --kvorum-"), ("--max-learners=2", "-max-learners")],
 )
 def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
     with local_cluster(["kvorum3.4"]) as cluster, pytest.MonkeyPatch.context() as patch:
