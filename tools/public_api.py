@@ -49,8 +49,8 @@ MODULES: dict[str, tuple[str, ...]] = {
 """The public names of each module. None given: its `__all__`, or else what it defines."""
 INTERNAL = re.compile(
     r"python kvorum\.client\.(Client\.transport"
-    r"|KeepAlive\.(answered|failed|unanswered|ends_s|interval_s|next_s)"
-    r"|Watcher\.(begun|create_request|ended|failed|progressed|received))"
+    r"|KeepAlive\.(answered|failed|unanswered|ends_s|interval_s|next_s|fail|on_\w+)"
+    r"|Watcher\.(begun|create_request|ended|failed|progressed|received|fail|on_\w+))"
 )
 """Members without an underscore that only other parts of the client use."""
 RETURNED_ONLY = {"KeepAlive", "Txn", "Watcher"}

@@ -10,7 +10,7 @@ validation are derived from the field (`kvorum.config.flags`). The flag is the f
 hyphens and without its unit: `backup_interval_s` is `--backup-interval`.
 
 An etcd flag that Kvorum does not support is an unannotated attribute of the same class:
-`socket_reuse_address = refused("false", …)`. To support it, make it a field.
+`socket_reuse_address = unsupported("false", …)`. To support it, make it a field.
 
 To rename an option, keep the old name as `old = Alias("new")` (`kvorum.aliases`). It then remains a
 flag, variable, file key, argument and attribute.
@@ -124,7 +124,7 @@ class GateOption(NamedTuple):
     """The older flag that the gate replaces."""
 
 
-class Refused(NamedTuple):
+class Unsupported(NamedTuple):
     """An unsupported flag, which accepts only its default."""
 
     default: str
@@ -201,9 +201,9 @@ def gate(name: str, text: str, *, flag: str = "") -> bool:
     return field(default=False, metadata={GATE: GateOption(name=name, help=text, flag=flag)})
 
 
-def refused(
+def unsupported(
     default: str, section: Section, text: str = "", *, kind: Kind = Kind.STRING, **more: Any
-) -> Refused:
+) -> Unsupported:
     """Declare an unsupported etcd flag, so that setting it fails instead of being ignored.
 
     Args:
@@ -213,7 +213,7 @@ def refused(
         kind: The value syntax.
         **more: Other fields of `Option`.
     """
-    return Refused(default, Option(help=text, section=section, kind=kind, **more))
+    return Unsupported(default, Option(help=text, section=section, kind=kind, **more))
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True)

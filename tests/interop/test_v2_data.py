@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-from kvorum.datadir.export_etcd import give_back
+from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from tests.cluster import start_cluster, wait_for
@@ -54,7 +54,7 @@ def test_a_member_refuses_to_join_until_it_may_drop_the_data(way):
             wait_refusal(ours)
         assert ("applied snapshot" in ours.log_text()) == (way == "snapshot")
         with pytest.raises(ConfigError, match="would lack it"):
-            give_back(
+            export_to_etcd(
                 ours.data_dir,
                 ours.data_dir / "member/wal",
                 None,

@@ -34,7 +34,7 @@ from kvorum.errors import (
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 UNREAD_RESPONSES_MAX = 16
-FIRST_ANSWER_EXTRA_S = 1.0
+FIRST_RESPONSE_EXTRA_S = 1.0
 """Added to the dial timeout to give the minimum wait for a lease's first response."""
 MAX_TIMER_DELAY_S = 0.5
 """A timer that fires later than this shows that the event loop was blocked."""
@@ -55,7 +55,7 @@ class KeepAlive:
     __slots__ = (
         "_arrived",
         "_error",
-        "_first_answer_s",
+        "_first_response_s",
         "_keeper",
         "_responses",
         "_timer",
@@ -67,12 +67,12 @@ class KeepAlive:
         "unanswered",
     )
 
-    def __init__(self, keeper: LeaseKeeper, lease_id: int, first_answer_s: float) -> None:
+    def __init__(self, keeper: LeaseKeeper, lease_id: int, first_response_s: float) -> None:
         self._keeper = keeper
         self._responses: deque[LeaseKeepAliveResponse] = deque(maxlen=UNREAD_RESPONSES_MAX)
         self._arrived = asyncio.Event()
         self._error: WireError | None = None
-        self._first_answer_s = first_answer_s
+        self._first_response_s = first_response_s
         """0 once the first response has arrived."""
         self._timer: asyncio.TimerHandle | None = None
         self.on_end: set[Callable[[], None]] = set()
@@ -80,9 +80,9 @@ class KeepAlive:
         self.lease_id = lease_id
         self.next_s = monotonic()
         """When the next renewal is due (time.monotonic)."""
-        self.ends_s = self.next_s + first_answer_s
+        self.ends_s = self.next_s + first_response_s
         """When the lease expires unless a response arrives."""
-        self.interval_s = first_answer_s / 3
+        self.interval_s = first_response_s / 3
         """The renewal interval, which is also the response timeout."""
         self.unanswered = False
         """Whether a renewal is outstanding on the current stream."""
@@ -113,8 +113,8 @@ class KeepAlive:
     @property
     def is_done(self) -> bool:
         """Whether the keep-alive has ended. Checks the clock, since a stall delays the timer."""
-        if not self._first_answer_s and monotonic() >= self.ends_s:
-            self.failed(LeaseNotFoundError())
+        if not self._first_response_s and monotonic() >= self.ends_s:
+            self.fail(LeaseNotFoundError())
         return self._error is not None
 
     async def wait_done(self) -> WireError:
@@ -130,18 +130,18 @@ class KeepAlive:
 
     def cancel(self) -> None:
         """Stop renewing the lease. It is not revoked, and expires after its TTL."""
-        self.failed(ClientClosedError())
+        self.fail(ClientClosedError())
 
-    def requested(self) -> None:
+    def on_request(self) -> None:
         """Record that a renewal is being sent."""
         self.unanswered = True
         self.next_s = monotonic() + self.interval_s
         self.schedule()
 
-    def answered(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
+    def on_response(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
         """Handle the response to the renewal sent at `sent_s` (default: now)."""
         sent_s = monotonic() if sent_s is None else sent_s
-        self._first_answer_s = 0.0
+        self._first_response_s = 0.0
         self.unanswered = False
         self.interval_s = response.TTL / 3
         self.next_s = sent_s + self.interval_s
@@ -150,7 +150,7 @@ class KeepAlive:
         self._arrived.set()
         self.schedule()
 
-    def failed(self, error: WireError) -> None:
+    def fail(self, error: WireError) -> None:
         """End the keep-alive with `error`."""
         if self._error is not None:
             return
@@ -171,11 +171,11 @@ class KeepAlive:
 
     def _on_timer(self) -> None:
         now_s = monotonic()
-        if self._first_answer_s and now_s > min(self.next_s, self.ends_s) + MAX_TIMER_DELAY_S:
+        if self._first_response_s and now_s > min(self.next_s, self.ends_s) + MAX_TIMER_DELAY_S:
             # The event loop was blocked, so no response could have been read.
-            self.ends_s = max(self.ends_s, now_s + self._first_answer_s)
+            self.ends_s = max(self.ends_s, now_s + self._first_response_s)
         if now_s >= self.ends_s:
-            self.failed(LeaseNotFoundError())
+            self.fail(LeaseNotFoundError())
             return
         if now_s >= self.next_s:
             self.next_s = now_s + self.interval_s
@@ -203,8 +203,8 @@ class LeaseKeeper:
             self._known_ttls.popitem(last=False)
 
     def add(self, lease_id: int) -> KeepAlive:
-        first_answer_s = self._transport.options.dial_timeout_s + FIRST_ANSWER_EXTRA_S
-        keep_alive = KeepAlive(self, lease_id, first_answer_s)
+        first_response_s = self._transport.options.dial_timeout_s + FIRST_RESPONSE_EXTRA_S
+        keep_alive = KeepAlive(self, lease_id, first_response_s)
         ttl_s, sent_s = self._known_ttls.get(lease_id, (0, 0.0))
         if ttl_s > 0 and sent_s + ttl_s > keep_alive.ends_s:
             keep_alive.ends_s = sent_s + ttl_s
@@ -235,7 +235,7 @@ class LeaseKeeper:
 
     def _fail_all(self, error: WireError) -> None:
         for keep_alive in [keep_alive for kept in self._leases.values() for keep_alive in kept]:
-            keep_alive.failed(error)
+            keep_alive.fail(error)
 
     async def _run(self) -> None:
         backoff = self._transport.backoff()
@@ -281,9 +281,9 @@ class LeaseKeeper:
             self.record_ttl(response.ID, response.TTL, sent_s)
             for keep_alive in tuple(self._leases.get(response.ID, ())):
                 if response.TTL > 0:
-                    keep_alive.answered(response, sent_s)
+                    keep_alive.on_response(response, sent_s)
                 else:
-                    keep_alive.failed(LeaseNotFoundError())
+                    keep_alive.fail(LeaseNotFoundError())
 
     async def _write(self, stream: _Stream, sent: _SendTimes) -> None:
         """Send the renewals that are due.
@@ -303,7 +303,7 @@ class LeaseKeeper:
                 )
             sent.setdefault(lease_id, deque()).append(monotonic())
             for keep_alive in kept:
-                keep_alive.requested()
+                keep_alive.on_request()
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
 
 

@@ -108,7 +108,9 @@ class KV(Service):
             CompactedError: The revision has been compacted, possibly during the stream.
             FutureRevisionError: The revision is greater than the current revision.
         """
-        stream, response = await self._transport.ask(RANGE_STREAM, request, timeout_s=timeout_s)
+        stream, response = await self._transport.server_stream(
+            RANGE_STREAM, request, timeout_s=timeout_s
+        )
         try:
             while response is not None:
                 yield response.range_response

@@ -102,23 +102,25 @@ class Leases(Service):
             timeout_s = self._transport.options.timeout_s
         ring, deadline = self._transport.ring, Deadline(timeout_s)
         retry = self._transport.retry(ring, deadline, is_read=True)
-        patience_s = self._transport.options.read_attempt_s
+        attempt_timeout_s = self._transport.options.read_attempt_s
         raised: WireError | None = None
         while raised is None:
             endpoint, left_s = ring.current, deadline.left_s()
-            is_cut = len(ring) > 1 and (left_s is None or patience_s < left_s)
+            is_cut = len(ring) > 1 and (left_s is None or attempt_timeout_s < left_s)
             try:
-                async with asyncio.timeout(patience_s if is_cut else left_s):
+                async with asyncio.timeout(attempt_timeout_s if is_cut else left_s):
                     response = await self._keep_alive_attempt(lease_id)
             except TimeoutError:
                 if not is_cut:
                     raise DeadlineExceededError(endpoint.text) from None
-                lost = ConnectionLostError(f"no response within {patience_s:g} s", endpoint.text)
+                lost = ConnectionLostError(
+                    f"no response within {attempt_timeout_s:g} s", endpoint.text
+                )
                 raised = await retry.after(endpoint, lost)
-                patience_s *= 2
+                attempt_timeout_s *= 2
             except WireError as error:
-                is_refusal = not isinstance(error, TransportError)
-                if len(ring) == 1 and is_refusal and not self._transport.renews_token(error):
+                is_rejection = not isinstance(error, TransportError)
+                if len(ring) == 1 and is_rejection and not self._transport.renews_token(error):
                     raise  # like Go's client: the member has already waited for a leader
                 raised = await retry.after(endpoint, error)
             else:

@@ -194,7 +194,7 @@ class Maintenance(Service):
             ConnectionLostError: The member or the connection failed. Discard the data received.
             WireError: The member rejected the request.
         """
-        stream, response = await self._transport.ask(
+        stream, response = await self._transport.server_stream(
             SNAPSHOT, SnapshotRequest(), timeout_s=timeout_s, endpoint=endpoint
         )
         try:

@@ -58,7 +58,7 @@ class WatchStream:
         self._outbox: deque[WatchRequest] = deque()
         self._outgoing = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._well = True
+        self._is_healthy = True
         """False from a stream failure until the next watch is created."""
         self._renewals_count = 0
         """Streams reopened for a new token since a watch was last created."""
@@ -79,7 +79,7 @@ class WatchStream:
         self._paused.discard(watcher)
         self._stop_running(watcher)
 
-    def drained(self, watcher: Watcher) -> None:
+    def on_drained(self, watcher: Watcher) -> None:
         """Resume `watcher` if it was paused, now that its buffer is empty."""
         if watcher in self._paused:
             self._paused.remove(watcher)
@@ -107,9 +107,9 @@ class WatchStream:
                 if not self._may_resume(error):
                     self._fail_all(error)
                     return
-                if self._well:
+                if self._is_healthy:
                     backoff.reset()
-                self._well = False
+                self._is_healthy = False
                 delay_s = backoff.next_delay_s()
             self._recreate_all()
             await asyncio.sleep(delay_s)
@@ -153,7 +153,7 @@ class WatchStream:
         self._paused.clear()
         self._outbox.clear()
         for watcher in watchers:
-            watcher.failed(error)
+            watcher.fail(error)
 
     # One connection
 
@@ -180,7 +180,7 @@ class WatchStream:
             stream.cancel()
 
     async def _check_token(
-        self, stream: Stream[WatchRequest, WatchResponse], refusal: WatchResponse
+        self, stream: Stream[WatchRequest, WatchResponse], rejection: WatchResponse
     ) -> None:
         """Check whether a watch was rejected only because the stream's token is stale.
 
@@ -190,7 +190,7 @@ class WatchStream:
         if self._renewals_count >= self._transport.options.refused_attempts_max:
             return
         keys = self._pending[0].keys
-        if await self._transport.has_new_token(stream, cancel_error(refusal), *keys):
+        if await self._transport.has_new_token(stream, cancel_error(rejection), *keys):
             raise InvalidAuthTokenError
 
     async def _write(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
@@ -202,30 +202,30 @@ class WatchStream:
 
     def _dispatch(self, response: WatchResponse) -> None:
         if response.created:
-            self._began(self._pending.popleft(), response)
+            self._on_created(self._pending.popleft(), response)
         elif response.watch_id == PROGRESS_FOR_ALL and not response.canceled:
             for watcher in self._running.values():
                 if watcher.backlog[0] < self._limits.responses_max:
-                    watcher.progressed(response)
+                    watcher.on_progress(response)
         elif response.canceled:
             ended = self._running.pop(response.watch_id, None)
             if ended is not None:
-                ended.ended(response)
+                ended.on_cancelled(response)
         else:
             running = self._running.get(response.watch_id)
             if running is not None:
-                running.received(response)
+                running.on_response(response)
                 self._pause_if_slow(running)
 
-    def _began(self, watcher: Watcher, response: WatchResponse) -> None:
-        self._well = True
+    def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
+        self._is_healthy = True
         self._renewals_count = 0
         if response.canceled:
-            watcher.ended(response)
+            watcher.on_cancelled(response)
             return
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
-        watcher.begun(response)
+        watcher.on_created(response)
         if watcher.is_done:
             self._stop_running(watcher)
 

@@ -112,7 +112,7 @@ class Watcher:
         response = self._responses.popleft()
         self._size_bytes -= response.ByteSize()
         if not self._responses:
-            self._stream.drained(self)
+            self._stream.on_drained(self)
         return response
 
     async def wait_created(self) -> None:
@@ -170,14 +170,14 @@ class Watcher:
         request.watch_id = watch_id
         return request
 
-    def begun(self, response: WatchResponse) -> None:
+    def on_created(self, response: WatchResponse) -> None:
         """Handle the "created" response."""
         self.first_response = response
         if self.next_revision == 0:
             self.next_revision = response.header.revision + 1
         self._created.set()
 
-    def received(self, response: WatchResponse) -> None:
+    def on_response(self, response: WatchResponse) -> None:
         """Buffer a response and advance `next_revision`."""
         whole = self._joined(response)
         if whole is None:
@@ -190,7 +190,7 @@ class Watcher:
             self.next_revision = max(self.next_revision, whole.header.revision + 1)
         self._add(whole)
 
-    def progressed(self, response: WatchResponse) -> None:
+    def on_progress(self, response: WatchResponse) -> None:
         """Buffer a progress notification that was sent to the whole stream.
 
         It does not advance `next_revision`: members before 3.4.25 and 3.5.8 send it while a watch
@@ -198,12 +198,12 @@ class Watcher:
         """
         self._add(response)
 
-    def ended(self, response: WatchResponse) -> None:
+    def on_cancelled(self, response: WatchResponse) -> None:
         """Handle the member's cancellation or rejection of the watch."""
         self.last_response = response
-        self.failed(cancel_error(response))
+        self.fail(cancel_error(response))
 
-    def failed(self, error: WireError) -> None:
+    def fail(self, error: WireError) -> None:
         """End the watch with `error`. The first error wins."""
         if self._error is None:
             self._error = error

@@ -22,7 +22,7 @@ from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version
 
 _VERSION_FLAG = "emulated-version"
 _INITIAL_CLUSTER = "initial-cluster"
-_NOBODY = ","
+_NO_MEMBERS = ","
 """Replaces an explicitly empty `--initial-cluster`.
 
 To `Config`, empty means a single-member cluster, which an unset shell variable must not bootstrap
@@ -88,7 +88,7 @@ def _fields(given: Mapping[str, Given]) -> dict[str, Any]:
     if renamed_member and fields["initial_cluster"] == FLAGS[_INITIAL_CLUSTER].default:
         fields["initial_cluster"] = ""  # follows the name and the advertised URLs
     elif not fields["initial_cluster"]:
-        fields["initial_cluster"] = _NOBODY
+        fields["initial_cluster"] = _NO_MEMBERS
     return fields
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
-from kvorum.config.options import LEAVE_FORMATS
+from kvorum.config.options import STOP_FORMATS
 from kvorum.config.tls import check_tls
 from kvorum.config.values import NS_PER_S
 from kvorum.errors import ConfigError
@@ -91,7 +91,7 @@ def check(config: Config) -> None:
     check_auth(config)
     _check_tls_files(config)
     server_version(config.emulated_version)
-    _check_leaving(config)
+    _check_format_on_stop(config)
     check_bounds(config)
 
 
@@ -143,9 +143,9 @@ def _check_defragmenting(config: Config) -> None:
             raise ConfigError(f"--{flag}: {error}") from None
 
 
-def _check_leaving(config: Config) -> None:
-    if config.format_on_stop not in LEAVE_FORMATS:
-        known = ", ".join(LEAVE_FORMATS)
+def _check_format_on_stop(config: Config) -> None:
+    if config.format_on_stop not in STOP_FORMATS:
+        known = ", ".join(STOP_FORMATS)
         raise ConfigError(f'unknown --format-on-stop "{config.format_on_stop}" (known: {known})')
 
 

@@ -28,7 +28,7 @@ from kvorum.proto.versions import Version
 from kvorum.rpc.options import CallOptions, ConnectionOptions, RpcConfig
 from kvorum.server.options import (
     V2_KEEP_ASIDE,
-    V2_REFUSE,
+    V2_WRITE_ONLY,
     ClusterOptions,
     MemberOptions,
     StorageOptions,
@@ -92,7 +92,7 @@ class Config(
         self._set("initial_advertise_peer_urls", _urls(advertised))
         check(self)
         if self.v2_deprecation != V2_KEEP_ASIDE:
-            self._set("v2_deprecation", V2_REFUSE)
+            self._set("v2_deprecation", V2_WRITE_ONLY)
 
     @property
     def server_version(self) -> Version:

@@ -18,7 +18,7 @@ from kvorum.config.flag import Flag
 from kvorum.config.gates import GATES
 from kvorum.config.values import NS_PER_S
 from kvorum.golang.text import format_duration
-from kvorum.option import OPTION, Kind, Option, Refused, Section, flag_name
+from kvorum.option import OPTION, Kind, Option, Section, Unsupported, flag_name
 
 IGNORED: Final = (
     "cluster-active-size",
@@ -113,7 +113,9 @@ def _gate_flags() -> Iterator[Flag]:
 
 SUPPORTED: Final = (*_supported(), GATES_FLAG)
 REFUSED: Final = tuple(
-    _flag(name, one.option, one.default) for name, one in _declared() if isinstance(one, Refused)
+    _flag(name, one.option, one.default)
+    for name, one in _declared()
+    if isinstance(one, Unsupported)
 )
 """Unsupported etcd flags, which accept only their defaults."""
 

@@ -6,9 +6,9 @@ Source: docs/facts/flags.md, "Flags".
 from __future__ import annotations
 
 from kvorum.aliases import Alias
-from kvorum.option import Kind, Options, Section, option, part, refused
+from kvorum.option import Kind, Options, Section, option, part, unsupported
 
-LEAVE_KVORUM, LEAVE_ETCD = LEAVE_FORMATS = ("kvorum", "etcd")
+FORMAT_KVORUM, FORMAT_ETCD = STOP_FORMATS = ("kvorum", "etcd")
 
 
 @part
@@ -75,14 +75,14 @@ class DiscoveryOptions(Options):
         Section.CLUSTERING,
         secret=True,
     )
-    discovery_fallback = refused(
+    discovery_fallback = unsupported(
         "exit",
         Section.CLUSTERING,
         kind=Kind.CHOICE,
         choices=("exit", "proxy"),
         refusal='v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "{}"',
     )
-    discovery_insecure_skip_tls_verify = refused(
+    discovery_insecure_skip_tls_verify = unsupported(
         "false",
         Section.CLUSTERING,
         kind=Kind.BOOL,
@@ -137,7 +137,7 @@ class ProcessOptions(Options):
         "Set SO_REUSEPORT on listeners, so that other processes can bind the same ports.",
         Section.MEMBER,
     )
-    socket_reuse_address = refused(
+    socket_reuse_address = unsupported(
         "false",
         Section.MEMBER,
         "No effect: SO_REUSEADDR is always set, as in etcd on Linux.",
@@ -145,11 +145,11 @@ class ProcessOptions(Options):
         inert=("true",),
     )
     format_on_stop: str = option(
-        LEAVE_KVORUM,
+        FORMAT_KVORUM,
         "Format of the data directory after a graceful stop: 'kvorum', or 'etcd' so that stock "
         "etcd can start from it. During a downgrade it is always 'etcd'.",
         Section.KVORUM,
-        choices=LEAVE_FORMATS,
+        choices=STOP_FORMATS,
     )
     leave_format = Alias("format_on_stop")
 

@@ -18,7 +18,7 @@ MIGRATING: Final = f"{WORK_PREFIX}.migrating"
 _MODE: Final = 0o600
 
 
-def write_beside(
+def write_temp_bolt(
     source: DatabaseFile,
     replaced: Mapping[Bucket, Sequence[Row]],
     progress: Progress | None,
@@ -62,7 +62,7 @@ def write_beside(
     return path
 
 
-def take_place(path: Path, database: Path) -> None:
+def replace_database(path: Path, database: Path) -> None:
     """Atomically and durably rename `path` to `database`."""
     path.rename(database)
     fsync_directory(database.parent)

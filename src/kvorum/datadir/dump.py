@@ -46,7 +46,7 @@ KINDS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogFilter:
+class WalFilter:
     """Selects the WAL records to dump."""
 
     first_index: int = 0
@@ -60,7 +60,7 @@ class LogFilter:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogLine:
+class WalRecord:
     """A decoded WAL record."""
 
     segment: str
@@ -117,7 +117,7 @@ def log_directory(path: Path) -> Path:
     )
 
 
-def dump_log(path: Path, wanted: LogFilter = LogFilter()) -> Iterator[LogLine]:
+def dump_wal(path: Path, wanted: WalFilter = WalFilter()) -> Iterator[WalRecord]:
     """Yield the WAL records in file order, including entries that were later overwritten.
 
     Args:
@@ -142,7 +142,7 @@ def dump_log(path: Path, wanted: LogFilter = LogFilter()) -> Iterator[LogLine]:
         yield line
 
 
-def _line(segment: Path, offset: int, kind: int, name: str, data: bytes) -> LogLine:
+def _line(segment: Path, offset: int, kind: int, name: str, data: bytes) -> WalRecord:
     term = index = 0
     method, fields = "", dict[str, Any]()
     try:
@@ -166,7 +166,7 @@ def _line(segment: Path, offset: int, kind: int, name: str, data: bytes) -> LogL
             fields = decoded_metadata(data)
     except DecodeError as error:
         raise CorruptionError(segment, offset, str(error), ADVICE) from error
-    return LogLine(
+    return WalRecord(
         segment=segment.name,
         offset=offset,
         kind=name,

@@ -35,7 +35,7 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
-from kvorum.datadir.bolt_file import take_place, write_beside
+from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
 from kvorum.datadir.import_etcd import remove_work_files
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
@@ -47,7 +47,7 @@ from kvorum.datadir.stored_state import (
     newest_snapshot,
 )
 from kvorum.datadir.v2data import MARKER, check_no_marker
-from kvorum.datadir.wal_version import V3_5, V3_6, oldest_reader
+from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
@@ -90,7 +90,7 @@ class _Opened:
     snapshot: Snapshot | None
 
 
-def give_back(
+def export_to_etcd(
     data_dir: Path,
     wal_dir: Path,
     target: Version | None,
@@ -130,17 +130,17 @@ def give_back(
                 target_version=version.short,
                 consistent_index=opened.index,
             )
-            _check_log(opened, version, force, log)
+            _check_wal(opened, version, force, log)
             lowers = _lower_cluster_version(opened.cluster, version, force, log)
             replaced = {
                 CLUSTER: _cluster_rows(opened, version, lowers),
                 META: _meta_rows(opened, version),
             }
-            beside = write_beside(source, replaced, progress)
+            beside = write_temp_bolt(source, replaced, progress)
             _write_snapshot(opened)
         finally:
             opened.wal.close()
-        take_place(beside, member.database)
+        replace_database(beside, member.database)
         for name in ("db-lock", saved_index.NAME, MARKER):
             member.database.with_name(name).unlink(missing_ok=True)
         for kept in sorted(member.snap_dir.glob("v2-data-*.json")):
@@ -200,10 +200,10 @@ def _target(cluster: Cluster, target: Version | None) -> Version:
     return target.cluster
 
 
-def _check_log(opened: _Opened, target: Version, force: bool, log: Logger) -> None:
+def _check_wal(opened: _Opened, target: Version, force: bool, log: Logger) -> None:
     """Fail, unless forced, if `target` cannot read the entries that are not applied yet."""
     tail = [entry for entry in opened.contents.entries if entry.index > opened.index]
-    needed = oldest_reader(tail, of_values=True)
+    needed = min_etcd_version(tail, of_values=True)
     if needed <= target:
         return
     text = (

@@ -40,12 +40,12 @@ class NewIdentity:
     Leases, alarms, users, roles, the cluster version and the rest of `meta` are unchanged.
     """
 
-    def __init__(self, source: DatabaseFile, founded: Bootstrap, bump_revision: int) -> None:
+    def __init__(self, source: DatabaseFile, cluster: Bootstrap, bump_revision: int) -> None:
         """Create the view.
 
         Args:
             source: The snapshot.
-            founded: The new cluster.
+            cluster: The new cluster.
             bump_revision: If not 0, add this to the latest revision and mark the result compacted.
 
         Raises:
@@ -72,14 +72,14 @@ class NewIdentity:
         if bump_revision:
             self._bump = [(self.revision.to_bytes(8, "big") + suffix, b"")]
         self._replaced = {
-            MEMBERS.name: sorted((member_key(one.id), one.encode()) for one in founded.members),
+            MEMBERS.name: sorted((member_key(one.id), one.encode()) for one in cluster.members),
             MEMBERS_REMOVED.name: [],
-            META.name: self._meta(founded, compacted=bump_revision > 0),
+            META.name: self._meta(cluster, compacted=bump_revision > 0),
         }
 
-    def _meta(self, founded: Bootstrap, *, compacted: bool) -> list[Row]:
+    def _meta(self, cluster: Bootstrap, *, compacted: bool) -> list[Row]:
         rows = dict(row for part in self._source.rows(META.name) for row in part)
-        voters = [member.id for member in founded.members]
+        voters = [member.id for member in cluster.members]
         rows[CONSISTENT_INDEX] = encode_u64(len(voters))
         rows[TERM] = encode_u64(BOOTSTRAP_TERM)
         rows[CONF_STATE] = encode_conf_state(ConfState(voters=voters))

@@ -72,7 +72,7 @@ WORK_PREFIX: Final = "db.tmp"
 
 Both stock etcd and Kvorum delete such files at startup.
 """
-ADOPTING: Final = f"{WORK_PREFIX}.adopting"
+IMPORT_TEMP_NAME: Final = f"{WORK_PREFIX}.adopting"
 LOG_INTERVAL_S: Final = 1.0
 
 
@@ -123,14 +123,14 @@ def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = 
         CorruptionError: A file is corrupt or missing.
     """
     database = options.database
-    if not (is_bolt(database) or _is_left_with_received(options)):
+    if not (is_bolt(database) or _has_only_received_snapshot(options)):
         return
     lock = FileLock(database, wait_s=options.lock_wait_s) if database.exists() else None
     try:
         if lock is not None and not is_bolt(database):
             return  # another process has just imported it
         remove_work_files(options.snap_dir)
-        _adopt(options, log, progress)
+        _import(options, log, progress)
     finally:
         if lock is not None:
             lock.release()
@@ -142,29 +142,29 @@ def remove_work_files(snap_dir: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def _is_left_with_received(options: AdoptionOptions) -> bool:
+def _has_only_received_snapshot(options: AdoptionOptions) -> bool:
     """Return whether the only database is a snapshot that a stock member had received."""
     if options.database.exists():
         return False
     return any(is_bolt(path) for path in options.snap_dir.glob("*.snap.db"))
 
 
-def _adopt(options: AdoptionOptions, log: Logger, progress: Progress | None) -> None:
-    has_log = options.wal_dir.is_dir() and bool(list_segments(options.wal_dir))
+def _import(options: AdoptionOptions, log: Logger, progress: Progress | None) -> None:
+    has_wal = options.wal_dir.is_dir() and bool(list_segments(options.wal_dir))
     files = SnapshotFiles(options.snap_dir)
-    snapshot = newest_snapshot(options.wal_dir, files) if has_log else None
+    snapshot = newest_snapshot(options.wal_dir, files) if has_wal else None
     if snapshot is None and not options.database.exists():
         return
     path = _database_of(options, snapshot)
     begun_s = monotonic_s()
-    target = options.snap_dir / ADOPTING
+    target = options.snap_dir / IMPORT_TEMP_NAME
     with BoltFile.open(path, lock=False) as source:
-        plan = _plan(options, source, snapshot, has_log=has_log)
-        _tell_begin(log, options, source, plan)
+        plan = _plan(options, source, snapshot, has_wal=has_wal)
+        _log_start(log, options, source, plan)
         if plan.state.v2.keys():
-            _keep_v2_data(options, plan, log)
+            _save_v2_data(options, plan, log)
         try:
-            _copy(source, target, plan, progress or logged(log, "importing the database"))
+            _copy(source, target, plan, progress or log_progress(log, "importing the database"))
         except OSError as error:
             raise ConfigError(
                 f"{options.database} could not be imported: {error}; nothing was changed. Free "
@@ -209,7 +209,7 @@ def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
 
 
 def _plan(
-    options: AdoptionOptions, source: BoltFile, snapshot: Snapshot | None, *, has_log: bool
+    options: AdoptionOptions, source: BoltFile, snapshot: Snapshot | None, *, has_wal: bool
 ) -> _Plan:
     """Validate the whole directory, and compute the rows that must change."""
     known = {bucket.name for bucket in BUCKETS}
@@ -224,7 +224,7 @@ def _plan(
     if snapshot is not None:
         start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
     cluster_id, entries = 0, list[Entry]()
-    if has_log:
+    if has_wal:
         contents = read_wal(options.wal_dir, start)
         cluster_id = Metadata.FromString(contents.metadata).ClusterID
         entries = contents.entries
@@ -238,7 +238,7 @@ def _plan(
     elif index:
         raise missing_log(options.wal_dir)
     try:
-        state = read_state(cluster_id, snapshot, entries, index, _authority(source))
+        state = read_state(cluster_id, snapshot, entries, index, _authoritative_membership(source))
     except DecodeError as error:
         raise CorruptionError(options.data_dir, None, str(error)) from error
     _check_servable(options, state, _membership_rows(source))
@@ -248,7 +248,7 @@ def _plan(
     return _Plan(rows, state, index, start.index)
 
 
-def _authority(source: BoltFile) -> MemoryBuckets | None:
+def _authoritative_membership(source: BoltFile) -> MemoryBuckets | None:
     """Return the membership buckets if they are authoritative, which they are from 3.6 on."""
     return None if source.get(META.name, STORAGE_VERSION) is None else _membership_rows(source)
 
@@ -314,7 +314,7 @@ def _copy(source: BoltFile, target: Path, plan: _Plan, progress: Progress) -> No
     meter.end()
 
 
-def _keep_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
+def _save_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
     """Durably save the v2 data to a file next to the database."""
     path = options.snap_dir / f"v2-data-{plan.consistent_index:016x}.json"
     temporary = path.with_name(f"{WORK_PREFIX}.v2-data")
@@ -335,7 +335,7 @@ def _private(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
 
 
-def _tell_begin(log: Logger, options: AdoptionOptions, source: BoltFile, plan: _Plan) -> None:
+def _log_start(log: Logger, options: AdoptionOptions, source: BoltFile, plan: _Plan) -> None:
     log.info(
         "found a data directory of stock etcd; importing it: the database is rewritten in "
         "Kvorum's format and replaced atomically; the WAL and the Raft snapshots are unchanged",
@@ -360,11 +360,11 @@ def storage_version(get: Callable[[bytes, bytes], bytes | None]) -> str:
     return "3.5" if term is not None and any(term) else "3.4"
 
 
-def logged(log: Logger, message: str) -> Progress:
+def log_progress(log: Logger, message: str) -> Progress:
     """Return a progress callback that logs `message` at most once per `LOG_INTERVAL_S`."""
     last_s = monotonic_s()
 
-    def tell(done: int, total: int) -> None:
+    def report(done: int, total: int) -> None:
         nonlocal last_s
         now_s = monotonic_s()
         if now_s - last_s >= LOG_INTERVAL_S:
@@ -376,4 +376,4 @@ def logged(log: Logger, message: str) -> Progress:
                 bytes_total=total,
             )
 
-    return tell
+    return report

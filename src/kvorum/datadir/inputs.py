@@ -87,7 +87,7 @@ def is_in_use(path: Path) -> bool:
     return False
 
 
-def is_barred(path: Path) -> bool:
+def is_locked_by_stock(path: Path) -> bool:
     """Return whether a running stock member has the database open, which rules out reading."""
     return is_in_use(path) and not _has_lock_table(path)
 

@@ -18,13 +18,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
-from kvorum.datadir.bolt_file import take_place, write_beside
-from kvorum.datadir.export_etcd import give_back
+from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
+from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.import_etcd import AdoptionOptions, adopt, remove_work_files, storage_version
 from kvorum.datadir.ownership import chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
-from kvorum.datadir.wal_version import V3_5, V3_6, oldest_reader
+from kvorum.datadir.wal_version import V3_5, V3_6, min_etcd_version
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import NEWEST_STOCK, Version, parse_version
@@ -108,11 +108,11 @@ def _migrate(
     progress: Progress | None,
 ) -> None:
     if format == "kvorum":
-        _adopt(data_dir, wal_dir, skip_v2_check, log, progress)
+        _import(data_dir, wal_dir, skip_v2_check, log, progress)
         if target_version is None:
             return
     elif format == "stock" and _kind(data_dir) == "lmdb":
-        give_back(data_dir, wal_dir, target_version, force=force, log=log, progress=progress)
+        export_to_etcd(data_dir, wal_dir, target_version, force=force, log=log, progress=progress)
         return
     if target_version is None:
         if format is None:
@@ -127,7 +127,7 @@ def _kind(data_dir: Path) -> str:
         return file.kind
 
 
-def _adopt(
+def _import(
     data_dir: Path, wal_dir: Path, skip_v2_check: bool, log: Logger, progress: Progress | None
 ) -> None:
     options = AdoptionOptions(
@@ -174,14 +174,16 @@ def _migrate_version(
             if not force:
                 raise
             log.info("normal migrate failed, trying with force", error=str(error))
-            _tell_forced(target, log)
+            _log_forced(target, log)
         if file.kind == "bbolt":
             rows = {key: row for part in file.rows(META.name) for key, row in part}
             rows.pop(STORAGE_VERSION, None)
             if value is not None:
                 rows[STORAGE_VERSION] = value
             remove_work_files(member.snap_dir)
-            take_place(write_beside(file, {META: sorted(rows.items())}, progress), member.database)
+            replace_database(
+                write_temp_bolt(file, {META: sorted(rows.items())}, progress), member.database
+            )
         kind = file.kind
     if kind == "lmdb":
         _write_row(member.database, value)
@@ -203,7 +205,7 @@ def _check(data_dir: Path, wal_dir: Path, current: Version, target: Version) -> 
     start = WalSnapshot()
     if snapshot is not None:
         start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
-    needed = oldest_reader(read_wal(wal_dir, start).entries, of_values=False)
+    needed = min_etcd_version(read_wal(wal_dir, start).entries, of_values=False)
     if target < needed:
         raise ConfigError(
             "cannot downgrade storage, WAL contains newer entries, as the target version"
@@ -211,7 +213,7 @@ def _check(data_dir: Path, wal_dir: Path, current: Version, target: Version) -> 
         )
 
 
-def _tell_forced(target: Version, log: Logger) -> None:
+def _log_forced(target: Version, log: Logger) -> None:
     if target < V3_6:
         log.warn("forcefully cleared storage version")
     else:

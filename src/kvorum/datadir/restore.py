@@ -23,7 +23,7 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.urls import parse_initial_cluster, parse_urls
 from kvorum.datadir.identity import NewIdentity
 from kvorum.datadir.inputs import HASH_BYTES, check_readable, has_hash, open_input
-from kvorum.datadir.sha import FileSum
+from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.datadir.staging import Staging
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Logger
@@ -36,7 +36,7 @@ from kvorum.storage.files import DatabaseFile, Progress
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 from kvorum.wal.segments import SEGMENT_BYTES
 
-ROOM_FACTOR: Final = 1.25
+DISK_SPACE_FACTOR: Final = 1.25
 """The size of the LMDB file relative to its source, since pages are filled differently."""
 SPARE_BYTES: Final = 16 << 20
 _MIB: Final = 1 << 20
@@ -82,7 +82,7 @@ def restore(
         CorruptionError: The snapshot is corrupt.
         OSError: A write failed. Everything written has been deleted.
     """
-    founded = check_options(options, resolve)
+    cluster = check_options(options, resolve)
     staging = Staging(options.data_dir, options.wal_dir)
     staging.check()
     places = {
@@ -94,10 +94,10 @@ def restore(
     log.info("restoring snapshot", **places)
     check_readable(options.snapshot, act="read")
     with open_input(options.snapshot) as source:
-        _check_origin(source, options)
-        _check_room(source, staging)
+        _check_integrity(source, options)
+        _check_disk_space(source, staging)
         with staging:
-            _build(source, options, founded, staging, log, progress)
+            _build(source, options, cluster, staging, log, progress)
             staging.commit()
     log.info("restored snapshot", **places)
 
@@ -113,16 +113,16 @@ def check_options(options: RestoreOptions, resolve: Resolve = resolve) -> Bootst
     check_named(named, options.name)
     check_advertised(named, options.name, advertised, resolve)
     check_distinct(named)
-    founded = bootstrap(named, options.initial_cluster_token)
+    cluster = bootstrap(named, options.initial_cluster_token)
     if options.mark_compacted != (options.bump_revision > 0):
         raise ConfigError(
             f"{BUMP_WITHOUT_MARK}: set both flags or neither; the bump must exceed the number of "
             "revisions written since the backup"
         )
-    return founded
+    return cluster
 
 
-def _check_origin(source: DatabaseFile, options: RestoreOptions) -> None:
+def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
     """Reject a file whose integrity cannot be verified, unless `--skip-hash-check` is set."""
     if source.kind == "lmdb":
         # An LMDB file never has a trailing hash, so check its structure instead.
@@ -138,9 +138,9 @@ def _check_origin(source: DatabaseFile, options: RestoreOptions) -> None:
         )
 
 
-def _check_room(source: DatabaseFile, staging: Staging) -> None:
+def _check_disk_space(source: DatabaseFile, staging: Staging) -> None:
     """Check for enough disk space first, rather than fill a disk that others use."""
-    wanted = {staging.data_place(): int(source.size_bytes * ROOM_FACTOR) + SPARE_BYTES}
+    wanted = {staging.data_place(): int(source.size_bytes * DISK_SPACE_FACTOR) + SPARE_BYTES}
     log_place = staging.wal_place()
     # The first WAL segment, and the preallocated next one.
     wanted[log_place] = wanted.get(log_place, 0) + 2 * SEGMENT_BYTES
@@ -163,16 +163,16 @@ def _check_room(source: DatabaseFile, staging: Staging) -> None:
 def _build(
     source: DatabaseFile,
     options: RestoreOptions,
-    founded: Bootstrap,
+    cluster: Bootstrap,
     staging: Staging,
     log: Logger,
     progress: Progress | None,
 ) -> None:
     snap_dir, wal_dir = staging.make()
     is_hashed = source.kind == "bbolt" and not options.skip_hash_check
-    with FileSum(source.path, skip_last=HASH_BYTES if is_hashed else None) as total:
+    with ChecksumVerifier(source.path, skip_last=HASH_BYTES if is_hashed else None) as total:
         try:
-            identity = NewIdentity(source, founded, options.bump_revision)
+            identity = NewIdentity(source, cluster, options.bump_revision)
             if options.bump_revision:
                 log.info(
                     "bumping latest revision",
@@ -188,25 +188,25 @@ def _build(
             total.check()
             raise
         total.check()
-    for member in founded.members:
+    for member in cluster.members:
         log.info(
             "added member",
-            cluster_id=hex_id(founded.cluster_id),
+            cluster_id=hex_id(cluster.cluster_id),
             local_member_id="0",
             added_peer_id=hex_id(member.id),
             added_peer_peer_urls=list(member.peer_urls),
         )
-    snapshot = write_snapshot(snap_dir, founded)
-    write_log(wal_dir, founded, founded.member_named(options.name), snapshot)
+    snapshot = write_snapshot(snap_dir, cluster)
+    write_wal(wal_dir, cluster, cluster.member_named(options.name), snapshot)
 
 
-def write_snapshot(directory: Path, founded: Bootstrap) -> Snapshot:
+def write_snapshot(directory: Path, cluster: Bootstrap) -> Snapshot:
     """Write the `.snap` file that marks the bootstrap entries as applied.
 
     Source: docs/facts/disk.md, "Restored directories".
     """
     # Members publish their names once they run.
-    members = [replace(member, name="") for member in founded.members]
+    members = [replace(member, name="") for member in cluster.members]
     snapshot = Snapshot(
         v2store.encode(members, (), None),
         SnapshotMetadata(
@@ -217,14 +217,14 @@ def write_snapshot(directory: Path, founded: Bootstrap) -> Snapshot:
     return snapshot
 
 
-def write_log(directory: Path, founded: Bootstrap, member: Member, snapshot: Snapshot) -> None:
+def write_wal(directory: Path, cluster: Bootstrap, member: Member, snapshot: Snapshot) -> None:
     """Create the WAL of `member`, with its metadata, the bootstrap entries and `snapshot`.
 
     Like stock, it records a vote for the lowest member ID.
     """
-    metadata = Metadata(NodeID=member.id, ClusterID=founded.cluster_id).SerializeToString()
+    metadata = Metadata(NodeID=member.id, ClusterID=cluster.cluster_id).SerializeToString()
     place = snapshot.metadata
     with Wal.create(directory, metadata) as wal:
-        state = HardState(term=place.term, vote=founded.members[0].id, commit=place.index)
-        wal.save(state, founded.entries(), must_sync=True)
+        state = HardState(term=place.term, vote=cluster.members[0].id, commit=place.index)
+        wal.save(state, cluster.entries(), must_sync=True)
         wal.save_snapshot(WalSnapshot(place.index, place.term, place.conf_state))

@@ -9,10 +9,10 @@ from typing import Final, Self
 
 from kvorum.errors import ConfigError
 
-_PIECE_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1 << 20
 
 
-class FileSum:
+class ChecksumVerifier:
     """A context manager that hashes a file in a thread (reading and hashing release the GIL).
 
     Args:
@@ -66,11 +66,11 @@ class FileSum:
     def _sum(self) -> None:
         assert self._skip_last is not None
         digest = sha256()
-        buffer = memoryview(bytearray(_PIECE_BYTES))
+        buffer = memoryview(bytearray(_CHUNK_BYTES))
         with self._path.open("rb", buffering=0) as file:
             left = self._path.stat().st_size - self._skip_last
             while left > 0 and not self._stopped.is_set():
-                count = file.readinto(buffer[: min(left, _PIECE_BYTES)])
+                count = file.readinto(buffer[: min(left, _CHUNK_BYTES)])
                 if not count:
                     break
                 digest.update(buffer[:count])

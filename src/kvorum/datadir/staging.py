@@ -46,11 +46,11 @@ class Staging:
             built = data_dir.with_name(data_dir.name + suffix)
             self._member = built / "member"
             self._moves = [(built, data_dir)]
-        self._wal_apart = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
-        self._wal_in_place = self._wal_apart and self.wal_dir.is_dir()
+        self._wal_is_separate = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
+        self._wal_in_place = self._wal_is_separate and self.wal_dir.is_dir()
         if self._wal_in_place:
             self._wal = self.wal_dir / f"wal{suffix}"
-        elif self._wal_apart:
+        elif self._wal_is_separate:
             self._wal = self.wal_dir.with_name(self.wal_dir.name + suffix)
             self._moves.insert(0, (self._wal, self.wal_dir))
         else:
@@ -74,7 +74,7 @@ class Staging:
             self.wal_dir,
             self.wal_dir / "wal",
         ):
-            _remove_left(place)
+            _remove_stale(place)
         if os.path.lexists(self._data_dir) and not _is_empty(
             self._data_dir, self.wal_dir if self._wal_in_place else None
         ):
@@ -103,7 +103,7 @@ class Staging:
     def make(self) -> tuple[Path, Path]:
         """Create the staging directories, and return the paths for the database and the WAL."""
         self._tops = [self._moves[-1][0]]
-        if self._wal_apart:
+        if self._wal_is_separate:
             self._tops.append(self._wal)
         for top in self._tops:
             self._make_parents(top)
@@ -177,7 +177,7 @@ def _make_locked(path: Path) -> int:
             os.close(fd)  # a concurrent restore deleted it as stale
 
 
-def _remove_left(place: Path) -> None:
+def _remove_stale(place: Path) -> None:
     """Delete the staging directories of `place` that no process has locked."""
     try:
         names = os.listdir(place.parent)

@@ -197,6 +197,6 @@ def _apply(cluster: Cluster, request: InternalRaftRequest) -> None:
         except ConfigError as error:
             raise DecodeError(f"cluster version in the WAL: {error}") from error
     if request.HasField("cluster_member_attr_set"):
-        told = request.cluster_member_attr_set
-        attributes = told.member_attributes
-        cluster.set_attributes(told.member_ID, attributes.name, attributes.client_urls)
+        published = request.cluster_member_attr_set
+        attributes = published.member_attributes
+        cluster.set_attributes(published.member_ID, attributes.name, attributes.client_urls)

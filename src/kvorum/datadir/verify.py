@@ -54,21 +54,21 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
     with StoppedMember(data_dir) as member:
         wal_dir = wal_dir or data_dir / "member" / "wal"
         _attempt(lambda: _require_idle_wal(wal_dir), wal_dir, report)
-        log = _attempt(lambda: summarize_log(wal_dir), wal_dir, report)
-        snapshot = _check_snapshots(member.snap_dir, log, report)
+        wal = _attempt(lambda: summarize_wal(wal_dir), wal_dir, report)
+        snapshot = _check_snapshots(member.snap_dir, wal, report)
         known = set() if snapshot is None else _members_of(snapshot)
         database = _attempt(member.open_database, member.database, report)
         if database is not None:
             with database:
-                known |= _check_database(database, member.snap_dir, log, snapshot, report)
-    if log is not None:
-        known |= log.added_members
-        if not log.metadata.NodeID:
+                known |= _check_database(database, member.snap_dir, wal, snapshot, report)
+    if wal is not None:
+        known |= wal.added_members
+        if not wal.metadata.NodeID:
             report(wal_dir, "the WAL has no metadata record with a member ID")
-        elif known and log.metadata.NodeID not in known:
+        elif known and wal.metadata.NodeID not in known:
             report(
                 wal_dir,
-                f"the WAL belongs to member {hex_id(log.metadata.NodeID)}, which is not a member "
+                f"the WAL belongs to member {hex_id(wal.metadata.NodeID)}, which is not a member "
                 "in the database, a Raft snapshot or the WAL",
             )
     return problems
@@ -108,7 +108,7 @@ def _attempt(act: Callable[[], _T], path: Path, report: _Report) -> _T | None:
     return None
 
 
-def _check_snapshots(snap_dir: Path, log: LogSummary | None, report: _Report) -> Snapshot | None:
+def _check_snapshots(snap_dir: Path, wal: WalSummary | None, report: _Report) -> Snapshot | None:
     """Check the `.snap` files, and return the one that startup would use."""
     newest: Snapshot | None = None
     for path in sorted(snap_dir.glob("*.snap")):
@@ -119,43 +119,43 @@ def _check_snapshots(snap_dir: Path, log: LogSummary | None, report: _Report) ->
         if path.name != f"{place.term:016x}-{place.index:016x}.snap":
             report(path, f"it holds the snapshot of term {place.term}, index {place.index}")
         _attempt(partial(v2store.decode, snapshot.data or b""), path, report)
-        if log is None:
+        if wal is None:
             continue
-        if any(WalSnapshot(place.index, place.term).matches(one) for one in log.snapshots):
+        if any(WalSnapshot(place.index, place.term).matches(one) for one in wal.snapshots):
             newest = snapshot
-        elif log.first_index < place.index <= max((one.index for one in log.snapshots), default=0):
+        elif wal.first_index < place.index <= max((one.index for one in wal.snapshots), default=0):
             # A newer unrecorded snapshot is harmless: a crash came between the two writes.
-            report(path, f"the WAL in {log.path} has no record of this snapshot")
-    if log is not None:
-        _check_log(log, newest, snap_dir, report)
+            report(path, f"the WAL in {wal.path} has no record of this snapshot")
+    if wal is not None:
+        _check_wal(wal, newest, snap_dir, report)
     return newest
 
 
-def _check_log(log: LogSummary, newest: Snapshot | None, snap_dir: Path, report: _Report) -> None:
-    if log.state.commit > log.last_index:
+def _check_wal(wal: WalSummary, newest: Snapshot | None, snap_dir: Path, report: _Report) -> None:
+    if wal.state.commit > wal.last_index:
         report(
-            log.path,
-            f"entries up to {log.state.commit} are known to be committed, but the WAL ends at "
-            f"{log.last_index}",
+            wal.path,
+            f"entries up to {wal.state.commit} are known to be committed, but the WAL ends at "
+            f"{wal.last_index}",
         )
-    if newest is not None and newest.metadata.index > log.state.commit:
+    if newest is not None and newest.metadata.index > wal.state.commit:
         report(
-            log.path,
+            wal.path,
             f"there is a snapshot at index {newest.metadata.index}, but only entries up to"
-            f" {log.state.commit} are known to be committed",
+            f" {wal.state.commit} are known to be committed",
         )
-    if newest is None and log.first_index > 0:
+    if newest is None and wal.first_index > 0:
         report(
             snap_dir,
             "no readable snapshot is recorded in the WAL, and the WAL begins at index "
-            f"{log.first_index}",
+            f"{wal.first_index}",
         )
 
 
 def _check_database(
     database: DatabaseFile,
     snap_dir: Path,
-    log: LogSummary | None,
+    wal: WalSummary | None,
     snapshot: Snapshot | None,
     report: _Report,
 ) -> set[int]:
@@ -174,10 +174,10 @@ def _check_database(
     except CorruptionError as error:
         report(database.path, error.reason)
         return set()
-    if log is not None and applied > log.last_index:
+    if wal is not None and applied > wal.last_index:
         report(
             database.path,
-            f"it has applied the WAL up to index {applied}, but the WAL ends at {log.last_index}",
+            f"it has applied the WAL up to index {applied}, but the WAL ends at {wal.last_index}",
         )
     index = 0 if snapshot is None else snapshot.metadata.index
     received = snap_dir / f"{index:016x}.snap.db"
@@ -198,7 +198,7 @@ def _members_of(snapshot: Snapshot) -> set[int]:
 
 
 @dataclass(slots=True)
-class LogSummary:
+class WalSummary:
     """A summary of a WAL, built record by record by `summarize_wal`."""
 
     path: Path
@@ -247,7 +247,7 @@ class LogSummary:
             raise DecodeError(f"the metadata record cannot be read: {error}") from None
 
 
-def summarize_log(directory: Path) -> LogSummary:
+def summarize_wal(directory: Path) -> WalSummary:
     """Read and summarize all WAL segments.
 
     A torn write at the end is not corruption: it was never acknowledged, and startup truncates it.
@@ -256,6 +256,6 @@ def summarize_log(directory: Path) -> LogSummary:
         CorruptionError: The WAL is corrupt or a segment is missing.
     """
     segments = all_segments(directory, ADVICE)
-    summary = LogSummary(directory, first_index=segments[0].first_index)
+    summary = WalSummary(directory, first_index=segments[0].first_index)
     read_segments(segments, summary.take)
     return summary

@@ -21,7 +21,7 @@ V3_5: Final = Version(3, 5)
 V3_6: Final = Version(3, 6)
 
 
-def oldest_reader(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
+def min_etcd_version(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
     """Return the minimum etcd version that can apply all of `log_entries`.
 
     Args:
@@ -32,10 +32,10 @@ def oldest_reader(log_entries: Iterable[Entry], *, of_values: bool) -> Version:
     Raises:
         DecodeError: An entry is malformed.
     """
-    return max((_oldest_reader(entry, of_values) for entry in log_entries), default=V3_0)
+    return max((_min_version_of(entry, of_values) for entry in log_entries), default=V3_0)
 
 
-def _oldest_reader(entry: Entry, of_values: bool) -> Version:
+def _min_version_of(entry: Entry, of_values: bool) -> Version:
     if entry.type == EntryType.CONF_CHANGE_V2:
         return capabilities.JOINT_CONSENSUS.since
     if not entry.data:

@@ -40,11 +40,11 @@ from kvorum.server.bootstrap import Founding
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.wal import exists
 
-FOUNDERS_S: Final = 2.0
+PEER_QUERY_TIMEOUT_S: Final = 2.0
 """Timeout for querying the other initial members. Stock waits one second for each in turn."""
 
 
-async def find_founding(config: Config, security: Security, log: Logger) -> Founding:
+async def resolve_initial_cluster(config: Config, security: Security, log: Logger) -> Founding:
     """Return a callable that gives the initial cluster, for use if the member has no data.
 
     Raises:
@@ -53,7 +53,7 @@ async def find_founding(config: Config, security: Security, log: Logger) -> Foun
     token = config.discovery or config.discovery_token
     discovers = bool(token or config.discovery_srv)
     if exists(config.wal_path):
-        return _unfinished if discovers else lambda: founding_cluster(config)
+        return _unfinished if discovers else lambda: build_new_cluster(config)
     queries = peer_requests(config, security)
     joins = config.joins
     if token:
@@ -64,18 +64,18 @@ async def find_founding(config: Config, security: Security, log: Logger) -> Foun
         from kvorum.embed.discovery import discover_cluster  # noqa: PLC0415 - it needs the client
 
         discovered = await discover_cluster(config, token, log)
-        founded, own = founding_cluster(config, named=discovered, token=token)
+        cluster, own = build_new_cluster(config, named=discovered, token=token)
     else:
-        named = await _named(config, log)
+        named = await _configured_members(config, log)
         if joins:
             joined = await _join(config, named, queries, log)
             return lambda: joined
-        founded, own = founding_cluster(config, named=named)
-    await _check_not_bootstrapped(founded, own, queries)
-    return lambda: (founded, own)
+        cluster, own = build_new_cluster(config, named=named)
+    await _check_not_bootstrapped(cluster, own, queries)
+    return lambda: (cluster, own)
 
 
-def founding_cluster(
+def build_new_cluster(
     config: Config, resolve: Resolve = resolve, *, named: Founders | None = None, token: str = ""
 ) -> tuple[Bootstrap, Member]:
     """Return the cluster to bootstrap and the local member in it.
@@ -93,8 +93,8 @@ def founding_cluster(
     check_named(named, config.name)
     check_advertised(named, config.name, config.initial_advertise_peer_urls, resolve)
     check_distinct(named)
-    founded = bootstrap(named, token or config.initial_cluster_token)
-    return founded, founded.member_named(config.name)
+    cluster = bootstrap(named, token or config.initial_cluster_token)
+    return cluster, cluster.member_named(config.name)
 
 
 def initial_cluster(config: Config) -> dict[str, tuple[str, ...]]:
@@ -119,7 +119,7 @@ def _unfinished() -> tuple[Bootstrap, Member]:
     )
 
 
-async def _named(config: Config, log: Logger) -> Founders:
+async def _configured_members(config: Config, log: Logger) -> Founders:
     """Return the members listed in `--initial-cluster` or in DNS SRV records."""
     if config.discovery_srv:
         from kvorum.embed.discovery_srv import srv_cluster  # noqa: PLC0415 - it needs the client
@@ -128,24 +128,24 @@ async def _named(config: Config, log: Logger) -> Founders:
     return initial_cluster(config)
 
 
-async def _check_not_bootstrapped(founded: Bootstrap, own: Member, queries: PeerRequests) -> None:
+async def _check_not_bootstrapped(cluster: Bootstrap, own: Member, queries: PeerRequests) -> None:
     """Fail if a peer reports this member as already started, meaning that its data was lost.
 
     Peers are queried concurrently, and the first member list decides. A stock member that is
     starting at the same time has its port open but does not respond while it queries us.
     """
 
-    async def told_by(member: Member) -> list[dict[str, Any]] | None:
+    async def fetch_members(member: Member) -> list[dict[str, Any]] | None:
         try:
             return (await queries.members(member.peer_urls))[1]
         except PeerError:
             return None
 
-    others = [member for member in founded.members if member.id != own.id]
-    asked = [asyncio.ensure_future(told_by(member)) for member in others]
+    others = [member for member in cluster.members if member.id != own.id]
+    requests = [asyncio.ensure_future(fetch_members(member)) for member in others]
     try:
-        for answer in asyncio.as_completed(asked, timeout=FOUNDERS_S):
-            records = await answer
+        for pending in asyncio.as_completed(requests, timeout=PEER_QUERY_TIMEOUT_S):
+            records = await pending
             if records is None:
                 continue
             if any(one.get("id") == own.id and one.get("clientURLs") for one in records):
@@ -154,8 +154,8 @@ async def _check_not_bootstrapped(founded: Bootstrap, own: Member, queries: Peer
     except TimeoutError:
         return
     finally:
-        for question in asked:
-            question.cancel()
+        for request in requests:
+            request.cancel()
 
 
 async def _join(
@@ -193,7 +193,7 @@ async def _cluster_of(
 
 def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -> None:
     """Fail if `--initial-cluster` does not match the cluster's actual members."""
-    told = " ".join(map(_printed, theirs))
+    listed = " ".join(map(_printed, theirs))
     problem = ""
     if len(theirs) != len(named):
         problem = "member count is unequal"
@@ -201,7 +201,7 @@ def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -
         problem = _unmatched(theirs, named, token)
     if problem:
         raise ConfigError(
-            f"error validating peerURLs {{ClusterID:{hex_id(cluster_id)} Members:[{told}] "
+            f"error validating peerURLs {{ClusterID:{hex_id(cluster_id)} Members:[{listed}] "
             f"RemovedMemberIDs:[]}}: {problem}; --initial-cluster must name exactly the members "
             "that `etcdctl member list` shows"
         )
@@ -253,8 +253,8 @@ async def _check_version(
     reached = False
     for member in members:
         try:
-            told = await queries.versions(member.peer_urls)
-            version = parse_version(told.get("etcdcluster", VERSION_NOT_DECIDED))
+            response = await queries.versions(member.peer_urls)
+            version = parse_version(response.get("etcdcluster", VERSION_NOT_DECIDED))
         except PeerError:
             continue
         except ConfigError:

@@ -18,9 +18,9 @@ from kvorum.cluster.ids import hex_id
 from kvorum.cluster.initial_cluster import Founders
 from kvorum.cluster.urls import format_initial_cluster, parse_initial_cluster
 from kvorum.config.config import Config
-from kvorum.embed.discovery_registry import Registered, Registry, Service
-from kvorum.embed.discovery_v2 import KeysService
-from kvorum.embed.discovery_v3 import EtcdService
+from kvorum.embed.discovery_registry import DiscoveryService, Registered, Registry
+from kvorum.embed.discovery_v2 import V2Discovery
+from kvorum.embed.discovery_v3 import V3Discovery
 from kvorum.errors import ConfigError, UnavailableError
 from kvorum.logs.logger import Logger
 
@@ -49,23 +49,23 @@ async def discover_cluster(config: Config, token: str, log: Logger) -> Founders:
     own = Registered(hex_id(alone.members[0].id), format_initial_cluster({config.name: urls}))
     if config.discovery:
         log.warn("V2 discovery is deprecated!")
-    service: Service = KeysService(config) if config.discovery else EtcdService(config)
+    service: DiscoveryService = V2Discovery(config) if config.discovery else V3Discovery(config)
     try:
-        return _cluster_of(await _meet(service, own, log))
+        return _cluster_of(await _register_and_wait(service, own, log))
     finally:
         await service.close()
 
 
-async def _meet(service: Service, own: Registered, log: Logger) -> Registry:
+async def _register_and_wait(service: DiscoveryService, own: Registered, log: Logger) -> Registry:
     """Register this member and wait until the cluster has reached its size."""
-    registry = await _persist(service.read, log)
-    _check_place(registry, own, before=True)
+    registry = await _retry(service.read, log)
+    _check_not_full(registry, own, before=True)
     if all(one.id_hex != own.id_hex for one in registry.members):
-        await _persist(lambda: service.register(own), log)
+        await _retry(lambda: service.register(own), log)
         log.info("register member with the discovery service", member=own.urls)
     while True:
-        registry = await _persist(service.read, log)
-        _check_place(registry, own, before=False)
+        registry = await _retry(service.read, log)
+        _check_not_full(registry, own, before=False)
         missing = registry.size - len(registry.members)
         if missing <= 0:
             log.info("all peers are found from the discovery service")
@@ -81,7 +81,7 @@ async def _meet(service: Service, own: Registered, log: Logger) -> Registry:
             log.warn("the watch on the discovery service ended", error=error)
 
 
-async def _persist(attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
+async def _retry(attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
     """Retry `attempt` with backoff until the service is reachable."""
     delays = exponential_delays(RETRY_S, RETRY_S_MAX)
     while True:
@@ -97,7 +97,7 @@ async def _persist(attempt: Callable[[], Awaitable[T]], log: Logger) -> T:
         await asyncio.sleep(delay_s)
 
 
-def _check_place(registry: Registry, own: Registered, *, before: bool) -> None:
+def _check_not_full(registry: Registry, own: Registered, *, before: bool) -> None:
     """Fail if the cluster is full without this member.
 
     `before` is true before registering; the member may still be registered from an earlier run.

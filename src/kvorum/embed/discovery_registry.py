@@ -24,7 +24,7 @@ class Registry(NamedTuple):
     revision: int = 0
 
 
-class Service(Protocol):
+class DiscoveryService(Protocol):
     """A client of a discovery service, for one token.
 
     Methods raise `UnavailableError` if the service is unreachable, and `ConfigError` if its

@@ -29,7 +29,7 @@ from kvorum.tls.info import TlsInfo
 REQUEST_S: Final = 5.0
 """Also the longest delay of a shutdown, since a request cannot be cancelled."""
 POLL_S: Final = 1.0
-ANSWER_BYTES_MAX: Final = 1 << 20
+RESPONSE_BYTES_MAX: Final = 1 << 20
 _CONFIG: Final = "_config"
 _NOT_FOUND, _EXISTS = 100, 105
 """v2 API error codes."""
@@ -53,7 +53,7 @@ class _HttpsHandler(HTTPSHandler):
         return self.do_open(Connection, req)
 
 
-class KeysService:
+class V2Discovery:
     """A `DiscoveryService` on the v2 keys API."""
 
     def __init__(self, config: Config) -> None:
@@ -67,13 +67,13 @@ class KeysService:
         """Do nothing: no connection is kept between requests."""
 
     async def read(self) -> Registry:
-        size = await self._ask(f"/{_CONFIG}/size")
+        size = await self._request(f"/{_CONFIG}/size")
         if size.get("errorCode") == _NOT_FOUND:
             raise ConfigError(
                 f"{SIZE_NOT_FOUND}: check the token in the URL; the number of initial members "
                 f"must be stored at <URL>/{_CONFIG}/size"
             )
-        found = _node(await self._ask("")).get("nodes", [])
+        found = _node(await self._request("")).get("nodes", [])
         try:
             members = sorted(found, key=lambda one: int(one["createdIndex"]))
             named = [(str(one["key"]).rpartition("/")[2], str(one.get("value"))) for one in members]
@@ -85,9 +85,9 @@ class KeysService:
         )
 
     async def register(self, member: Registered) -> None:
-        told = await self._ask(f"/{member.id_hex}?prevExist=false", {"value": member.urls})
-        if told.get("errorCode") != _EXISTS:  # it exists if an earlier response was lost
-            _node(told)
+        response = await self._request(f"/{member.id_hex}?prevExist=false", {"value": member.urls})
+        if response.get("errorCode") != _EXISTS:  # it exists if an earlier response was lost
+            _node(response)
 
     async def wait_change(self, registry: Registry) -> None:
         while True:
@@ -95,7 +95,7 @@ class KeysService:
             if await self.read() != registry:
                 return
 
-    async def _ask(self, path: str, form: dict[str, str] | None = None) -> dict[str, Any]:
+    async def _request(self, path: str, form: dict[str, str] | None = None) -> dict[str, Any]:
         """GET a key, or PUT it if `form` is given."""
         data = urlencode(form).encode() if form else None
         request = Request(self._url + path, data, method="PUT" if form else "GET")
@@ -104,34 +104,34 @@ class KeysService:
         except (OSError, HTTPException) as error:
             raise UnavailableError(f"{self._url}: {error}") from None
         try:
-            told = json.loads(body)
+            response = json.loads(body)
         except ValueError:
-            told = None
-        if not isinstance(told, dict):
+            response = None
+        if not isinstance(response, dict):
             raise self._bad_endpoint()
-        return told
+        return response
 
     def _bad_endpoint(self) -> ConfigError:
         return ConfigError(f"discovery: bad discovery endpoint ({self._url})")
 
     def _send(self, request: Request) -> bytes:
         try:
-            with self._opener.open(request, timeout=REQUEST_S) as answer:
-                return bytes(answer.read(ANSWER_BYTES_MAX))
+            with self._opener.open(request, timeout=REQUEST_S) as response:
+                return bytes(response.read(RESPONSE_BYTES_MAX))
         except HTTPError as error:
             if error.code >= 500:
                 raise
             with error:
-                return error.read(ANSWER_BYTES_MAX)
+                return error.read(RESPONSE_BYTES_MAX)
 
 
-def _node(told: dict[str, Any]) -> dict[str, Any]:
+def _node(response: dict[str, Any]) -> dict[str, Any]:
     """Return the node in a response.
 
     Raises:
         ConfigError: The response is an error.
     """
-    node = told.get("node")
+    node = response.get("node")
     if isinstance(node, dict):
         return node
-    raise ConfigError(f"discovery: {told.get('errorCode')}: {told.get('message')}")
+    raise ConfigError(f"discovery: {response.get('errorCode')}: {response.get('message')}")

@@ -16,14 +16,14 @@ from kvorum.errors import ConfigError, UnavailableError, WireError
 PREFIX = "/_etcd/registry"
 
 
-class EtcdService:
+class V3Discovery:
     """A `DiscoveryService` on the v3 API."""
 
     def __init__(self, config: Config) -> None:
         self._client = _client(config)
-        folder = f"{PREFIX}/{config.discovery_token}"
-        self._size_key = f"{folder}/_config/size".encode()
-        self._members = f"{folder}/members/".encode()
+        prefix = f"{PREFIX}/{config.discovery_token}"
+        self._size_key = f"{prefix}/_config/size".encode()
+        self._members = f"{prefix}/members/".encode()
 
     async def close(self) -> None:
         await self._client.close()
@@ -36,10 +36,10 @@ class EtcdService:
                     f"{SIZE_NOT_FOUND}: check the token; the number of initial members must be "
                     f"stored at {PREFIX}/<token>/_config/size"
                 )
-            answer = await self._client.kv.get(self._members, prefix_end(self._members))
+            response = await self._client.kv.get(self._members, prefix_end(self._members))
         except WireError as error:
-            raise _told(error) from None
-        members = sorted(answer.kvs, key=lambda one: one.create_revision)
+            raise _classify_error(error) from None
+        members = sorted(response.kvs, key=lambda one: one.create_revision)
         return Registry(
             size_of(size.kvs[0].value),
             tuple(
@@ -49,14 +49,14 @@ class EtcdService:
                 )
                 for one in members
             ),
-            answer.header.revision,
+            response.header.revision,
         )
 
     async def register(self, member: Registered) -> None:
         try:
             await self._client.kv.put(self._members + member.id_hex.encode(), member.urls.encode())
         except WireError as error:
-            raise _told(error) from None
+            raise _classify_error(error) from None
 
     async def wait_change(self, registry: Registry) -> None:
         end = prefix_end(self._members)
@@ -70,7 +70,7 @@ class EtcdService:
                 raise UnavailableError(error.message) from None
 
 
-def _told(error: WireError) -> Exception:
+def _classify_error(error: WireError) -> Exception:
     """Keep a retryable error, and turn any other into a `ConfigError` that aborts startup."""
     return error if isinstance(error, UnavailableError) else ConfigError(f"discovery: {error}")
 

@@ -12,8 +12,8 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from kvorum.datadir.export_etcd import give_back
-from kvorum.datadir.import_etcd import logged
+from kvorum.datadir.export_etcd import export_to_etcd
+from kvorum.datadir.import_etcd import log_progress
 from kvorum.embed import sd_notify
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
@@ -27,7 +27,7 @@ SLOWEST_BYTES_PER_S: Final = 10 * 1024 * 1024
 OTHER_WORK_S: Final = 60
 
 
-async def leave_directory(config: Config, downgrade_target: Version | None, log: Logger) -> None:
+async def export_data_dir(config: Config, downgrade_target: Version | None, log: Logger) -> None:
     """Export the data directory to etcd's format. The member must have closed its files.
 
     Args:
@@ -35,17 +35,17 @@ async def leave_directory(config: Config, downgrade_target: Version | None, log:
         downgrade_target: The target version if a downgrade is enabled.
         log: Receives progress, and a warning if the export fails.
     """
-    _ask_for_time((config.snap_path / "db").stat().st_size)
+    _extend_stop_timeout((config.snap_path / "db").stat().st_size)
     try:
         # Use a thread, so that an embedding program's event loop keeps running.
         await asyncio.to_thread(
-            give_back,
+            export_to_etcd,
             config.data_path,
             config.wal_path,
             downgrade_target,
             force=False,
             log=log,
-            progress=logged(log, "exporting the database to etcd's format"),
+            progress=log_progress(log, "exporting the database to etcd's format"),
         )
     except (KvorumError, OSError) as error:
         log.warn(
@@ -55,7 +55,7 @@ async def leave_directory(config: Config, downgrade_target: Version | None, log:
         )
 
 
-def _ask_for_time(size_bytes: int) -> None:
+def _extend_stop_timeout(size_bytes: int) -> None:
     """Ask systemd to extend `TimeoutStopSec` by the time that the export may take."""
     if sd_notify.is_listening():
         wanted_s = OTHER_WORK_S + size_bytes // SLOWEST_BYTES_PER_S

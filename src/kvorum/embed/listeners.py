@@ -40,7 +40,7 @@ from kvorum.tls.handshakes import Secured
 if TYPE_CHECKING:
     from kvorum.rpc.frontend.supervisor import Fronts
 
-UNHEARD_MS_MAX: Final = 5_000
+PEER_USER_TIMEOUT_MS: Final = 5_000
 """TCP_USER_TIMEOUT of peer connections, which inherit it from the listening socket.
 
 During a partition the peer abandons a connection after the same time (`--raft-read-timeout`).
@@ -49,9 +49,9 @@ healed.
 """
 METRICS_CONNECTIONS_MAX: Final = 32
 """A separate limit, so that probes succeed even when client connections are exhausted."""
-FRONTS_END_S_MAX: Final = 2.0
+REBIND_TIMEOUT_S: Final = 2.0
 """How long to retry binding: a killed member's frontend workers briefly keep its ports."""
-BIND_AGAIN_S: Final = 0.02
+REBIND_INTERVAL_S: Final = 0.02
 LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
@@ -74,7 +74,7 @@ class Sockets:
         self.client_tls = security.client_info
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
-        self._wait_s = FRONTS_END_S_MAX if fronts_count(config.frontend_workers) else 0.0
+        self._wait_s = REBIND_TIMEOUT_S if fronts_count(config.frontend_workers) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
         """The TLS settings of each TLS listener."""
         try:
@@ -82,7 +82,9 @@ class Sockets:
             self.peer, self.peer_urls = self._bind(config.listen_peer_urls, security.peer_port)
             for listener in self.peer:
                 if listener.family != socket.AF_UNIX:
-                    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNHEARD_MS_MAX)
+                    listener.setsockopt(
+                        socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, PEER_USER_TIMEOUT_MS
+                    )
             log.info("configuring client listeners", listen_client_urls=config.listen_client_urls)
             self.client, self.client_urls = self._bind(
                 config.listen_client_urls, security.client_port
@@ -129,7 +131,7 @@ class Sockets:
                 is_in_use = getattr(error.__cause__, "errno", None) == errno.EADDRINUSE
                 if not is_in_use or monotonic_s() >= until_s:
                     raise
-            time.sleep(BIND_AGAIN_S)
+            time.sleep(REBIND_INTERVAL_S)
 
     def _listen(self, url: Url) -> socket.socket:
         if url.is_unix:
@@ -146,7 +148,7 @@ class Sockets:
             listener.close()
 
 
-class Serving:
+class ClientServices:
     """The services on a member's client and metrics listeners.
 
     Attributes:
@@ -208,12 +210,12 @@ class Serving:
         gateway = self._gateway = Gateway(self.services, config.version)
         enabled = gateway if config.enable_grpc_gateway else None
         access = Access(config.cors, config.host_whitelist)
-        apart = bool(sockets.http)
+        has_http_urls = bool(sockets.http)
         acceptor = Acceptor(log, sockets.clients_max)
         fronts = fronts_count(config.frontend_workers)
         first = Listener(
             () if fronts else sockets.client,
-            None if apart else app,
+            None if has_http_urls else app,
             self.services,
             gateway=enabled,
             access=access,
@@ -223,7 +225,7 @@ class Serving:
             log=log,
         )
         found = [self._fronts(fronts, config, api, first) if fronts else first]
-        if apart:
+        if has_http_urls:
             found.append(
                 Listener(
                     sockets.http,
@@ -278,9 +280,9 @@ class Serving:
         for listener in self.client:
             await listener.start()
         self._log.info("ready to serve client requests")
-        apart = bool(self._sockets.http)
+        has_http_urls = bool(self._sockets.http)
         for traffic, urls in (
-            ("grpc" if apart else "grpc+http", self._sockets.client_urls),
+            ("grpc" if has_http_urls else "grpc+http", self._sockets.client_urls),
             ("http", self._sockets.http_urls),
         ):
             for url in urls:

@@ -17,10 +17,10 @@ from typing import Final
 from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
 from kvorum.config.gates import feature_values
-from kvorum.config.options import LEAVE_ETCD
-from kvorum.embed.bootstrap import find_founding
-from kvorum.embed.export_on_stop import leave_directory
-from kvorum.embed.listeners import Serving, Sockets
+from kvorum.config.options import FORMAT_ETCD
+from kvorum.embed.bootstrap import resolve_initial_cluster
+from kvorum.embed.export_on_stop import export_data_dir
+from kvorum.embed.listeners import ClientServices, Sockets
 from kvorum.embed.network import PeerNetwork
 from kvorum.embed.startup_log import start_fields
 from kvorum.embed.tls import Security
@@ -76,7 +76,7 @@ class Member:
         self.metrics_urls: tuple[str, ...] = ()
         self._server: EtcdServer | None = None
         self._peer: Listener | None = None
-        self._serving: Serving | None = None
+        self._serving: ClientServices | None = None
         self._security: Security | None = None
 
     async def __aenter__(self) -> Member:
@@ -121,7 +121,7 @@ class Member:
             await self._start_server(sockets, security)
         except BaseException as error:
             # Cancellation while waiting for peers still counts as a graceful stop.
-            await self._stop(in_order=isinstance(error, asyncio.CancelledError))
+            await self._stop(graceful=isinstance(error, asyncio.CancelledError))
             if self._peer is not None:  # it starts before the server
                 await self._peer.stop()
             sockets.close()
@@ -135,7 +135,7 @@ class Member:
             sockets.peer, not_started, None, config=config, secured=sockets.secured, log=log
         )
         await peer.start()
-        founding = await find_founding(config, security, log)
+        founding = await resolve_initial_cluster(config, security, log)
         log_quota(log, config.quota_backend_bytes, config.quota_bytes)
         server, network = _open_server(config, security, founding, self.client_urls, log)
         self._server = server
@@ -145,7 +145,7 @@ class Member:
         server.counters.sources.append(security.values)
         security.watch_expiry()
         peer.answer_with(service)
-        serving = self._serving = Serving(config, sockets, server.api, server.callers, log)
+        serving = self._serving = ClientServices(config, sockets, server.api, server.callers, log)
         server.membership.leadership.on_leader_lost = serving.services.finish_leaderless
         await serving.start_metrics()
         await server.start()
@@ -157,9 +157,9 @@ class Member:
         With `format_on_stop="etcd"`, during a downgrade, or on request of `kvorum migrate`, this
         also converts the data directory to stock etcd's format, which takes about 10 s per GiB.
         """
-        await self._stop(in_order=True)
+        await self._stop(graceful=True)
 
-    async def _stop(self, *, in_order: bool) -> None:
+    async def _stop(self, *, graceful: bool) -> None:
         server, self._server = self._server, None
         if server is None:
             return
@@ -174,13 +174,13 @@ class Member:
         if self._peer is not None:
             await self._peer.stop()
         await server.stop()
-        if in_order and not server.failed.done():
-            target, is_asked = (
+        if graceful and not server.failed.done():
+            target, is_requested = (
                 server.state.cluster.downgrade_target,
                 server.maintenance.exports_on_shutdown,
             )
-            if target or is_asked or self.config.format_on_stop == LEAVE_ETCD:
-                await leave_directory(self.config, target, self.log)
+            if target or is_requested or self.config.format_on_stop == FORMAT_ETCD:
+                await export_data_dir(self.config, target, self.log)
         self.log.info("closed etcd server", name=self.config.name)
 
     async def wait_failed(self) -> None:

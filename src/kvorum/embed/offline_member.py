@@ -19,7 +19,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS
 
 
-async def _tell_hash(revision: int) -> None:
+async def _print_hash(revision: int) -> None:
     config = Config(
         data_dir=".",
         listen_client_urls=("unix://clients:0",),
@@ -42,6 +42,6 @@ def _end_with_parent() -> None:
 if __name__ == "__main__":
     threading.Thread(target=_end_with_parent, daemon=True).start()
     try:
-        asyncio.run(_tell_hash(int(sys.argv[1])))
+        asyncio.run(_print_hash(int(sys.argv[1])))
     except (KvorumError, OSError) as error:
         sys.exit(str(error))

@@ -70,7 +70,7 @@ def start_fields(config: Config) -> dict[str, Any]:
         "member_initialized": initialized,
         **_member(config),
         **_cluster(config, initialized),
-        **_upkeep(config),
+        **_maintenance(config),
         **_discovery(config),
         "downgrade_check_interval": duration_text(config.downgrade_check_time_s),
         "max_learners": config.max_learners,
@@ -120,10 +120,10 @@ def _member(config: Config) -> dict[str, Any]:
 
 
 def _cluster(config: Config, initialized: bool) -> dict[str, Any]:
-    founders, token = ("", "") if initialized else _founders(config)
+    members, token = ("", "") if initialized else _initial_members(config)
     quota = config.quota_backend_bytes or QUOTA_BYTES_DEFAULT
     return {
-        "initial_cluster": founders,
+        "initial_cluster": members,
         "initial_cluster_state": config.initial_cluster_state,
         "initial_cluster_token": token,
         "quota_size_bytes": quota,
@@ -135,7 +135,7 @@ def _cluster(config: Config, initialized: bool) -> dict[str, Any]:
     }
 
 
-def _upkeep(config: Config) -> dict[str, Any]:
+def _maintenance(config: Config) -> dict[str, Any]:
     retention = format_duration(config.retention.amount if config.retention else 0)
     return {
         "initial_corrupt_check": config.initial_corrupt_check,
@@ -166,7 +166,7 @@ def _discovery(config: Config) -> dict[str, Any]:
     }
 
 
-def _founders(config: Config) -> tuple[str, str]:
+def _initial_members(config: Config) -> tuple[str, str]:
     """Return the initial cluster as known before discovery, and its token."""
     named = {config.name: config.initial_advertise_peer_urls}
     token = config.discovery or config.discovery_token

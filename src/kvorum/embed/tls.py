@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kvorum.tls.inspection import Certificate
 
 
-LOOK_S: Final = 3600.0
+EXPIRY_CHECK_INTERVAL_S: Final = 3600.0
 """Interval between certificate expiry checks."""
 WARNING_S: Final = 86_400.0
 """Interval between repeated warnings about one certificate."""
@@ -49,15 +49,17 @@ class Security:
         self._log = log
         self._sides: list[TlsServer | TlsClient] = []
         """The contexts in use."""
-        self._told: dict[str, float] = {}
+        self._next_warning_s: dict[str, float] = {}
         """When the next expiry warning is due, by certificate."""
-        self._looking: asyncio.TimerHandle | None = None
+        self._expiry_timer: asyncio.TimerHandle | None = None
         clients = _client_urls(config)
         peers = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
-        self.client_info = self._with_own(client_info(config), config.auto_tls, "client", clients)
-        self.peer_info = self._with_own(peer_info(config), config.peer_auto_tls, "peer", peers)
-        self._tell_open("client", self.client_info, clients)
-        self._tell_open("peer", self.peer_info, config.listen_peer_urls)
+        self.client_info = self._with_auto_tls(
+            client_info(config), config.auto_tls, "client", clients
+        )
+        self.peer_info = self._with_auto_tls(peer_info(config), config.peer_auto_tls, "peer", peers)
+        self._warn_if_unprotected("client", self.client_info, clients)
+        self._warn_if_unprotected("peer", self.peer_info, config.listen_peer_urls)
         if _are_secure(clients):
             self._begin("client", self.client_info, self.for_clients)
         if _are_secure(config.listen_peer_urls):
@@ -108,19 +110,23 @@ class Security:
             left = cert.valid_until - datetime.now(UTC)
             lifetime = cert.valid_until - cert.valid_from
             known = f"{cert.source} {cert.serial}"
-            if left < min(WARNED_BEFORE, lifetime / 4) and now_s >= self._told.get(known, 0.0):
-                self._told[known] = now_s + WARNING_S
+            if left < min(WARNED_BEFORE, lifetime / 4) and now_s >= self._next_warning_s.get(
+                known, 0.0
+            ):
+                self._next_warning_s[known] = now_s + WARNING_S
                 self._log.warn(
                     "a certificate expires soon; replace its file, no restart is needed",
                     path=cert.source,
                     common_name=cert.common_name,
                     valid_until=f"{cert.valid_until:%FT%TZ}",
                 )
-        self._looking = asyncio.get_running_loop().call_later(LOOK_S, self.watch_expiry)
+        self._expiry_timer = asyncio.get_running_loop().call_later(
+            EXPIRY_CHECK_INTERVAL_S, self.watch_expiry
+        )
 
     def stop(self) -> None:
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
 
     def values(self) -> Values:
         """Return the certificates' expiry times as metrics."""
@@ -137,7 +143,7 @@ class Security:
 
     # Startup
 
-    def _tell_open(self, plane: str, info: TlsInfo, urls: Iterable[str]) -> None:
+    def _warn_if_unprotected(self, plane: str, info: TlsInfo, urls: Iterable[str]) -> None:
         """Warn about TLS settings that do not actually protect a listener."""
         for url in urls:
             if info.cert_file and not parse_url(url).secure:
@@ -164,7 +170,9 @@ class Security:
             if os.stat(key_file).st_mode & stat.S_IROTH:
                 self._log.warn(f"a private key is world-readable: chmod 600 {key_file}")
 
-    def _with_own(self, info: TlsInfo, makes: bool, folder: str, urls: Iterable[str]) -> TlsInfo:
+    def _with_auto_tls(
+        self, info: TlsInfo, makes: bool, folder: str, urls: Iterable[str]
+    ) -> TlsInfo:
         """Return `info` with a self-signed certificate if auto TLS is enabled."""
         if not makes:
             return info

@@ -44,11 +44,11 @@ class AuditFile:
             raise ConfigError(f"--audit-log: open {path}: {reason}") from None
         self._log = log
         self._lines: deque[str] = deque()
-        self._put_chars = self._taken_chars = 0
+        self._queued_chars = self._taken_chars = 0
         """Each counter is written by only one thread (producer, writer), so no lock is needed."""
-        self._refused = self._lost = 0
+        self._overflowed = self._lost = 0
         """Lines dropped for a full buffer and for write errors. Also one thread each."""
-        self._told = 0
+        self._reported = 0
         self._wake = threading.Event()
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="kvorum-audit", daemon=True)
@@ -56,10 +56,10 @@ class AuditFile:
 
     def write(self, line: str) -> None:
         """Queue a line, which must end with a newline."""
-        if self._put_chars - self._taken_chars > WAITING_CHARS_MAX:
-            self._refused += 1
+        if self._queued_chars - self._taken_chars > WAITING_CHARS_MAX:
+            self._overflowed += 1
             return
-        self._put_chars += len(line)
+        self._queued_chars += len(line)
         self._lines.append(line)
         if not self._wake.is_set():
             self._wake.set()
@@ -82,7 +82,7 @@ class AuditFile:
                 return
 
     def _write(self, lines: list[str]) -> None:
-        dropped = self._refused + self._lost - self._told
+        dropped = self._overflowed + self._lost - self._reported
         text = "".join(lines)
         if dropped:
             time = datetime.now(UTC).isoformat(timespec="microseconds")
@@ -93,7 +93,7 @@ class AuditFile:
             self._lost += len(lines)
             self._log.warn("failed to write the audit log; its lines are dropped", error=error)
         else:
-            self._told += dropped
+            self._reported += dropped
             if dropped:
                 self._log.warn("lines of the audit log were dropped", count=dropped)
         self._taken_chars += sum(map(len, lines))

@@ -6,7 +6,7 @@ Source: docs/facts/flags.md, "Flags"; texts checked against 3.5.1.
 from __future__ import annotations
 
 from kvorum.logs.rotation import LOG_ROTATION
-from kvorum.option import Options, Section, option, part, refused
+from kvorum.option import Options, Section, option, part, unsupported
 
 
 @part
@@ -53,7 +53,7 @@ class LogOptions(Options):
     audit_log_prefixes: tuple[str, ...] = option(
         (), "Comma-separated key prefixes to audit (all keys if empty).", Section.KVORUM
     )
-    logger = refused(
+    logger = unsupported(
         "zap",
         Section.LOGGING,
         "Only 'zap' (structured logging) is accepted.",

@@ -19,7 +19,7 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 """The total size of the cached requests, keys and responses."""
 
 
-class Asked:
+class PendingRead:
     """The key range of a forwarded read whose response is to be cached."""
 
     __slots__ = ("_end", "_start")
@@ -31,13 +31,13 @@ class Asked:
     def size_bytes(self) -> int:
         return len(self._start) + len(self._end or b"")
 
-    def meets(self, start: bytes, end: bytes | None) -> bool:
+    def overlaps(self, start: bytes, end: bytes | None) -> bool:
         """Return whether the range overlaps `[start, end)`."""
         return (end is None or self._start < end) and (self._end is None or start < self._end)
 
 
 class _Entry(NamedTuple):
-    asked: Asked
+    read: PendingRead
     response: bytes
     until_s: float
     size_bytes: int
@@ -48,7 +48,7 @@ class RangeCache:
 
     def __init__(self) -> None:
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
-        self._under_way: set[Asked] = set()
+        self._in_flight: set[PendingRead] = set()
         """Reads in flight that no write has invalidated."""
         self._size_bytes = 0
         self.hits = 0
@@ -67,22 +67,22 @@ class RangeCache:
         self.hits += 1
         return entry.response
 
-    def ask(self, key: bytes, range_end: bytes) -> Asked:
+    def begin_read(self, key: bytes, range_end: bytes) -> PendingRead:
         """Register a read in flight. Always call `end_read` afterwards."""
-        asked = Asked(key, range_end)
-        self._under_way.add(asked)
-        return asked
+        read = PendingRead(key, range_end)
+        self._in_flight.add(read)
+        return read
 
-    def over(self, asked: Asked) -> None:
-        self._under_way.discard(asked)
+    def end_read(self, read: PendingRead) -> None:
+        self._in_flight.discard(read)
 
-    def add(self, request: bytes, asked: Asked, response: bytes) -> None:
+    def add(self, request: bytes, read: PendingRead, response: bytes) -> None:
         """Cache a response, unless a write invalidated its range while it was in flight."""
-        size_bytes = len(request) + asked.size_bytes + len(response)
-        if asked not in self._under_way or size_bytes > BYTES_MAX:
+        size_bytes = len(request) + read.size_bytes + len(response)
+        if read not in self._in_flight or size_bytes > BYTES_MAX:
             return
         self._remove(request)
-        self._entries[request] = _Entry(asked, response, monotonic_s() + AGE_S_MAX, size_bytes)
+        self._entries[request] = _Entry(read, response, monotonic_s() + AGE_S_MAX, size_bytes)
         self._size_bytes += size_bytes
         self._evict()
 
@@ -98,19 +98,19 @@ class RangeCache:
 
     def forget(self, key: bytes, range_end: bytes = b"") -> None:
         """Invalidate everything that overlaps the range. Costs 75 ns per entry."""
-        if not (self._entries or self._under_way):
+        if not (self._entries or self._in_flight):
             return
         start, end = interval(key, range_end)
-        self._under_way -= {asked for asked in self._under_way if asked.meets(start, end)}
+        self._in_flight -= {read for read in self._in_flight if read.overlaps(start, end)}
         stale = [
-            request for request, entry in self._entries.items() if entry.asked.meets(start, end)
+            request for request, entry in self._entries.items() if entry.read.overlaps(start, end)
         ]
         for request in stale:
             self._remove(request)
 
     def clear(self) -> None:
         self._entries.clear()
-        self._under_way.clear()
+        self._in_flight.clear()
         self._size_bytes = 0
 
     def _remove(self, request: bytes) -> None:

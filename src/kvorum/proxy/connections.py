@@ -14,7 +14,7 @@ from kvorum.rpc.grpc.auth import token_of
 from kvorum.rpc.http2.headers import Headers
 
 if TYPE_CHECKING:
-    from kvorum.proxy.forward import Pass
+    from kvorum.proxy.forward import UnaryHandler
     from kvorum.proxy.leases import Renewals
     from kvorum.proxy.watch_broadcast import Feeds
     from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod, UnaryMethod
@@ -51,7 +51,7 @@ class ProxyCallers:
     def __init__(
         self,
         transport: Transport,
-        unary: Mapping[str, Pass],
+        unary: Mapping[str, UnaryHandler],
         streams: Mapping[str, Callable[[Caller, Call], CallHandler]],
     ) -> None:
         self._transport = transport
@@ -83,7 +83,7 @@ class ProxyCallers:
         return caller
 
 
-class EverybodyAsks:
+class AlwaysAuthenticate:
     """An auth state that is always enabled, so that every call is bound to its caller."""
 
     enabled = True

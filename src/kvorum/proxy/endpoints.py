@@ -23,7 +23,7 @@ from kvorum.errors import UnavailableError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.watch_broadcast import Figures
+from kvorum.proxy.watch_broadcast import WatchMetrics
 from kvorum.rpc.endpoints.debug import PPROF, Pprof
 from kvorum.rpc.endpoints.metrics import MetricsEndpoint
 from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, error, not_allowed
@@ -33,7 +33,7 @@ from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.server.metrics.family import Values
 
-ANSWER_S_MAX: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
@@ -46,7 +46,7 @@ class ProxyEndpoints:
         tls: TlsOptions | None,
         calls: CallFigures,
         cache: RangeCache,
-        watches: Figures,
+        watches: WatchMetrics,
         log: Logger,
         *,
         pprof: bool,
@@ -92,7 +92,7 @@ class ProxyEndpoints:
         reason = ""
         try:
             await self._transport.unary(
-                RANGE, RangeRequest(key=b"a", limit=1, keys_only=True), timeout_s=ANSWER_S_MAX
+                RANGE, RangeRequest(key=b"a", limit=1, keys_only=True), timeout_s=REQUEST_TIMEOUT_S
             )
         except UnavailableError as failure:
             reason = f"GET ERROR:{failure.message}"
@@ -117,7 +117,7 @@ class ProxyEndpoints:
                     endpoint.text,
                     self._tls,
                     verify=self._transport.options.verify_tls,
-                    timeout_s=ANSWER_S_MAX,
+                    timeout_s=REQUEST_TIMEOUT_S,
                 )
                 try:
                     connection.request("GET", "/metrics")

@@ -69,7 +69,7 @@ class Encoded:
 Encoded.FromString = Encoded
 
 
-class Passed(NamedTuple):
+class ForwardedMethod(NamedTuple):
     """A forwarded unary method."""
 
     request: Any
@@ -78,16 +78,16 @@ class Passed(NamedTuple):
     """The method with `Encoded` messages."""
 
 
-def _unary() -> dict[str, Passed]:
-    found: dict[str, Passed] = {}
+def _unary() -> dict[str, ForwardedMethod]:
+    found: dict[str, ForwardedMethod] = {}
     for one in vars(known).values():
         if not isinstance(one, Method) or one.path in STREAMS or one.path in _BIDI:
             continue
         # A path that is listed twice is retried only if both entries are reads.
         is_read = one.is_read and (one.path not in found or found[one.path].method.is_read)
-        found[one.path] = Passed(one.request, encoded(one.path, is_read=is_read))
+        found[one.path] = ForwardedMethod(one.request, encoded(one.path, is_read=is_read))
     for path, request in _MORE.items():
-        found[path] = Passed(request, encoded(path))
+        found[path] = ForwardedMethod(request, encoded(path))
     return found
 
 
@@ -100,11 +100,11 @@ def encoded(path: str, *, is_read: bool = False) -> Method[Any, Any]:
 UNARY: Final = _unary()
 """All forwarded unary methods, by path."""
 
-Pass = Callable[[Caller, Any, bytes], Awaitable[bytes]]
+UnaryHandler = Callable[[Caller, Any, bytes], Awaitable[bytes]]
 """A unary handler. It takes the caller, the parsed request and the encoded request."""
 
 
-def passing(path: str, namespace: Namespace | None) -> Pass:
+def forward_unary(path: str, namespace: Namespace | None) -> UnaryHandler:
     """Return a handler that forwards the unary method at `path`."""
     method = UNARY[path].method
 
@@ -154,7 +154,7 @@ def _changed(kind: Any, change: Callable[[Any], None], raw: bytes) -> bytes:
     return data
 
 
-def stream_passing(
+def forward_stream(
     path: str, namespace: Namespace | None, log: Logger
 ) -> Callable[[Caller, Call], CallHandler]:
     """Return a handler factory that forwards the server-streaming method at `path`."""
@@ -170,16 +170,16 @@ def stream_passing(
                 to_member(request)
             raw = Encoded(request.SerializeToString())
             try:
-                stream, piece = await caller.transport.ask(method, raw, timeout_s=None)
+                stream, chunk = await caller.transport.server_stream(method, raw, timeout_s=None)
             except ConnectDeadlineError as error:
                 raise no_member(error) from None
             try:
-                while piece is not None:
-                    data = piece.data
+                while chunk is not None:
+                    data = chunk.data
                     if to_client is not None:
                         data = _changed(kind, to_client, data)
                     await to.send(frame(data), UNSENT_BYTES_MAX)
-                    piece = await stream.next()
+                    chunk = await stream.next()
             finally:
                 stream.cancel()
 

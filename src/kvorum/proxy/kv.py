@@ -8,7 +8,7 @@ from typing import Any
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.proxy.cache import RangeCache
 from kvorum.proxy.connections import Caller
-from kvorum.proxy.forward import Pass
+from kvorum.proxy.forward import UnaryHandler
 
 _KV = "/etcdserverpb.KV"
 
@@ -21,11 +21,11 @@ class CachedKeys:
         cache: The cache. Its keys are without the namespace prefix.
     """
 
-    def __init__(self, passed: Mapping[str, Pass], cache: RangeCache) -> None:
+    def __init__(self, passed: Mapping[str, UnaryHandler], cache: RangeCache) -> None:
         self._passed = passed
         self._cache = cache
 
-    def methods(self) -> dict[str, Pass]:
+    def methods(self) -> dict[str, UnaryHandler]:
         """Return the wrapped handlers by path."""
         return {
             f"{_KV}/Range": self.range,
@@ -52,15 +52,15 @@ class CachedKeys:
             request.serializable = True
             as_kept: bytes = request.SerializeToString()
             request.serializable = False
-        asked = cache.ask(key, range_end)
+        read = cache.begin_read(key, range_end)
         try:
             response = await self._passed[f"{_KV}/Range"](caller, request, raw)
-            cache.add(raw if request.serializable else as_kept, asked, response)
+            cache.add(raw if request.serializable else as_kept, read, response)
         finally:
-            cache.over(asked)
+            cache.end_read(read)
         return response
 
-    def _after(self, path: str) -> Pass:
+    def _after(self, path: str) -> UnaryHandler:
         """Wrap a write so that it invalidates its keys in the cache."""
         write = self._passed[path]
 
@@ -103,7 +103,7 @@ def _written(txn: Any) -> list[tuple[bytes, bytes]]:
     return found
 
 
-def in_order(range_: Pass) -> Pass:
+def in_order(range_: UnaryHandler) -> UnaryHandler:
     """Wrap a range handler so that response revisions never decrease.
 
     A stale response from a lagging member is replaced by a linearizable read.

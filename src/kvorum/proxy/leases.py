@@ -25,7 +25,7 @@ IDLE_S_MAX: Final = 60.0
 """The upstream stream is closed after this idle time."""
 
 _KeepAlives = Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]
-_Answer = asyncio.Future[LeaseKeepAliveResponse | None]
+_PendingResponse = asyncio.Future[LeaseKeepAliveResponse | None]
 
 
 class _Renewal(NamedTuple):
@@ -85,12 +85,12 @@ class _SharedStream:
         self._sending = asyncio.Lock()
         self._stream: _KeepAlives | None = None
         self._listening: asyncio.Task[None] | None = None
-        self._answers: dict[int, _Answer] = {}
+        self._answers: dict[int, _PendingResponse] = {}
         """The renewals in flight, at most one per lease."""
 
     async def renew(self, lease_id: int) -> LeaseKeepAliveResponse | None:
         """Return the response (TTL 0 if the lease does not exist), or None on failure."""
-        answer: _Answer = asyncio.get_running_loop().create_future()
+        answer: _PendingResponse = asyncio.get_running_loop().create_future()
         self._answers[lease_id] = answer
         try:
             async with asyncio.timeout(self._transport.options.read_attempt_s):

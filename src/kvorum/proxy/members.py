@@ -21,7 +21,7 @@ from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import Member, MemberListResponse
 from kvorum.proxy.connections import Caller
 
-AGAIN_S: Final = 1.0
+RETRY_DELAY_S: Final = 1.0
 """The delay before retrying a failed registration."""
 
 
@@ -41,7 +41,7 @@ class Members:
     ) -> None:
         self._client = client
         self._address = address
-        self._folder = prefix + b"/" if prefix else b""
+        self._prefix = prefix + b"/" if prefix else b""
         self._ttl_s = ttl_s
         self._log = log
         self._task: asyncio.Task[None] | None = None
@@ -52,7 +52,7 @@ class Members:
 
     def start(self) -> None:
         """Keep this proxy registered, if a prefix is set."""
-        if self._folder:
+        if self._prefix:
             self._task = asyncio.create_task(self._register(), name="kvorum-proxy-register")
 
     async def stop(self) -> None:
@@ -69,7 +69,7 @@ class Members:
         while True:
             try:
                 async with self._client.session(ttl_s=self._ttl_s) as session:
-                    key = self._folder + self._address.encode()
+                    key = self._prefix + self._address.encode()
                     await self._client.kv.put(key, text, lease=session.lease_id)
                     self._log.info(
                         "registered session with lease", addr=self._address, lease_ttl=self._ttl_s
@@ -78,17 +78,17 @@ class Members:
                 self._log.warn("session expired; possible network partition or server restart")
             except WireError as error:
                 self._log.warn("failed to register the proxy; retrying", error=error)
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_DELAY_S)
 
     async def answer(self, caller: Caller, request: Any, raw: bytes) -> bytes:
         """Handle MemberList."""
-        members = await self._registered() if self._folder else []
+        members = await self._registered() if self._prefix else []
         if not members:
             members = [Member(name=socket.gethostname(), clientURLs=[self._address])]
         return MemberListResponse(members=members).SerializeToString()
 
     async def _registered(self) -> list[Member]:
-        found = await self._client.kv.get(self._folder, prefix_end(self._folder))
+        found = await self._client.kv.get(self._prefix, prefix_end(self._prefix))
         members = []
         for kv in found.kvs:
             with suppress(ValueError, KeyError, TypeError):  # not a registration

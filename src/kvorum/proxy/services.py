@@ -9,13 +9,13 @@ from kvorum.client.calls.methods import LEASE_KEEP_ALIVE, LEASE_REVOKE, MEMBER_L
 from kvorum.client.calls.transport import Transport
 from kvorum.logs.logger import Logger
 from kvorum.proxy.cache import RangeCache
-from kvorum.proxy.connections import Caller, EverybodyAsks, ProxyCallers
-from kvorum.proxy.forward import STREAMS, UNARY, Pass, passing, stream_passing
+from kvorum.proxy.connections import AlwaysAuthenticate, Caller, ProxyCallers
+from kvorum.proxy.forward import STREAMS, UNARY, UnaryHandler, forward_stream, forward_unary
 from kvorum.proxy.kv import CachedKeys, in_order
 from kvorum.proxy.leases import Renewals
 from kvorum.proxy.members import Members
 from kvorum.proxy.namespace import Namespace
-from kvorum.proxy.watch_broadcast import Feeds, Figures
+from kvorum.proxy.watch_broadcast import Feeds, WatchMetrics
 from kvorum.proxy.watches import Watches
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.routing import GrpcApp
@@ -49,18 +49,18 @@ class ProxyServices:
         keeps_order: bool,
     ) -> None:
         self.cache = RangeCache()
-        self.watches = Figures()
+        self.watches = WatchMetrics()
         self._namespace = namespace
         self._renewals: WeakSet[Renewals] = WeakSet()
-        self._revoke = passing(LEASE_REVOKE.path, namespace)
-        unary: dict[str, Pass] = {path: passing(path, namespace) for path in UNARY}
+        self._revoke = forward_unary(LEASE_REVOKE.path, namespace)
+        unary: dict[str, UnaryHandler] = {path: forward_unary(path, namespace) for path in UNARY}
         unary |= CachedKeys(dict(unary), self.cache).methods()
         if keeps_order:
             unary[RANGE.path] = in_order(unary[RANGE.path])
         unary[LEASE_REVOKE.path] = self._lease_revoke
         if members.hides_cluster:
             unary[MEMBER_LIST.path] = members.answer
-        streams = {path: stream_passing(path, namespace, log) for path in STREAMS}
+        streams = {path: forward_stream(path, namespace, log) for path in STREAMS}
         streams |= {WATCH.path: self._watch, LEASE_KEEP_ALIVE.path: self._keep_alive}
         kinds = {
             **STREAMS,
@@ -76,7 +76,7 @@ class ProxyServices:
             log=log,
             figures=calls,
         )
-        self.app.authenticate(EverybodyAsks(), ProxyCallers(transport, unary, streams))
+        self.app.authenticate(AlwaysAuthenticate(), ProxyCallers(transport, unary, streams))
 
     def _watch(self, caller: Caller, call: Call) -> CallHandler:
         if caller.feeds is None:

@@ -68,12 +68,12 @@ class Gateway:
         self.acceptor = acceptor
         self._turn = -1
         self._retrying: asyncio.Task[None] | None = None
-        self.ends: set[End] = set()
+        self.ends: set[ProxyConnection] = set()
         """The open client connections."""
 
     def start(self) -> None:
         """Start accepting connections."""
-        self.acceptor.start(self._listener, lambda: End(self))
+        self.acceptor.start(self._listener, lambda: ProxyConnection(self))
         self._log.info(
             "ready to proxy client requests", endpoints=[one.address for one in self._remotes]
         )
@@ -86,7 +86,7 @@ class Gateway:
         for end in tuple(self.ends):
             end.transport.abort()
 
-    async def dial(self, near: End) -> bool:
+    async def dial(self, near: ProxyConnection) -> bool:
         """Connect a client to the next reachable member. Return False if there is none."""
         for remote in self._in_turn():
             try:
@@ -145,10 +145,12 @@ class Gateway:
                     self._activate(remote)
 
 
-async def _connect(remote: Remote, near: End | None) -> End:
+async def _connect(remote: Remote, near: ProxyConnection | None) -> ProxyConnection:
     loop = asyncio.get_running_loop()
     async with asyncio.timeout(DIAL_S_MAX):
-        _, far = await loop.create_connection(lambda: End(None, near), remote.host, remote.port)
+        _, far = await loop.create_connection(
+            lambda: ProxyConnection(None, near), remote.host, remote.port
+        )
     return far
 
 
@@ -163,7 +165,7 @@ def dial_error(remote: Remote, error: OSError) -> str:
     return f"dial tcp {remote.address}: {reason}"
 
 
-class End(asyncio.Protocol):
+class ProxyConnection(asyncio.Protocol):
     """One side of a proxied connection: the client's or the member's.
 
     Args:
@@ -173,7 +175,7 @@ class End(asyncio.Protocol):
 
     __slots__ = ("_dialling", "_early", "_gateway", "_is_ended", "_is_lost", "_other", "transport")
 
-    def __init__(self, gateway: Gateway | None, near: End | None = None) -> None:
+    def __init__(self, gateway: Gateway | None, near: ProxyConnection | None = None) -> None:
         self._gateway = gateway
         self._other = near
         self._early = b""
@@ -200,7 +202,7 @@ class End(asyncio.Protocol):
         if not await self._gateway.dial(self):
             self.transport.abort()
 
-    def linked(self, other: End) -> None:
+    def linked(self, other: ProxyConnection) -> None:
         """Attach the member's side."""
         if self._is_lost:  # the client has just disconnected
             other.transport.abort()

@@ -46,7 +46,7 @@ class Topic(NamedTuple):
     filters: tuple[WatchCreateRequest.FilterType, ...]
 
 
-class Figures:
+class WatchMetrics:
     """The watch metrics of a proxy."""
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class Receiver:
     __slots__ = (
         "client",
         "feed",
-        "is_begun",
+        "is_created",
         "next_revision",
         "takes_fragments",
         "topic",
@@ -95,7 +95,7 @@ class Receiver:
         self.next_revision = next_revision
         self.wants_progress = wants_progress
         self.takes_fragments = takes_fragments
-        self.is_begun = False
+        self.is_created = False
         """Whether the "created" response has been sent."""
         self.feed: Feed | None = None
 
@@ -107,15 +107,15 @@ class WatchClient(Protocol):
         """Send encoded responses. May detach the receiver from its feed."""
         ...
 
-    def progressed(self, receiver: Receiver, response: WatchResponse) -> None:
+    def on_progress(self, receiver: Receiver, response: WatchResponse) -> None:
         """Handle a progress notification that the member sent for all watches."""
         ...
 
-    def ended(self, receiver: Receiver, response: WatchResponse) -> None:
+    def on_cancelled(self, receiver: Receiver, response: WatchResponse) -> None:
         """Handle the member's cancellation or rejection of the watch."""
         ...
 
-    def failed(self, error: WireError) -> None:
+    def fail(self, error: WireError) -> None:
         """End the whole stream with `error`."""
         ...
 
@@ -144,7 +144,7 @@ class Feed:
             while self.receivers:
                 if not self.watcher.backlog[0]:
                     self._feeds.join(self)
-                self._give(await anext(self.watcher))
+                self._deliver(await anext(self.watcher))
         except StopAsyncIteration:
             return  # it was stopped
 
@@ -157,8 +157,8 @@ class Feed:
         created = WatchResponse(header=first.header, created=True).SerializeToString()
         for receiver in tuple(self.receivers):
             receiver.next_revision = self.next_revision
-            if not receiver.is_begun:
-                receiver.is_begun = True
+            if not receiver.is_created:
+                receiver.is_created = True
                 receiver.client.send(receiver, created + id_field(receiver.watch_id))
 
     def _end(self, error: WireError) -> None:
@@ -172,21 +172,21 @@ class Feed:
             receiver.feed = None
         for receiver in receivers:
             if self.watcher.last_response is None:
-                receiver.client.failed(error)
+                receiver.client.fail(error)
             elif receiver.next_revision > self.next_revision:
                 self._feeds.begin(receiver)  # the compaction may not affect this receiver
             else:
-                receiver.client.ended(receiver, self.watcher.last_response)
+                receiver.client.on_cancelled(receiver, self.watcher.last_response)
 
-    def _give(self, response: WatchResponse) -> None:
+    def _deliver(self, response: WatchResponse) -> None:
         self._feeds.header = response.header
         if response.watch_id == PROGRESS_FOR_ALL:
             for receiver in tuple(self.receivers):
-                receiver.client.progressed(receiver, response)
+                receiver.client.on_progress(receiver, response)
             return
         response.ClearField("watch_id")  # each receiver has its own
         if response.events:
-            self._give_events(response)
+            self._deliver_events(response)
             return
         self.next_revision = max(self.next_revision, response.header.revision + 1)
         message = response.SerializeToString()
@@ -195,7 +195,7 @@ class Feed:
             if receiver.wants_progress:
                 receiver.client.send(receiver, message + id_field(receiver.watch_id))
 
-    def _give_events(self, response: WatchResponse) -> None:
+    def _deliver_events(self, response: WatchResponse) -> None:
         """Deliver events, encoding them once for all receivers."""
         if self._feeds.namespace is not None:
             for event in response.events:
@@ -246,7 +246,7 @@ class Feeds:
         figures: The metrics, shared by all callers.
     """
 
-    def __init__(self, caller: Caller, namespace: Namespace | None, figures: Figures) -> None:
+    def __init__(self, caller: Caller, namespace: Namespace | None, figures: WatchMetrics) -> None:
         self._stream = WatchStream(caller.transport, LIMITS, require_leader=caller.requires_leader)
         self.namespace = namespace
         self.figures = figures
@@ -303,5 +303,5 @@ class Feeds:
         self.ended(feed)
 
     def request_progress(self) -> None:
-        """Request a `progressed` call for each receiver whose watch is synced."""
+        """Request a `on_progress` call for each receiver whose watch is synced."""
         self._stream.request_progress()

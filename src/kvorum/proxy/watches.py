@@ -103,27 +103,27 @@ class Watches:
         for receiver in paused:
             self._feeds.begin(receiver)
 
-    def progressed(self, receiver: Receiver, response: WatchResponse) -> None:
+    def on_progress(self, receiver: Receiver, response: WatchResponse) -> None:
         """Send a progress response once all of the stream's watches have reported."""
         if self._progress is None:
             return
         self._progress[receiver.watch_id] = response.header.revision
         if self._progress.keys() >= self._receivers.keys():
-            answer = WatchResponse(header=response.header, watch_id=FOR_ALL)
-            answer.header.revision = min(self._progress.values())
+            reply = WatchResponse(header=response.header, watch_id=FOR_ALL)
+            reply.header.revision = min(self._progress.values())
             self._progress = None
-            self._call.send(frame(answer.SerializeToString()))
+            self._call.send(frame(reply.SerializeToString()))
 
-    def ended(self, receiver: Receiver, response: WatchResponse) -> None:
+    def on_cancelled(self, receiver: Receiver, response: WatchResponse) -> None:
         del self._receivers[receiver.watch_id]
-        answer = WatchResponse()
-        answer.CopyFrom(response)
-        if receiver.is_begun:
-            answer.created = False  # the rejected request was a resumption
-        if receiver.is_begun or answer.watch_id >= 0:
+        reply = WatchResponse()
+        reply.CopyFrom(response)
+        if receiver.is_created:
+            reply.created = False  # the rejected request was a resumption
+        if receiver.is_created or reply.watch_id >= 0:
             # Stock 3.5 returns the upstream ID, which may collide with another of the client's.
-            answer.watch_id = receiver.watch_id
-        self._call.send(frame(answer.SerializeToString()))
+            reply.watch_id = receiver.watch_id
+        self._call.send(frame(reply.SerializeToString()))
 
-    def failed(self, error: WireError) -> None:
+    def fail(self, error: WireError) -> None:
         self._call.finish(error)

@@ -15,7 +15,7 @@ from typing import Final
 from kvorum.aliases import Alias
 from kvorum.auth.options import AuthOptions
 from kvorum.mvcc.retention import PERIODIC, Retention, parse_retention
-from kvorum.option import Kind, Options, Section, gate, option, part, refused
+from kvorum.option import Kind, Options, Section, gate, option, part, unsupported
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
     EMULATED_MINORS,
@@ -34,9 +34,9 @@ LEASE_CHECKPOINT_INTERVAL_S: Final = 300.0
 
 CLUSTER_STATES: Final = ("new", "existing")
 
-V2_REFUSE: Final = "write-only"
+V2_WRITE_ONLY: Final = "write-only"
 V2_KEEP_ASIDE: Final = "write-only-skip-check"
-V2_PHASES: Final = ("not-yet", V2_REFUSE, "write-only-drop-data", "gone", V2_KEEP_ASIDE)
+V2_PHASES: Final = ("not-yet", V2_WRITE_ONLY, "write-only-drop-data", "gone", V2_KEEP_ASIDE)
 """The `--v2-deprecation` values of 3.5 and 3.6.
 
 As in 3.6, which logs this at startup, all but the last behave like `write-only`.
@@ -267,7 +267,7 @@ class StorageOptions(Options):
         zero=10_000,
         least=0,
     )
-    backend_bbolt_freelist_type = refused(
+    backend_bbolt_freelist_type = unsupported(
         "map",
         Section.MEMBER,
         "Only 'map' is accepted: the backend is LMDB, which has a single freelist type.",
@@ -295,7 +295,7 @@ class StorageOptions(Options):
     )
     """See `retention`."""
     v2_deprecation: str = option(
-        V2_REFUSE,
+        V2_WRITE_ONLY,
         "How to handle v2 data in a stock etcd data directory: 'write-only-skip-check' saves it "
         "to a file and starts; with any other value, startup fails.",
         Section.CLUSTERING,

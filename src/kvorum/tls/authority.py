@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.tls.issuer import CLOCKS_APART, Signer, is_signed_by, key_usage, new_key, sign_ca
+from kvorum.tls.issuer import CLOCK_SKEW, Signer, is_signed_by, key_usage, new_key, sign_ca
 from kvorum.tls.pem import SigningKey, read_certs, read_crl, read_key, write_certs, write_key
 
 
@@ -135,7 +135,7 @@ class Authority:
         """
         old = self.renewable(cert)
         private = None if key is None else new_key()
-        length = old.not_valid_after_utc - old.not_valid_before_utc - 2 * CLOCKS_APART
+        length = old.not_valid_after_utc - old.not_valid_before_utc - 2 * CLOCK_SKEW
         new = self._signer.sign(
             old.subject,
             old.public_key() if private is None else private.public_key(),

@@ -25,10 +25,10 @@ from kvorum.tls.der import KEY_USAGE, Cert
 from kvorum.tls.files import check_pair, load_pair, revoked_serials
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.inspection import Certificate, inspect
-from kvorum.tls.names import Holder
+from kvorum.tls.names import PeerIdentity
 from kvorum.tls.pem import read_chain, read_key
 from kvorum.tls.reload import Reloaded
-from kvorum.tls.session import Session, leave_verdict_to_sessions, prefer_elliptic_curves
+from kvorum.tls.session import Session, defer_verification, prefer_elliptic_curves
 from kvorum.tls.trust import CLIENT_AUTH, SERVER_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 
@@ -87,13 +87,13 @@ class _Side:
 
     def _admit(
         self, verifier: Verifier | None, host: str | None, chain: Sequence[bytes], is_resumed: bool
-    ) -> Holder:
+    ) -> PeerIdentity:
         """Verify the remote certificate and return its identity. A client passes the `host`.
 
         Raises:
             RejectedError
         """
-        holder, info = Holder(), self.info
+        holder, info = PeerIdentity(), self.info
         serials: Sequence[int] = ()
         if verifier is not None:
             try:
@@ -170,7 +170,7 @@ def _load_server(info: TlsInfo) -> Loaded:
     context.set_alpn_select_callback(_select_protocol)
     context.set_session_id(b"etcd")  # without it, OpenSSL fails clients that resume
     if trust is not None:
-        leave_verdict_to_sessions(context, is_server=True)
+        defer_verification(context, is_server=True)
     return Loaded(context, Verifier(trust, CLIENT_AUTH) if trust else None, (own, *cas))
 
 
@@ -182,7 +182,7 @@ def _load_client(info: TlsInfo) -> Loaded:
         own = check_pair(cert_file, key_file, trust=_common_trust(info, trust), is_server=False)
         load_pair(context, cert_file, key_file, trust if found else None)
         found.insert(0, own)
-    leave_verdict_to_sessions(context, is_server=False)
+    defer_verification(context, is_server=False)
     return Loaded(context, Verifier(trust, SERVER_AUTH) if trust else None, tuple(found))
 
 

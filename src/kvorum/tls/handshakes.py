@@ -59,7 +59,7 @@ class Handshake:
         "address",
         "client",
         "error",
-        "over",
+        "on_done",
         "secured",
         "tls",
         "unsent",
@@ -71,12 +71,12 @@ class Handshake:
         client: socket.socket,
         address: Any,
         secured: Secured,
-        over: Callable[[Handshake], None],
+        on_done: Callable[[Handshake], None],
     ) -> None:
         self.client = client
         self.address = address
         self.secured = secured
-        self.over = over
+        self.on_done = on_done
         self.until_s = monotonic_s() + HANDSHAKE_S_MAX
         self.tls: Session | None = None
         self.unsent = b""
@@ -214,7 +214,7 @@ class Handshakes:
             error.__traceback__ = error.__context__ = None
         handshake.error = error
         try:
-            self._loop.call_soon_threadsafe(handshake.over, handshake)
+            self._loop.call_soon_threadsafe(handshake.on_done, handshake)
         except RuntimeError:  # the event loop is closed
             handshake.client.close()
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from kvorum.errors import ConfigError
 from kvorum.tls.pem import SigningKey
 
-CLOCKS_APART = timedelta(minutes=5)
+CLOCK_SKEW = timedelta(minutes=5)
 """Validity is extended by this at both ends, to tolerate clock skew."""
 
 Extension: TypeAlias = tuple[x509.ExtensionType, bool]
@@ -43,7 +43,7 @@ class Signer:
             ConfigError: The validity period would be empty.
         """
         start = valid_from or datetime.now(UTC)
-        end = min(start + length, self.cert.not_valid_after_utc - CLOCKS_APART)
+        end = min(start + length, self.cert.not_valid_after_utc - CLOCK_SKEW)
         own = (self._identifier(), False)
         return _signed(subject, self.cert.subject, key, (start, end), [own, *extensions], self._key)
 
@@ -53,7 +53,7 @@ class Signer:
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(self.cert.subject)
-            .last_update(now - CLOCKS_APART)
+            .last_update(now - CLOCK_SKEW)
             # A CRL that expired earlier would lock everyone out unless it was refreshed.
             .next_update(self.cert.not_valid_after_utc)
             .add_extension(self._identifier(), critical=False)
@@ -135,8 +135,8 @@ def _signed(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(start - CLOCKS_APART)
-        .not_valid_after(end + CLOCKS_APART)
+        .not_valid_before(start - CLOCK_SKEW)
+        .not_valid_after(end + CLOCK_SKEW)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
     for value, critical in extensions:

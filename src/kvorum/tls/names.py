@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 
 
-class Holder(NamedTuple):
+class PeerIdentity(NamedTuple):
     """The identity in a verified certificate."""
 
     common_name: str = ""
@@ -36,7 +36,7 @@ class Holder(NamedTuple):
             raise PermissionError(f"certificate is valid for {names}, not {host}")
 
 
-def names_to_look_up(holder: Holder, address: str) -> tuple[str, ...]:
+def names_to_look_up(holder: PeerIdentity, address: str) -> tuple[str, ...]:
     """Check a peer's address against its certificate, without DNS.
 
     Returns:

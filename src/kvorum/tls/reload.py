@@ -59,14 +59,14 @@ class Reloaded(Generic[T]):
                 raise
             self._contents, self._value = {}, fallback()
         self._stamps: Stamps | None = None
-        self._refused: Stamps = ()
+        self._invalid: Stamps = ()
         self._retry_s = 0.0
-        self._told = ""
+        self._last_error = ""
         self._renewing = Lock()
 
     def now(self) -> T:
         """Return the current value, reloading it if the files have changed."""
-        stamps = self._look()
+        stamps = self._stat_files()
         if stamps != self._stamps:
             with self._renewing:
                 self._renew(stamps)
@@ -78,7 +78,7 @@ class Reloaded(Generic[T]):
         return self._contents
 
     def _renew(self, stamps: Stamps) -> None:
-        if stamps == self._refused and monotonic_s() < self._retry_s:
+        if stamps == self._invalid and monotonic_s() < self._retry_s:
             return
         try:
             contents = self._read()
@@ -86,12 +86,12 @@ class Reloaded(Generic[T]):
                 self._value = self._made()
                 self._log.info("reloaded TLS files", files=list(self._paths))
         except ConfigError as error:
-            self._refused, self._retry_s = stamps, monotonic_s() + RETRY_S
-            if self._told != str(error):
-                self._told = str(error)
+            self._invalid, self._retry_s = stamps, monotonic_s() + RETRY_S
+            if self._last_error != str(error):
+                self._last_error = str(error)
                 self._log.warn("failed to reload TLS files; keeping the previous ones", error=error)
             return
-        self._contents, self._told = contents, ""
+        self._contents, self._last_error = contents, ""
         newest_ms = max((stamp[2] for stamp in stamps if stamp), default=0) // 1_000_000
         if unix_ms() - newest_ms > SETTLED_MS:
             self._stamps = stamps
@@ -105,7 +105,7 @@ class Reloaded(Generic[T]):
             files = " or ".join(self._paths)
             raise ConfigError(f"{files}: it cannot be used: {error!r}") from error
 
-    def _look(self) -> Stamps:
+    def _stat_files(self) -> Stamps:
         return tuple(map(_stamp, self._paths))
 
     def _read(self) -> dict[str, bytes]:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvorum.logs.logger import Logger
 
 YEAR: Final = timedelta(days=365)
-FOLDER_MODE: Final = 0o700
+DIRECTORY_MODE: Final = 0o700
 
 
 def self_signed_pair(
@@ -42,7 +42,7 @@ def self_signed_pair(
     if years < 1:
         raise ConfigError("--self-signed-cert-validity must be at least 1")
     for missing in reversed([one for one in (folder, *folder.parents) if not one.exists()]):
-        missing.mkdir(mode=FOLDER_MODE)
+        missing.mkdir(mode=DIRECTORY_MODE)
     key = new_key()
     names = x509.SubjectAlternativeName([host_name(host) for host in sorted(set(hosts))])
     cert = sign_self(

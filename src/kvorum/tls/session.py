@@ -16,14 +16,14 @@ from OpenSSL import SSL, crypto
 from OpenSSL._util import exception_from_error_queue, ffi, lib
 
 from kvorum.tls.alerts import RejectedError, encrypted_record, failure_text, plain_record
-from kvorum.tls.names import Holder, canonical_address
+from kvorum.tls.names import PeerIdentity, canonical_address
 
 _BUFFER_BYTES: Final = 256 * 1024
 _GROUPS: Final = b"X25519:P-256:P-384:P-521/X25519MLKEM768"
 _ALERT_SECRETS: Final = (b"CLIENT_HANDSHAKE_TRAFFIC_SECRET", b"SERVER_TRAFFIC_SECRET_0")
 """The secrets with which a client and a server encrypt an alert that rejects the peer."""
 
-Admit = Callable[[Sequence[bytes], bool], Holder]
+Admit = Callable[[Sequence[bytes], bool], PeerIdentity]
 """Verifies the remote chain, given whether the session is resumed. Raises RejectedError."""
 
 
@@ -57,15 +57,15 @@ def prefer_elliptic_curves(context: SSL.Context) -> None:
         lib.ERR_clear_error()  # OpenSSL before 3.5 has no ML-KEM
 
 
-def _take_any(*_: object) -> bool:
+def _accept_any(*_: object) -> bool:
     lib.ERR_clear_error()  # a failed check's error would make the next "want read" fatal
     return True
 
 
-def leave_verdict_to_sessions(context: SSL.Context, *, is_server: bool) -> None:
+def defer_verification(context: SSL.Context, *, is_server: bool) -> None:
     """Make OpenSSL accept any certificate. Every `Session` of `context` must have an `admit`."""
     if is_server:
-        context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _take_any)
+        context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _accept_any)
     context.set_verify_depth(0)
     wanted = _ALERT_SECRETS[is_server]
 
@@ -99,7 +99,7 @@ class Session:
         self._outgoing = private._from_ssl
         self._admit = admit
         self._alert = b""
-        self.holder = Holder()
+        self.holder = PeerIdentity()
         if server_name is None:
             connection.set_accept_state()
             return
@@ -161,10 +161,10 @@ class Session:
         size = lib.BIO_read(self._outgoing, pointer, _BUFFER_BYTES)
         if size < _BUFFER_BYTES:
             return view[:size] if size > 0 else b""
-        pieces = [view[:]]
+        chunks = [view[:]]
         while (size := lib.BIO_read(self._outgoing, pointer, _BUFFER_BYTES)) > 0:
-            pieces.append(view[:size])
-        return b"".join(pieces)
+            chunks.append(view[:size])
+        return b"".join(chunks)
 
     def decrypt(self, data: bytes) -> tuple[bytes, bool]:
         """Return the plaintext that `data` completes, and whether the other side has closed.
@@ -174,18 +174,18 @@ class Session:
         """
         ssl, pointer, view = self._ssl, _scratch.pointer, _scratch.view
         lib.BIO_write(self._incoming, data, len(data))
-        pieces = []
+        chunks = []
         while (size := lib.SSL_read(ssl, pointer, _BUFFER_BYTES)) > 0:
-            pieces.append(view[:size])
+            chunks.append(view[:size])
         if lib.SSL_want_read(ssl):
-            return b"".join(pieces), False
+            return b"".join(chunks), False
         try:
             self._connection._raise_ssl_error(ssl, size)
         except SSL.ZeroReturnError:
             pass
         except SSL.Error as error:
             raise _failure(error) from None
-        return b"".join(pieces), True
+        return b"".join(chunks), True
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Return the records for `data`, which is not empty.

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.der import Cert
-from kvorum.tls.names import Holder, canonical_address
+from kvorum.tls.names import PeerIdentity, canonical_address
 from kvorum.tls.trust import Trust
 
 MAX_REMEMBERED_CHAINS: Final = 65_536
@@ -19,7 +19,7 @@ MAX_REMEMBERED_CHAINS: Final = 65_536
 
 class _Verified(NamedTuple):
     chain_digest: bytes
-    holder: Holder
+    holder: PeerIdentity
     serials: tuple[int, ...]
     valid_from: datetime
     valid_until: datetime
@@ -35,7 +35,9 @@ class Verifier:
         """By the digest of the leaf, which is all that a resumed session has. Oldest first."""
         self._lock = Lock()
 
-    def verify(self, chain: Sequence[bytes], *, is_resumed: bool) -> tuple[Holder, tuple[int, ...]]:
+    def verify(
+        self, chain: Sequence[bytes], *, is_resumed: bool
+    ) -> tuple[PeerIdentity, tuple[int, ...]]:
         """Return the leaf's identity and the serial numbers of all certificates in `chain`.
 
         Raises:
@@ -68,7 +70,9 @@ class Verifier:
         path, leaf = self._trust.verify(certs, self._usage), certs[0]
         return _Verified(
             digest,
-            Holder(leaf.common_name, leaf.dns_names, tuple(map(canonical_address, leaf.addresses))),
+            PeerIdentity(
+                leaf.common_name, leaf.dns_names, tuple(map(canonical_address, leaf.addresses))
+            ),
             tuple(cert.serial for cert in certs),
             max(cert.valid_from for cert in path),
             min(cert.valid_until for cert in path),

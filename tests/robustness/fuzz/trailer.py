@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum.datadir.inputs import HASH_BYTES, SECTOR_BYTES, has_hash, open_input
-from kvorum.datadir.sha import FileSum
+from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
 from tests.robustness.fuzz.bolt import BoltTarget
@@ -71,7 +71,7 @@ def _sum_outcome(path: Path, data: bytes) -> str:
     if not has_hash(path):
         return "no hash"
     is_right = sha256(data[:-HASH_BYTES]).digest() == data[-HASH_BYTES:]
-    with FileSum(path, skip_last=HASH_BYTES) as total:
+    with ChecksumVerifier(path, skip_last=HASH_BYTES) as total:
         try:
             total.check()
         except ConfigError as error:

@@ -136,7 +136,7 @@ async def test_answers_that_nobody_reads_do_not_pile_up() -> None:
     async with serving(member), Client([member.endpoint]) as client:
         kept = client.leases.keep_alive(1)
         for _ in range(100):
-            kept.answered(LeaseKeepAliveResponse(ID=1, TTL=60))
+            kept.on_response(LeaseKeepAliveResponse(ID=1, TTL=60))
         kept.cancel()
         assert len([await anext(kept) for _ in range(UNREAD_RESPONSES_MAX)]) == 16
         with pytest.raises(ClientClosedError):

@@ -14,7 +14,7 @@ from kvorum.cluster import v2store
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, remove_change, update_change
 from kvorum.cluster.versions import DowngradeError
-from kvorum.datadir.import_etcd import ADOPTING, AdoptionOptions, adopt, logged
+from kvorum.datadir.import_etcd import IMPORT_TEMP_NAME, AdoptionOptions, adopt, log_progress
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.membership_pb2 import Attributes
@@ -327,10 +327,10 @@ def test_requests_that_are_not_applied_yet_must_be_known(stock: StockDirectory) 
 
 def test_what_a_killed_adoption_left_is_removed(stock: StockDirectory) -> None:
     stock.write()
-    (stock.snap_dir / ADOPTING).write_bytes(b"half")
+    (stock.snap_dir / IMPORT_TEMP_NAME).write_bytes(b"half")
     opened(stock).close()
     assert not list(stock.snap_dir.glob("db.tmp*"))
-    (stock.snap_dir / ADOPTING).write_bytes(b"half")
+    (stock.snap_dir / IMPORT_TEMP_NAME).write_bytes(b"half")
     opened(stock).close()
     assert not list(stock.snap_dir.glob("db.tmp*"))
 
@@ -368,7 +368,7 @@ def test_progress_is_in_the_log_at_most_once_a_second(monkeypatch: pytest.Monkey
     now_s = 100.0
     monkeypatch.setattr("kvorum.datadir.import_etcd.monotonic_s", lambda: now_s)
     events: list[Event] = []
-    tell = logged(Logger(events.append, Level.INFO), "importing the database")
+    tell = log_progress(Logger(events.append, Level.INFO), "importing the database")
     for done in range(0, 100, 10):
         now_s += 0.3
         tell(done, 100)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvorum.cluster.v2requests import publish_version
-from kvorum.datadir.dump import LogFilter, dump_bucket, dump_log, list_buckets, log_directory
+from kvorum.datadir.dump import WalFilter, dump_bucket, dump_wal, list_buckets, log_directory
 from kvorum.datadir.dump_requests import REDACTED, decoded_entry
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.proto import entries
@@ -77,7 +77,7 @@ def log_dir(tmp_path: Path) -> Path:
 
 
 def test_every_record_is_shown_and_decoded(log_dir: Path) -> None:
-    lines = list(dump_log(log_dir))
+    lines = list(dump_wal(log_dir))
     assert [line.kind for line in lines[:4]] == ["metadata", "snapshot", "entry", "state"]
     assert lines[0].fields == {"node_id": 5, "cluster_id": 6}
     assert lines[3].fields == {"term": 1, "vote": 5, "commit": 1}
@@ -115,7 +115,7 @@ def test_every_record_is_shown_and_decoded(log_dir: Path) -> None:
 
 
 def test_no_secret_is_shown(log_dir: Path, database: Path) -> None:
-    shown = str(list(dump_log(log_dir)))
+    shown = str(list(dump_wal(log_dir)))
     assert SECRET not in shown
     assert REDACTED in shown
     rows = str(list(dump_bucket(database, "authUsers")))
@@ -124,17 +124,17 @@ def test_no_secret_is_shown(log_dir: Path, database: Path) -> None:
 
 
 def test_a_filter_chooses_by_index_kind_and_method(log_dir: Path) -> None:
-    def indexes(wanted: LogFilter) -> list[int]:
-        return [line.index for line in dump_log(log_dir, wanted)]
+    def indexes(wanted: WalFilter) -> list[int]:
+        return [line.index for line in dump_wal(log_dir, wanted)]
 
     entries = frozenset({"entry"})
-    assert indexes(LogFilter(kinds=entries, first_index=3, last_index=5)) == [3, 4, 5]
-    assert indexes(LogFilter(kinds=entries, methods=frozenset({"put", "txn"}))) == [3, 4]
-    assert {line.kind for line in dump_log(log_dir, LogFilter(kinds=frozenset({"crc"})))} == {"crc"}
+    assert indexes(WalFilter(kinds=entries, first_index=3, last_index=5)) == [3, 4, 5]
+    assert indexes(WalFilter(kinds=entries, methods=frozenset({"put", "txn"}))) == [3, 4]
+    assert {line.kind for line in dump_wal(log_dir, WalFilter(kinds=frozenset({"crc"})))} == {"crc"}
 
 
 def test_a_record_is_found_where_the_line_says(log_dir: Path) -> None:
-    for line in dump_log(log_dir):
+    for line in dump_wal(log_dir):
         content = (log_dir / line.segment).read_bytes()
         length = int.from_bytes(content[line.offset : line.offset + 7], "little")
         assert content[line.offset + 8] == 0x08
@@ -149,7 +149,7 @@ def test_a_log_is_found_from_its_data_directory(log_dir: Path) -> None:
 
 
 def test_what_stands_before_the_damage_is_shown(log_dir: Path) -> None:
-    lines = list(dump_log(log_dir))
+    lines = list(dump_wal(log_dir))
     at = next(line for line in lines if line.method == "put")
     path = log_dir / at.segment
     content = bytearray(path.read_bytes())
@@ -158,7 +158,7 @@ def test_what_stands_before_the_damage_is_shown(log_dir: Path) -> None:
     seen = []
 
     def look() -> None:
-        for line in dump_log(log_dir):
+        for line in dump_wal(log_dir):
             seen.append(line)
 
     with pytest.raises(CorruptionError, match=f"{at.segment} at offset {at.offset}: wal: crc"):

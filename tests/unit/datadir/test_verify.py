@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.cluster.member import Member
-from kvorum.datadir.restore import restore, write_log, write_snapshot
+from kvorum.datadir.restore import restore, write_snapshot, write_wal
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
@@ -90,7 +90,7 @@ def foreign_log(data_dir: Path) -> None:
     (data_dir / SEGMENT).unlink()
     spare = data_dir.parent / "spare"
     spare.mkdir()
-    write_log(data_dir / "member/wal", founded, other, write_snapshot(spare, founded))
+    write_wal(data_dir / "member/wal", founded, other, write_snapshot(spare, founded))
 
 
 def commit_beyond_the_end(data_dir: Path) -> None:

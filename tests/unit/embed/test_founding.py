@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.cluster.ids import hex_id
 from kvorum.config.config import Config
-from kvorum.embed.bootstrap import founding_cluster
+from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
 
 _PEER = "http://127.0.0.1:45971"
@@ -25,13 +25,13 @@ def no_names(host: str, port: int) -> str:
 
 
 def test_the_default_member_has_stocks_ids() -> None:
-    founded, member = founding_cluster(Config(initial_cluster="default=http://localhost:2380"))
+    founded, member = build_new_cluster(Config(initial_cluster="default=http://localhost:2380"))
     assert hex_id(member.id) == "8e9e05c52164694d"
     assert hex_id(founded.cluster_id) == "cdf818194e3a8c32"
 
 
 def test_without_an_initial_cluster_the_member_is_alone() -> None:
-    founded, member = founding_cluster(config(name="a"))
+    founded, member = build_new_cluster(config(name="a"))
     assert founded.members == (member,)
     assert (member.name, member.peer_urls) == ("a", (_PEER,))
 
@@ -88,16 +88,16 @@ def test_a_wrong_initial_cluster_is_refused_in_stocks_words(
     more: dict[str, Any], refusal: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
-        founding_cluster(config(**more), no_names)
+        build_new_cluster(config(**more), no_names)
     assert str(caught.value) == refusal
 
 
 def test_a_name_and_its_address_are_the_same_member() -> None:
     named = config(initial_cluster="default=http://node1.example:45971")
-    _, member = founding_cluster(named, lambda host, port: f"127.0.0.1:{port}")
+    _, member = build_new_cluster(named, lambda host, port: f"127.0.0.1:{port}")
     assert member.peer_urls == ("http://node1.example:45971",)
 
 
 def test_a_name_that_nobody_knows_is_told() -> None:
     with pytest.raises(ConfigError, match=r"lookup node1\.example: no such host"):
-        founding_cluster(config(initial_cluster="default=http://node1.example:1"), no_names)
+        build_new_cluster(config(initial_cluster="default=http://node1.example:1"), no_names)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.embed import Config
-from kvorum.embed.bootstrap import FOUNDERS_S, find_founding
+from kvorum.embed.bootstrap import PEER_QUERY_TIMEOUT_S, resolve_initial_cluster
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
@@ -57,7 +57,7 @@ async def join(folder: Path, *, cluster_version: str, downgraded: bool | None) -
             initial_cluster_state="existing",
             emulated_version="3.5",
         )
-        founded, own = (await find_founding(config, Security(config, NO_LOG), NO_LOG))()
+        founded, own = (await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))()
         assert own.id == 2
         return founded.cluster_id
 
@@ -88,7 +88,7 @@ async def test_who_is_not_in_its_own_list_does_not_join(tmp_path: Path) -> None:
         initial_cluster_state="existing",
     )
     with pytest.raises(ConfigError, match='couldn\'t find local name "b"'):
-        await find_founding(config, Security(config, NO_LOG), NO_LOG)
+        await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG)
 
 
 async def silent(_: bytes, reader: asyncio.StreamReader, __: asyncio.StreamWriter) -> None:
@@ -107,9 +107,9 @@ async def test_founders_that_say_nothing_are_waited_for_together(tmp_path: Path)
             initial_advertise_peer_urls=(OWN_URL,),
         )
         begun_s = asyncio.get_running_loop().time()
-        _, own = (await find_founding(config, Security(config, NO_LOG), NO_LOG))()
+        _, own = (await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))()
         assert own.name == "a"
-        assert asyncio.get_running_loop().time() - begun_s < 1.9 * FOUNDERS_S
+        assert asyncio.get_running_loop().time() - begun_s < 1.9 * PEER_QUERY_TIMEOUT_S
 
 
 async def test_a_founder_that_asks_the_others_answers_them_at_once(tmp_path: Path) -> None:

@@ -89,7 +89,7 @@ async def test_without_room_the_directory_stays_ours_and_the_log_says_why(
     def no_room(*_: object, **__: object) -> None:
         raise ConfigError("no space left on device; nothing was changed")
 
-    monkeypatch.setattr("kvorum.datadir.export_etcd.write_beside", no_room)
+    monkeypatch.setattr("kvorum.datadir.export_etcd.write_temp_bolt", no_room)
     events = []
     log = Logger(events.append, Level.INFO)
     async with Member(config_of(tmp_path, leave_format="etcd"), log) as member:

@@ -73,9 +73,9 @@ async def test_an_answer_is_kept_while_others_write_other_keys() -> None:
 
 
 def add(cache: RangeCache, key: bytes) -> None:
-    asked = cache.ask(key, b"")
+    asked = cache.begin_read(key, b"")
     cache.add(RangeRequest(key=key).SerializeToString(), asked, b"short")
-    cache.over(asked)
+    cache.end_read(asked)
 
 
 def test_the_cache_counts_requests_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
-from kvorum.proxy.watch_broadcast import Feed, Figures, Receiver, Topic
+from kvorum.proxy.watch_broadcast import Feed, Receiver, Topic, WatchMetrics
 from kvorum.proxy.watches import Watches
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 
@@ -55,7 +55,7 @@ async def test_a_feed_that_crashes_fails_its_receivers() -> None:
 
     failure: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
     client: Any = SimpleNamespace(failed=failure.set_result)
-    feeds: Any = SimpleNamespace(figures=Figures(), ended=lambda _: None)
+    feeds: Any = SimpleNamespace(figures=WatchMetrics(), ended=lambda _: None)
     watcher: Any = SimpleNamespace(wait_created=crash, cancel=lambda: None, last_response=None)
     topic = Topic(b"key", b"", False, ())
     feed = Feed(

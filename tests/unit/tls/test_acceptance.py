@@ -25,7 +25,7 @@ from OpenSSL import SSL
 
 from kvorum.client.calls.tls import TlsOptions, load_context, load_credentials
 from kvorum.config.config import Config
-from kvorum.embed.discovery_v2 import KeysService
+from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.embed.tls import tls_refusal
 from kvorum.errors import UnavailableError
 from kvorum.logs.logger import NO_LOG, Logger
@@ -287,7 +287,7 @@ async def test_discovery_over_https_uses_the_system_cas(
     with HTTPServer(("127.0.0.1", 0), Keys) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        service = KeysService(Config(discovery=f"https://localhost:{server.server_port}/token"))
+        service = V2Discovery(Config(discovery=f"https://localhost:{server.server_port}/token"))
         try:
             assert (await service.read()).size == 3
             monkeypatch.setenv("SSL_CERT_DIR", "missing")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.tls.names import Holder, is_address_of, names_to_look_up
+from kvorum.tls.names import PeerIdentity, is_address_of, names_to_look_up
 
-HOLDER = Holder("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1"))
+HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1"))
 
 
 @pytest.mark.parametrize(
@@ -35,9 +35,9 @@ def test_a_certificate_is_good_for_its_hosts(host: str, is_called: bool) -> None
 def test_a_member_comes_from_where_its_certificate_says() -> None:
     assert names_to_look_up(HOLDER, "10.0.0.1") == ()
     assert names_to_look_up(HOLDER, "10.0.0.9") == HOLDER.dns_names
-    assert names_to_look_up(Holder("m1"), "10.0.0.9") == ()
+    assert names_to_look_up(PeerIdentity("m1"), "10.0.0.9") == ()
     with pytest.raises(PermissionError, match=r"valid for 10\.0\.0\.1, not 10\.0\.0\.9"):
-        names_to_look_up(Holder("m1", (), ("10.0.0.1",)), "10.0.0.9")
+        names_to_look_up(PeerIdentity("m1", (), ("10.0.0.1",)), "10.0.0.9")
 
 
 def test_names_are_looked_up() -> None:

@@ -4,7 +4,7 @@ import gc
 import sys
 import warnings
 
-BETWEENS = ("gateway", "grpc-proxy")
+PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
 
 def main() -> None:
@@ -14,7 +14,7 @@ def main() -> None:
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above
 
     set_title("etcd", sys.argv[1:])
-    if sys.argv[1:2] and sys.argv[1] in BETWEENS:
+    if sys.argv[1:2] and sys.argv[1] in PROXY_COMMANDS:
         from kvorum.cli.etcd.proxy_commands import main as run  # noqa: PLC0415 - see above
     else:
         from kvorum.cli.etcd.main import main as run  # noqa: PLC0415

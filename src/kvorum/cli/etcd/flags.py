@@ -111,7 +111,7 @@ def load(argv: Sequence[str], environ: MutableMapping[str, str], log: Logger) ->
     for name in ("raft-read-timeout", "raft-write-timeout"):
         if name in given and given[name].value < RAFT_TIMEOUT_S_MIN:
             log.info(f"{name} increased to minimum value: {RAFT_TIMEOUT_S_MIN:g}s")
-    _tell_deprecated(given, config, log)
+    _warn_deprecated(given, config, log)
     return config
 
 
@@ -153,12 +153,12 @@ def _from_file(path: str, line: CommandLine, environ: Mapping[str, str], log: Lo
     )
     if settings.unknown:
         log.warn("ignored unknown keys of the configuration file", path=path, keys=settings.unknown)
-    _tell_deprecated(settings.given, config, log)
-    _tell_unused(line.given, environ, beside, log)
+    _warn_deprecated(settings.given, config, log)
+    _warn_unused(line.given, environ, beside, log)
     return config
 
 
-def _tell_unused(
+def _warn_unused(
     given: Iterable[str], environ: Mapping[str, str], used: Container[str], log: Logger
 ) -> None:
     """Warn about flags and variables that the configuration file overrides."""
@@ -173,7 +173,7 @@ def _tell_unused(
         )
 
 
-def _tell_deprecated(given: Mapping[str, Given], config: Config, log: Logger) -> None:
+def _warn_deprecated(given: Mapping[str, Given], config: Config, log: Logger) -> None:
     """Warn about ignored old flags, and about those that the emulated version deprecates."""
     for warning in retired_warnings(given):
         log.warn(warning)

@@ -164,7 +164,7 @@ def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
     if any(files) or not verify:
         tls = TlsOptions(ca_file=files[0], cert_file=files[1], key_file=files[2])
     if tls is not None and tls.cert_file:
-        _check_nameless(Path(tls.cert_file))
+        _check_no_common_name(Path(tls.cert_file))
     if not verify:
         log.warn(
             "--insecure-skip-tls-verify is set: member certificates are not verified, so members "
@@ -186,7 +186,7 @@ def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
     return Client(endpoints, tls=tls, options=options), tls
 
 
-def _check_nameless(cert: Path) -> None:
+def _check_no_common_name(cert: Path) -> None:
     """Reject a certificate with a CN, which would authenticate every client as that user.
 
     Raises:

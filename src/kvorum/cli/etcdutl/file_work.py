@@ -51,9 +51,9 @@ def wait_until_free(call: Call, database: Path, *, to_read: bool = False) -> Non
 
     With `to_read`, do not wait for a Kvorum member, whose database allows concurrent readers.
     """
-    from kvorum.datadir.inputs import is_barred, is_in_use  # noqa: PLC0415 - help needs none of it
+    from kvorum.datadir.inputs import is_in_use, is_locked_by_stock  # noqa: PLC0415 - help needs none of it
 
-    is_taken = is_barred if to_read else is_in_use
+    is_taken = is_locked_by_stock if to_read else is_in_use
     limit_s = call.number("timeout") / 1e9 or math.inf
     begun_s = monotonic()
     with suppress(OSError):  # opening the file will report the error

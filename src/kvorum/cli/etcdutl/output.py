@@ -32,7 +32,7 @@ class Result:
     fields: Mapping[str, int | str]
 
 
-def check_form(form: str) -> None:
+def check_format(form: str) -> None:
     """Reject an unknown output format.
 
     Raises:
@@ -42,7 +42,7 @@ def check_form(form: str) -> None:
         raise CommandError(Exit.BAD_FEATURE, "unsupported output format")
 
 
-def refuse_form(form: str) -> CommandError:
+def unsupported_format(form: str) -> CommandError:
     """Return the error for an output format that the command does not support."""
     return CommandError(Exit.BAD_FEATURE, f"{form} not supported as output format")
 
@@ -57,7 +57,7 @@ def print_result(form: str, result: Result) -> None:
         case "simple":
             write_text(", ".join(result.cells) + "\n")
         case "table":
-            from kvorum.cli.shared.grid import render  # noqa: PLC0415 - each when it is asked for
+            from kvorum.cli.shared.grid import render  # noqa: PLC0415 - imported on demand
 
             write_text(render(result.headings, [result.cells]))
         case "json":
@@ -67,7 +67,7 @@ def print_result(form: str, result: Result) -> None:
         case "fields":
             write_text("".join(f'"{name}" : {v}\n' for name, v in result.fields.items()))
         case _:
-            raise refuse_form(form)
+            raise unsupported_format(form)
 
 
 def quoted(value: bytes) -> str:

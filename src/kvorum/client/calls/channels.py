@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
 from kvorum.client.calls.tls import TlsOptions, load_context, load_credentials
-from kvorum.client.calls.unverified import Passage
+from kvorum.client.calls.unverified import TlsTunnel
 from kvorum.client.errors import ClientClosedError, ConnectionFailedError, DeadlineExceededError
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
 
@@ -25,13 +25,13 @@ DIAL_TIMED_OUT = "connection timed out"
 class Channels:
     """The channels of one client, bound to the event loop that first uses them."""
 
-    __slots__ = ("_calls", "_channels", "_closed", "_credentials", "_options", "_passages", "_tls")
+    __slots__ = ("_calls", "_channels", "_closed", "_credentials", "_options", "_tls", "_tunnels")
 
     def __init__(self, options: ClientOptions, tls: TlsOptions | None) -> None:
         self._options = options
         self._tls = tls
         self._credentials = None if tls is None else load_credentials(tls)
-        self._passages: dict[Endpoint, Passage] = {}
+        self._tunnels: dict[Endpoint, TlsTunnel] = {}
         self._channels: dict[Endpoint, grpc.aio.Channel] = {}
         self._calls: dict[tuple[Endpoint, str, Any], Any] = {}
         self._closed = False
@@ -47,8 +47,8 @@ class Channels:
         self._calls.clear()
         for channel in channels:
             await channel.close()
-        for passage in self._passages.values():
-            await passage.close()
+        for tunnel in self._tunnels.values():
+            await tunnel.close()
 
     def unary(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
         """Return the callable for a unary RPC on `endpoint`."""
@@ -70,7 +70,7 @@ class Channels:
             response_deserializer=method.response.FromString,
         )
 
-    def answers(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
+    def server_stream(self, endpoint: Endpoint, method: Method[RequestT, ResponseT]) -> Any:
         """Return the callable for a server-streaming RPC on `endpoint`."""
         return self._get(endpoint).unary_stream(
             method.path,
@@ -104,9 +104,9 @@ class Channels:
                     state = channel.get_state(try_to_connect=True)
         except TimeoutError:
             raise ConnectionFailedError(reason, endpoint.text) from None
-        passage = self._passages.get(endpoint)
-        if passage is not None and passage.problem:
-            raise ConnectionFailedError(passage.problem, endpoint.text)
+        tunnel = self._tunnels.get(endpoint)
+        if tunnel is not None and tunnel.problem:
+            raise ConnectionFailedError(tunnel.problem, endpoint.text)
 
     def _get(self, endpoint: Endpoint) -> grpc.aio.Channel:
         if self._closed:
@@ -129,9 +129,9 @@ class Channels:
         if not secure:
             return grpc.aio.insecure_channel(endpoint.target, options=arguments)
         if not self._options.verify_tls:
-            passage = Passage(endpoint, load_context(self._tls or TlsOptions(), verify=False))
-            self._passages[endpoint] = passage
-            return grpc.aio.insecure_channel(passage.target, options=arguments)
+            tunnel = TlsTunnel(endpoint, load_context(self._tls or TlsOptions(), verify=False))
+            self._tunnels[endpoint] = tunnel
+            return grpc.aio.insecure_channel(tunnel.target, options=arguments)
         if self._credentials is None:
             self._credentials = load_credentials(TlsOptions())
         return grpc.aio.secure_channel(endpoint.target, self._credentials, options=arguments)

@@ -170,11 +170,11 @@ class EndpointRing:
     Rotation skips a failed endpoint for `FAILED_S`, unless all others have failed too.
     """
 
-    __slots__ = ("_failed_s", "_index", "_spread", "_turn", "endpoints")
+    __slots__ = ("_failed_s", "_index", "_round_robin", "_turn", "endpoints")
 
     def __init__(self, texts: Sequence[str], *, round_robin: bool = False) -> None:
         self.endpoints = _endpoints(texts)
-        self._spread = round_robin
+        self._round_robin = round_robin
         self._index = 0
         self._turn = -1
         self._failed_s: dict[Endpoint, float] = {}
@@ -191,7 +191,7 @@ class EndpointRing:
     def next(self) -> Endpoint:
         """Return the endpoint for the next unary request."""
         endpoints = self.endpoints
-        if not self._spread:
+        if not self._round_robin:
             return endpoints[self._index]
         for _ in endpoints:
             self._turn = (self._turn + 1) % len(endpoints)

@@ -93,7 +93,7 @@ class TokenSource:
         is_invalid = isinstance(error, InvalidAuthTokenError) or error.message == _INVALID_TOKEN
         return is_invalid or is_old_revision(error)
 
-    def refused(self, metadata: Metadata, error: WireError) -> None:
+    def on_error(self, metadata: Metadata, error: WireError) -> None:
         """Drop the cached token if it caused `error`.
 
         Only the token that the call used is dropped, so concurrent failures cause one refresh.

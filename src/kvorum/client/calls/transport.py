@@ -115,19 +115,19 @@ class Transport:
         deadline = Deadline(timeout_s)
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
-        patience_s = self.options.read_attempt_s
+        attempt_timeout_s = self.options.read_attempt_s
         while True:
             target = ring.next()
-            attempt_s = patience_s if method.is_read and len(ring) > 1 else None
+            attempt_s = attempt_timeout_s if method.is_read and len(ring) > 1 else None
             try:
                 return await self._attempt(target, method, request, deadline, attempt_s)
             except WireError as error:
-                patience_s *= 2
+                attempt_timeout_s *= 2
                 if retry is None:
                     retry = self.retry(ring, search, is_read=method.is_read)
                 raised = await retry.after(target, error)
                 if report and (not isinstance(error, TransportError) or raised is not None):
-                    self._tell(method, target, raised or error)
+                    self._report_failure(method, target, raised or error)
             if raised is not None:
                 raise raised
 
@@ -162,7 +162,7 @@ class Transport:
             )
         except grpc.aio.AioRpcError as failure:
             error = wire_error(failure, endpoint.text)
-            self._token.refused(metadata, error)
+            self._token.on_error(metadata, error)
             if is_cut and isinstance(error, DeadlineExceededError):
                 error = ConnectionLostError(f"no response within {attempt_s:g} s", endpoint.text)
             raise error from None
@@ -185,10 +185,10 @@ class Transport:
                 "trying to send message larger than max "
                 f"({size_bytes} vs. {self.options.send_bytes_max})",
             )
-            self._tell(method, endpoint, error)
+            self._report_failure(method, endpoint, error)
             raise error
 
-    def _tell(
+    def _report_failure(
         self, method: Method[RequestT, ResponseT], endpoint: Endpoint, error: WireError
     ) -> None:
         if self._on_failure is not None:
@@ -226,7 +226,7 @@ class Transport:
     def _stream(
         self, endpoint: Endpoint, call: Any, token: Metadata
     ) -> Stream[RequestT, ResponseT]:
-        return Stream(endpoint, call, token, partial(self._token.refused, token))
+        return Stream(endpoint, call, token, partial(self._token.on_error, token))
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
         """Replace the endpoints. Calls and streams in flight are not moved.
@@ -235,7 +235,7 @@ class Transport:
         """
         self.ring.replace(texts)
 
-    async def ask(
+    async def server_stream(
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -257,18 +257,18 @@ class Transport:
         """
         ring = self.ring if endpoint is None else EndpointRing([endpoint])
         deadline = Deadline(timeout_s)
-        patience = deadline if timeout_s is not None else Deadline(self.options.timeout_s)
-        retry = self.retry(ring, patience, is_read=True)
+        connect_deadline = deadline if timeout_s is not None else Deadline(self.options.timeout_s)
+        retry = self.retry(ring, connect_deadline, is_read=True)
         while True:
             target = ring.current
             try:
-                return await self._ask_at(target, method, request, deadline)
+                return await self._start_stream_at(target, method, request, deadline)
             except WireError as error:
                 raised = await retry.after(target, error)
             if raised is not None:
                 raise raised
 
-    async def _ask_at(
+    async def _start_stream_at(
         self,
         endpoint: Endpoint,
         method: Method[RequestT, ResponseT],
@@ -277,7 +277,7 @@ class Transport:
     ) -> tuple[Stream[RequestT, ResponseT], ResponseT | None]:
         await self._channels.wait_connected(endpoint, deadline.left_s())
         token = await self._token.metadata()
-        call = self._channels.answers(endpoint, method)
+        call = self._channels.server_stream(endpoint, method)
         stream: Stream[RequestT, ResponseT] = self._stream(
             endpoint, call(request, timeout=deadline.left_s(), metadata=token), token
         )

@@ -28,7 +28,7 @@ _CREDENTIALS: Final = struct.Struct("3i")
 """pid, uid and gid. Source: unix(7), SO_PEERCRED."""
 
 
-class Passage:
+class TlsTunnel:
     """A local plaintext-to-TLS tunnel to one endpoint."""
 
     def __init__(self, endpoint: Endpoint, context: ssl.SSLContext) -> None:
@@ -68,7 +68,7 @@ class Passage:
         try:
             far = await self._dial()
         except OSError as error:  # includes handshake errors
-            self.problem = self._told(error)
+            self.problem = self._describe(error)
             near[1].close()
             return
         self.problem = ""
@@ -92,7 +92,7 @@ class Passage:
         host, _, port = address.rpartition(":")
         return await asyncio.open_connection(host.strip("[]"), int(port), ssl=self._context)
 
-    def _told(self, error: OSError) -> str:
+    def _describe(self, error: OSError) -> str:
         """Word the error as gRPC does, since callers translate that wording to Go's."""
         if isinstance(error, ConnectionRefusedError):
             reason = os.strerror(errno.ECONNREFUSED)

@@ -213,7 +213,7 @@ class Claim:
         self.key = key_of(name, lease.lease_id)
         self.task = asyncio.current_task()
         self.caller: Task | None = None
-        """The task that asked for it; `task` ran the coroutine."""
+        """The task that called `acquire`; `task` ran the coroutine."""
         self.created = 0
         """The key's create revision, or 0 if unknown."""
         self.revision = 0

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvorum.client.concurrency.callers import Callers, calling_task
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
-from kvorum.client.concurrency.queue import first_in, folder_of, key_of
+from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
 from kvorum.client.txn import compare_create, op_put
 from kvorum.errors import NotElectionLeaderError
@@ -138,8 +138,8 @@ class Election:
 
     async def _wait_candidate(self, from_revision: int) -> tuple[KeyValue, ResponseHeader]:
         """Wait for the first candidate at or after `from_revision`."""
-        folder = folder_of(self._name)
-        watched = self._client.watch(folder, prefix_end(folder), start_revision=from_revision)
+        prefix = queue_prefix(self._name)
+        watched = self._client.watch(prefix, prefix_end(prefix), start_revision=from_revision)
         async with watched as watcher:
             async for response in watcher:
                 for event in response.events:

@@ -21,21 +21,21 @@ if TYPE_CHECKING:
     from kvorum.client.client import Client
 
 
-def folder_of(name: bytes) -> bytes:
+def queue_prefix(name: bytes) -> bytes:
     """Return the key prefix of the queue `name`."""
     return name + b"/"
 
 
 def key_of(name: bytes, lease_id: int) -> bytes:
-    return folder_of(name) + b"%x" % lease_id
+    return queue_prefix(name) + b"%x" % lease_id
 
 
 def first_request(name: bytes) -> RangeRequest:
     """Build the request for the oldest key in the queue."""
-    folder = folder_of(name)
+    prefix = queue_prefix(name)
     return RangeRequest(
-        key=folder,
-        range_end=prefix_end(folder),
+        key=prefix,
+        range_end=prefix_end(prefix),
         limit=1,
         sort_order=RangeRequest.ASCEND,
         sort_target=RangeRequest.CREATE,
@@ -54,10 +54,10 @@ async def first_in(client: Client, name: bytes) -> tuple[KeyValue | None, Respon
 
 async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
     """Wait until no key created before revision `created` remains."""
-    folder = folder_of(name)
+    prefix = queue_prefix(name)
     request = RangeRequest(
-        key=folder,
-        range_end=prefix_end(folder),
+        key=prefix,
+        range_end=prefix_end(prefix),
         limit=1,
         sort_order=RangeRequest.DESCEND,
         sort_target=RangeRequest.CREATE,

@@ -18,7 +18,7 @@ from kvorum.cli.etcd.flags import (
 from kvorum.cli.etcd.help import USAGE, help_text, version_text
 from kvorum.config.config import Config
 from kvorum.config.flags import REFUSED, SUPPORTED
-from kvorum.embed.bootstrap import founding_cluster
+from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
 
@@ -177,7 +177,7 @@ def test_the_initial_cluster_follows_the_name_unless_given() -> None:
 def test_an_initial_cluster_that_is_given_empty_names_nobody() -> None:
     """Who forgot to fill it in would found a cluster of one for each member."""
     with pytest.raises(ConfigError, match="couldn't find local name"):
-        founding_cluster(config("--name=a", "--initial-cluster="))
+        build_new_cluster(config("--name=a", "--initial-cluster="))
 
 
 def test_an_empty_list_of_urls_changes_nothing() -> None:

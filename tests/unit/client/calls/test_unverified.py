@@ -8,7 +8,7 @@ import sys
 
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.tls import TlsOptions, load_context
-from kvorum.client.calls.unverified import Passage
+from kvorum.client.calls.unverified import TlsTunnel
 
 CONNECT = """
 import socket, sys
@@ -25,7 +25,7 @@ async def test_another_process_is_not_let_in() -> None:
     async with await asyncio.start_server(lambda *_: dialled.set(), "127.0.0.1", 0) as member:
         port = member.sockets[0].getsockname()[1]
         endpoint = parse_endpoint(f"https://127.0.0.1:{port}")
-        passage = Passage(endpoint, load_context(TlsOptions(), verify=False))
+        passage = TlsTunnel(endpoint, load_context(TlsOptions(), verify=False))
         name = passage.target.removeprefix("unix-abstract:")
         try:
             command = [sys.executable, "-c", CONNECT, name]

@@ -21,7 +21,7 @@ ROOT = "root"
     "The user `root` must exist. It is granted the role `root` if it does not have it yet.",
 )
 def enable(call: Call) -> None:
-    _refuse_words(call, "enable")
+    _reject_args(call, "enable")
 
     async def body(session: Session) -> None:
         auth, timeout_s = session.client.auth, session.timeout_s
@@ -39,7 +39,7 @@ def enable(call: Call) -> None:
 
 @command("disable", "", "Disable authentication; users and roles are kept")
 def disable(call: Call) -> None:
-    _refuse_words(call, "disable")
+    _reject_args(call, "disable")
 
     async def body(session: Session) -> None:
         await session.client.auth.disable(timeout_s=session.timeout_s)
@@ -50,7 +50,7 @@ def disable(call: Call) -> None:
 
 @command("status", "", "Show whether authentication is enabled")
 def status(call: Call) -> None:
-    _refuse_words(call, "status")
+    _reject_args(call, "status")
 
     async def body(session: Session) -> None:
         response = await session.client.auth.status(timeout_s=session.timeout_s)
@@ -59,6 +59,6 @@ def status(call: Call) -> None:
     run(call, body)
 
 
-def _refuse_words(call: Call, action: str) -> None:
+def _reject_args(call: Call, action: str) -> None:
     if call.words:
         raise bad_args(f"auth {action} command does not accept any arguments")

@@ -64,7 +64,7 @@ def perf(call: Call) -> None:
     load, prefix = _load(call, PERF), to_bytes(call.text("prefix"))
 
     async def body(session: Session) -> None:
-        await _refuse_used(session.client, prefix, quotes="'")
+        await _check_prefix_empty(session.client, prefix, quotes="'")
         async with clients(session, load.clients) as senders:
             bar = Bar(SECONDS)
             ticking = asyncio.ensure_future(_tick(bar))
@@ -74,7 +74,7 @@ def perf(call: Call) -> None:
                 ticking.cancel()
             bar.finish()
         await _clean_up(call, session, prefix)
-        if not _judge(load, results):
+        if not _report_verdict(load, results):
             raise CommandError(Exit.ERROR, None)
 
     run(call, body)
@@ -89,7 +89,7 @@ def datascale(call: Call) -> None:
     load, prefix = _load(call, DATASCALE), to_bytes(call.text("prefix"))
 
     async def body(session: Session) -> None:
-        await _refuse_used(session.client, prefix)
+        await _check_prefix_empty(session.client, prefix)
         before = await _memory_bytes(session)
         if before == 0:
             raise _failed(
@@ -110,7 +110,7 @@ def datascale(call: Call) -> None:
                 "FAIL: Could not read process_resident_memory_bytes after the put operations."
             )
         if results.errors:
-            _tell_errors(results)
+            _print_errors(results)
             raise CommandError(Exit.ERROR, None)
         used = (after - before) / 1_048_576
         write_text(f"PASS: Approximate system memory used : {used:.2f} MB.\n")
@@ -131,7 +131,7 @@ def _failed(text: str) -> CommandError:
     return CommandError(Exit.ERROR, None)
 
 
-async def _refuse_used(client: Client, prefix: bytes, quotes: str = "") -> None:
+async def _check_prefix_empty(client: Client, prefix: bytes, quotes: str = "") -> None:
     """Reject a prefix that has keys, since the check deletes everything under it."""
     response = await client.kv.get(*prefix_range(prefix), limit=1, timeout_s=None)
     if response.kvs:
@@ -162,10 +162,10 @@ async def _tick(bar: Bar) -> None:
         bar.refresh()
 
 
-def _judge(load: Load, results: Results) -> bool:
+def _report_verdict(load: Load, results: Results) -> bool:
     passed = not results.errors
     if results.errors:
-        _tell_errors(results)
+        _print_errors(results)
     rate = int(results.per_second) + 1
     if results.per_second / load.amount <= RATE_SHARE_MIN:
         write_text(f"FAIL: Throughput too low: {rate} writes/s\n")
@@ -186,7 +186,7 @@ def _judge(load: Load, results: Results) -> bool:
     return passed
 
 
-def _tell_errors(results: Results) -> None:
+def _print_errors(results: Results) -> None:
     write_text("FAIL: too many errors\n")
     for text, count in results.errors.items():
         write_text(f"FAIL: ERROR({text}) -> {count}\n")

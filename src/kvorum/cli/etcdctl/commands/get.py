@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from time import monotonic
 
-from kvorum.cli.etcdctl.commands.get_direct import ask
+from kvorum.cli.etcdctl.commands.get_direct import try_call
 from kvorum.cli.etcdctl.commands.get_wire import encode_request, keys_and_values
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
@@ -62,7 +62,7 @@ def _get_directly(call: Call, settings: Settings, fields: Mapping[str, int | byt
     """Try the fast path without the client library. Return False if nothing was printed."""
     if settings.write_out != "simple" or call.on("stream") or call.on("count-only"):
         return False
-    response = ask(settings, b"/etcdserverpb.KV/Range", encode_request(fields))
+    response = try_call(settings, b"/etcdserverpb.KV/Range", encode_request(fields))
     if response is None:
         return False
     value_only = call.on("print-value-only")

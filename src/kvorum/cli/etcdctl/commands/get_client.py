@@ -43,8 +43,8 @@ def request_of(fields: Mapping[str, int | bytes]) -> RangeRequest:
 async def _streamed(session: Session, request: RangeRequest) -> RangeResponse:
     """Merge the chunks of a RangeStream, which avoids the message size limit."""
     whole = RangeResponse()
-    pieces = session.client.kv.range_stream(request, timeout_s=session.timeout_s)
-    async with aclosing(pieces):
-        async for piece in pieces:
-            whole.MergeFrom(piece)
+    chunks = session.client.kv.range_stream(request, timeout_s=session.timeout_s)
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            whole.MergeFrom(chunk)
     return whole

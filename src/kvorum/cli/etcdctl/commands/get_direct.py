@@ -26,21 +26,21 @@ SILENCE_S = 2.0
 """Timeout for later frames if there is another endpoint. Equals the client's `read_attempt_s`."""
 REQUEST_BYTES_MAX = 16_384
 """One frame."""
-ANSWER_BYTES_MAX = 2**31 - 1
+RESPONSE_BYTES_MAX = 2**31 - 1
 
 _ADDRESS = r"(?:http://)?(([0-9A-Za-z.-]{1,100}):([0-9]{1,5}))"
 _DATA, _HEADERS, _SETTINGS, _PING, _WINDOW_UPDATE = 0, 1, 4, 6, 8
 _END_STREAM = _ACK = 1
 _END_HEADERS = 4
 _WINDOW_MAX = 2**31 - 1
-_GOOD = (b"\x0bgrpc-status\x010", b"\x88\x9a\xca\xc8\xb2\x12\x34\xda\x8f\x010")
+_STATUS_OK = (b"\x0bgrpc-status\x010", b"\x88\x9a\xca\xc8\xb2\x12\x34\xda\x8f\x010")
 """`grpc-status: 0` in a header block, literal and Huffman-coded.
 
 It cannot occur in an error message, where gRPC escapes control characters.
 """
 
 
-def ask(settings: Settings, path: bytes, request: bytes) -> bytes | None:
+def try_call(settings: Settings, path: bytes, request: bytes) -> bytes | None:
     """Send an encoded request. Return the encoded response, or None to fall back."""
     address = re.fullmatch(_ADDRESS, settings.endpoints[0]) if settings.endpoints else None
     if address is None or not _is_plain(settings) or len(request) > REQUEST_BYTES_MAX - 5:
@@ -53,7 +53,7 @@ def ask(settings: Settings, path: bytes, request: bytes) -> bytes | None:
     try:
         with socket.create_connection(target, CONNECT_S) as connection:
             connection.sendall(_call(address[1].encode(), path, request, timeout_s))
-            return _answer(connection, until_s, silence_s)
+            return _read_response(connection, until_s, silence_s)
     except (OSError, OverflowError):  # OverflowError: invalid port
         return None
 
@@ -98,26 +98,28 @@ def _call(authority: bytes, path: bytes, request: bytes, timeout_s: float) -> by
     )
 
 
-def _answer(connection: socket.socket, until_s: float, silence_s: float) -> bytes | None:
+def _read_response(connection: socket.socket, until_s: float, silence_s: float) -> bytes | None:
     """Read frames until the call ends."""
     incoming = connection.makefile("rb")
     parts: list[bytes] = []
-    size_bytes, patience_s = 0, CONNECT_S
+    size_bytes, frame_timeout_s = 0, CONNECT_S
     while (left_s := until_s - monotonic()) > 0:
-        connection.settimeout(min(patience_s, left_s))
+        connection.settimeout(min(frame_timeout_s, left_s))
         head = incoming.read(9)
         payload = incoming.read(int.from_bytes(head[:3], "big"))
         if len(head) < 9 or len(payload) < int.from_bytes(head[:3], "big"):
             return None
-        patience_s = silence_s
+        frame_timeout_s = silence_s
         kind, flags = head[3], head[4]
         if kind == _DATA and flags == 0:
             parts.append(payload)
             size_bytes += len(payload)
-            if size_bytes > ANSWER_BYTES_MAX:
+            if size_bytes > RESPONSE_BYTES_MAX:
                 return None
         elif kind == _HEADERS and flags == _END_HEADERS | _END_STREAM:
-            return _message(b"".join(parts)) if any(good in payload for good in _GOOD) else None
+            return (
+                _message(b"".join(parts)) if any(good in payload for good in _STATUS_OK) else None
+            )
         elif kind in {_SETTINGS, _PING}:
             if flags != _ACK:
                 connection.sendall(_frame(kind, _ACK, 0, payload if kind == _PING else b""))

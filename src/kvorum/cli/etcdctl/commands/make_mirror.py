@@ -87,13 +87,13 @@ def make_mirror(call: Call) -> None:
                 prefix if keeps else their_prefix,
                 call.number("max-txn-ops"),
             )
-            telling = asyncio.ensure_future(copying.tell())
+            reporter = asyncio.ensure_future(copying.report_progress())
             try:
                 await copying.run(Mirror(session.client, prefix), call.number("rev"))
             except WireError as error:
                 raise CommandError(Exit.ERROR, describe(error)) from error
             finally:
-                telling.cancel()
+                reporter.cancel()
 
     run_with(settings, body)
 
@@ -123,7 +123,7 @@ class _Copying:
         self._operations_max = operations_max
         self._written = 0
 
-    async def tell(self) -> None:
+    async def report_progress(self) -> None:
         """Periodically print the number of keys written."""
         while True:
             await asyncio.sleep(REPORT_S)

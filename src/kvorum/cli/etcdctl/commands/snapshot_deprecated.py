@@ -13,7 +13,7 @@ from kvorum.cli.shared.stdio import write_error
     "Show the status of a snapshot file (deprecated: use etcdutl)",
 )
 def status(call: Call) -> None:
-    _tell_deprecated("status")
+    _warn_deprecated("status")
     show_status(call)
 
 
@@ -24,9 +24,9 @@ def status(call: Call) -> None:
 )
 @restore_flags(data_dir_required=False)
 def restore(call: Call) -> None:
-    _tell_deprecated("restore")
+    _warn_deprecated("restore")
     run_restore(call)
 
 
-def _tell_deprecated(name: str) -> None:
+def _warn_deprecated(name: str) -> None:
     write_error(f"Deprecated: Use `etcdutl snapshot {name}` instead.\n\n")

@@ -46,23 +46,23 @@ class SnapshotFile:
         self._open = True
         self._there = True
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """Append a chunk.
 
         Raises:
             CommandError: The write failed.
         """
         try:
-            rest = memoryview(piece)
+            rest = memoryview(chunk)
             while rest:
                 rest = rest[os.write(self._fd, rest) :]
         except OSError as error:
             raise _failed(_reason("write", self.part_name, error)) from error
-        self.size_bytes += len(piece)
+        self.size_bytes += len(chunk)
         # The last bytes may be the checksum, so hash them only when more data arrives.
-        piece = self._tail + piece
-        self._hash.update(memoryview(piece)[:-TRAILER_BYTES])
-        self._tail = piece[-TRAILER_BYTES:]
+        chunk = self._tail + chunk
+        self._hash.update(memoryview(chunk)[:-TRAILER_BYTES])
+        self._tail = chunk[-TRAILER_BYTES:]
 
     def finish(self) -> None:
         """Verify the checksum, fsync the file and rename it.

@@ -14,7 +14,7 @@ from kvorum.cli.etcdctl.commands.get import get, range_fields
 from kvorum.cli.etcdctl.commands.get_client import request_of
 from kvorum.cli.etcdctl.commands.put import put, put_request
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
-from kvorum.cli.etcdctl.commands.typed_words import typed_words
+from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Call, Command, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
@@ -81,7 +81,7 @@ def _read_section(parse: Callable[[bytes], ItemT]) -> list[ItemT]:
 
 
 def _parse_operation(line: bytes) -> RequestOp:
-    words = typed_words(line)
+    words = split_args(line)
     if len(words) < 2:
         # Stock says "compare" here although the line is an operation.
         raise CommandError(Exit.INVALID_INPUT, f"invalid txn compare request: {to_text(line)}")

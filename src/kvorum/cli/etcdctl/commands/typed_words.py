@@ -19,7 +19,7 @@ from kvorum.golang.quote import UnquoteError, to_text, unquote
 _WORD = re.compile(rb"""(?:"(?:[^"\\]|\\.)*"|'[^']*'|[^'"\t\n\f\r ][^\t\n\f\r ]*)""")
 
 
-def typed_words(line: bytes) -> list[str]:
+def split_args(line: bytes) -> list[str]:
     """Split a line into arguments.
 
     Raises:

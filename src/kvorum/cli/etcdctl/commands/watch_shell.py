@@ -15,7 +15,7 @@ import os
 import threading
 from collections import deque
 
-from kvorum.cli.etcdctl.commands.typed_words import typed_words
+from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.etcdctl.commands.watch_arguments import (
     KEY_VARIABLE,
     WatchArguments,
@@ -71,7 +71,7 @@ class WatchShell:
         if line is None:
             raise CommandError(Exit.INVALID_INPUT, "error reading watch request line: EOF")
         text = to_text(line)
-        words = typed_words(line)
+        words = split_args(line)
         if not words:
             write_error(f"Invalid command: {text} (watch and progress supported)\n")
         elif words[0] == "progress":

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import wait_until_free, working
-from kvorum.cli.etcdutl.output import Result, check_form, print_result
+from kvorum.cli.etcdutl.output import Result, check_format, print_result
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.pflag import INT64
 
@@ -24,7 +24,7 @@ def hash_kv(call: Call) -> None:
     from kvorum.datadir.hashkv import file_hash_kv  # noqa: PLC0415 - help needs none of it
 
     form = call.text("write-out")
-    check_form(form)
+    check_format(form)
     path = Path(call.words[0])
     with working("Hashing"):
         wait_until_free(call, path, to_read=True)

@@ -12,7 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvorum.cli.etcdutl.file_work import working
-from kvorum.cli.etcdutl.output import check_form, quoted, readable, refuse_form, write_lines
+from kvorum.cli.etcdutl.output import (
+    check_format,
+    quoted,
+    readable,
+    unsupported_format,
+    write_lines,
+)
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS, UINT64
@@ -20,7 +26,7 @@ from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import to_bytes
 
 if TYPE_CHECKING:
-    from kvorum.datadir.dump import BucketInfo, BucketRow, LogLine
+    from kvorum.datadir.dump import BucketInfo, BucketRow, WalRecord
 
 RECORD_TYPES = ("metadata", "entry", "state", "crc", "snapshot")
 BUCKET_HEADINGS = ("bucket", "rows", "key bytes", "value bytes")
@@ -52,7 +58,7 @@ BUCKET_HEADINGS = ("bucket", "rows", "key bytes", "value bytes")
 )
 @flag("start-index", UINT64, 0, "first entry index to show")
 def wal(call: Call) -> None:
-    from kvorum.datadir.dump import LogFilter, dump_log  # noqa: PLC0415 - help needs none of it
+    from kvorum.datadir.dump import WalFilter, dump_wal  # noqa: PLC0415 - help needs none of it
 
     form = _form(call)
     kinds, methods = call.strings("record-type"), call.strings("entry-type")
@@ -62,7 +68,7 @@ def wal(call: Call) -> None:
                 Exit.ERROR,
                 f'unknown record type "{kind}", expected one of: {", ".join(RECORD_TYPES)}',
             )
-    wanted = LogFilter(
+    wanted = WalFilter(
         first_index=call.number("start-index"),
         last_index=call.number("end-index") or None,
         # --entry-type implies --record-type=entry.
@@ -70,8 +76,8 @@ def wal(call: Call) -> None:
         methods=frozenset(methods),
     )
     with working("Reading"):
-        lines = dump_log(Path(call.words[0]), wanted)
-        write_lines(_log_lines(lines, is_json=form == "json", decode=call.on("decode")))
+        lines = dump_wal(Path(call.words[0]), wanted)
+        write_lines(_wal_lines(lines, is_json=form == "json", decode=call.on("decode")))
 
 
 log = copy(wal)
@@ -79,7 +85,7 @@ log = copy(wal)
 log.name, log.hidden = "log", True
 
 
-def _log_lines(lines: Iterable[LogLine], *, is_json: bool, decode: bool) -> Iterator[str]:
+def _wal_lines(lines: Iterable[WalRecord], *, is_json: bool, decode: bool) -> Iterator[str]:
     from kvorum.golang.json import encode  # noqa: PLC0415 - it loads protobuf
 
     for line in lines:
@@ -177,7 +183,7 @@ def _buckets_text(found: Iterable[BucketInfo], form: str) -> str:
 
 def _form(call: Call, *, table: bool = False) -> str:
     form = call.text("write-out")
-    check_form(form)
+    check_format(form)
     if form not in {"simple", "json"} and not (table and form == "table"):
-        raise refuse_form(form)
+        raise unsupported_format(form)
     return form

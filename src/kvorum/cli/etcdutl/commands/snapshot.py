@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kvorum.cli.etcdutl.file_work import working
-from kvorum.cli.etcdutl.output import Result, check_form, print_result
+from kvorum.cli.etcdutl.output import Result, check_format, print_result
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, UINT64
@@ -32,7 +32,7 @@ def show_status(call: Call) -> None:
     if len(call.words) != 1:
         raise bad_args("snapshot status requires exactly one argument")
     form = call.text("write-out")
-    check_form(form)
+    check_format(form)
     with working("Checking") as work:
         found = snapshot_status(Path(call.words[0]), progress=work.bar.report)
     print_result(form, _status_result(found))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import wait_until_free, working
-from kvorum.cli.etcdutl.output import check_form, refuse_form
+from kvorum.cli.etcdutl.output import check_format, unsupported_format
 from kvorum.cli.shared.cobra import Call, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import PATH
@@ -25,9 +25,9 @@ def verify(call: Call) -> None:
     from kvorum.datadir.verify import verify_data_dir  # noqa: PLC0415 - help needs none of it
 
     form = call.text("write-out")
-    check_form(form)
+    check_format(form)
     if form not in {"simple", "json"}:
-        raise refuse_form(form)
+        raise unsupported_format(form)
     data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
     with working("Verifying"):
         wait_until_free(call, Path(data_dir) / "member" / "snap" / "db")

@@ -19,7 +19,7 @@ LOAD = check.Load(100, 5)
 
 
 def judged(capfd: pytest.CaptureFixture[str], results: Results) -> tuple[bool, str]:
-    passed = check._judge(LOAD, results)
+    passed = check._report_verdict(LOAD, results)
     return passed, capfd.readouterr().out
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
-from kvorum.cli.etcdctl.commands.typed_words import typed_words
+from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.proto.rpc_pb2 import Compare
 
@@ -29,12 +29,12 @@ from kvorum.proto.rpc_pb2 import Compare
     ],
 )
 def test_a_line_is_split_into_words(line: bytes, words: list[str]) -> None:
-    assert typed_words(line) == words
+    assert split_args(line) == words
 
 
 def test_a_word_that_is_no_literal_is_an_error_of_input() -> None:
     with pytest.raises(CommandError, match="invalid syntax") as caught:
-        typed_words(b'put k "\\q"')
+        split_args(b'put k "\\q"')
     assert caught.value.code is Exit.INVALID_INPUT
 
 
