@@ -7,7 +7,7 @@ version wrote. The steps, and the state that a crash after each leaves:
     1. Write and fsync the bbolt file `db.tmp.migrating`.
        State: Kvorum's format, unchanged.
     2. Raise the WAL's commit index to the consistent index, write the Raft snapshot, and record it
-        in the WAL.
+       in the WAL.
        State: Kvorum's format, with one more Raft snapshot.
     3. Rename the bbolt file to `db`.
        State: etcd's format.

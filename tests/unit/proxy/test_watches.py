@@ -45,7 +45,7 @@ def test_a_refused_watch_has_the_name_that_the_client_knows(told: int, expected:
     watches = Watches(feeds, call)
     for _ in range(2):
         watches.message(WatchRequest(create_request=WatchCreateRequest(key=b"a")))
-    watches.ended(feeds.begun[1], WatchResponse(watch_id=told, created=True, canceled=True))
+    watches.on_cancelled(feeds.begun[1], WatchResponse(watch_id=told, created=True, canceled=True))
     assert [(one.watch_id, one.created) for one in call.sent] == [(expected, True)]
 
 
@@ -54,7 +54,7 @@ async def test_a_feed_that_crashes_fails_its_receivers() -> None:
         raise ZeroDivisionError
 
     failure: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
-    client: Any = SimpleNamespace(failed=failure.set_result)
+    client: Any = SimpleNamespace(fail=failure.set_result)
     feeds: Any = SimpleNamespace(figures=WatchMetrics(), ended=lambda _: None)
     watcher: Any = SimpleNamespace(wait_created=crash, cancel=lambda: None, last_response=None)
     topic = Topic(b"key", b"", False, ())
