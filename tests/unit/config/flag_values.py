@@ -125,7 +125,7 @@ SPECIAL: dict[str, Case] = {
         "dbSize > 7",
         "dbSize > 7",
         "x",
-        "--kvorum-defrag-rule: the rule 'x' cannot be used: there is no x, only dbSize, "
+        "--kvorum-defrag-rule: invalid rule 'x': unknown variable x; expected one of dbSize, "
         "dbSizeInUse, dbSizeFree, dbQuota, dbQuotaUsage",
     ),
     "format-on-stop": Case("etcd", "etcd", "etcd", "x", _known("kvorum, etcd")),

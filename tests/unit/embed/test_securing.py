@@ -57,7 +57,7 @@ async def test_the_warning_comes_30_days_or_a_quarter_of_the_lifetime_before_the
 async def test_the_warning_is_repeated_until_the_files_are_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(tls, "EXPIRY_CHECK_INTERVAL_S", 0.001)
     monkeypatch.setattr(tls, "WARNING_S", 0.0)
     log, pair = SilentLog(), ending(tmp_path, 365, 1)
     security = security_of(pair, log)
