@@ -93,7 +93,7 @@ class Member:
         if not self.node.has_ready():
             return
         ready = self.node.ready()
-        self._answer_reads(ready)
+        self._on_read_index(ready)
         early = [message for message in ready.messages if message.type in _LEADERS_OWN]
         self.outbox += early
         self._write(Write(ready.hard_state, ready.entries, ready.snapshot), ready.must_sync)
@@ -114,7 +114,7 @@ class Member:
 
     def _take_ready(self) -> None:
         ready = self.node.ready()
-        self._answer_reads(ready)
+        self._on_read_index(ready)
         for message in ready.messages:
             if message.to == APPEND_THREAD:
                 self.append_work.append(message)
@@ -178,7 +178,7 @@ class Member:
         except ConfChangeError:
             return  # cannot be made, on any member
 
-    def _answer_reads(self, ready: Ready) -> None:
+    def _on_read_index(self, ready: Ready) -> None:
         for read in ready.read_states:
             self._checks.read_answered(read.context, read.index)
 

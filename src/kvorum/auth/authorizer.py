@@ -198,7 +198,7 @@ class Authorizer:
                 raise PermissionDeniedError
 
     def check_lease_read(self, auth_info: AuthInfo, lease_id: int) -> None:
-        """Listing the keys of a lease requires permission to read them."""
+        """Require read permission on every key attached to the lease."""
         if self._must_check_keys(auth_info, lease_id):
             self._check_lease_keys(lease_id, self.permissions_of(auth_info).reads)
 

@@ -40,12 +40,12 @@ def check_advertised(
     reason = difference(advertised, theirs, resolve)
     if not reason:
         return
-    told = ",".join(advertised)
+    joined = ",".join(advertised)
     if unknown := [url for url in theirs if url not in advertised]:
         missing = format_initial_cluster({name: unknown})
         raise ConfigError(
             f"--initial-cluster has {missing} but missing from "
-            f"--initial-advertise-peer-urls={told} ({reason})"
+            f"--initial-advertise-peer-urls={joined} ({reason})"
         )
     own = format_initial_cluster({name: advertised})
     if unnamed := [url for url in advertised if url not in theirs]:
@@ -53,7 +53,7 @@ def check_advertised(
             f"--initial-advertise-peer-urls has {','.join(unnamed)} but missing from "
             f"--initial-cluster={own}"
         )
-    raise ConfigError(f"failed to resolve {told} to match --initial-cluster={own} ({reason})")
+    raise ConfigError(f"failed to resolve {joined} to match --initial-cluster={own} ({reason})")
 
 
 def difference(ours: tuple[str, ...], theirs: tuple[str, ...], resolve: Resolve) -> str:

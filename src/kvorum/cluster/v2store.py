@@ -51,9 +51,9 @@ class _Tree:
         node = self.root
         *folders, name = path[1:].split("/")
         here = ""
-        for folder in folders:
-            here += f"/{folder}"
-            node = node["Children"].setdefault(folder, _node(here, self.index))
+        for directory in folders:
+            here += f"/{directory}"
+            node = node["Children"].setdefault(directory, _node(here, self.index))
         node["Children"][name] = _node(path, self.index, value)
 
 

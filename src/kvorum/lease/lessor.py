@@ -57,7 +57,7 @@ RETRY_S: Final = 3.0
 _PROMOTED_EXPIRIES_PER_S: Final = REVOKES_PER_S_MAX * 3 // 4
 # Heap entries scanned per call. Renewed leases surface early, and 100,000 at once would block the
 # event loop for 0.1 s.
-_LOOKS_MAX: Final = 5_000
+_SCAN_MAX: Final = 5_000
 # `all_keys` caches results for leases with more keys than this, for this many predicates.
 _FEW_KEYS: Final = 16
 _PREDICATES_MAX: Final = 16
@@ -270,9 +270,9 @@ class Lessor:
         if not self._expiries.is_due(now := self._clock()):
             return []
         found: list[int] = []
-        looks = 0
-        while len(found) < limit and looks < _LOOKS_MAX and self._expiries.is_due(now):
-            looks += 1
+        scanned = 0
+        while len(found) < limit and scanned < _SCAN_MAX and self._expiries.is_due(now):
+            scanned += 1
             lease_id = self._expiries.pop()
             if lease_id is None:
                 continue
@@ -304,9 +304,9 @@ class Lessor:
         while self._resets and len(found) < limit:
             found.append(LeaseCheckpoint(self._resets.popitem()[0], 0))
         now = self._clock()
-        looks = 0
-        while len(found) < limit and looks < _LOOKS_MAX and self._checkpoints.is_due(now):
-            looks += 1
+        scanned = 0
+        while len(found) < limit and scanned < _SCAN_MAX and self._checkpoints.is_due(now):
+            scanned += 1
             lease_id = self._checkpoints.pop()
             if lease_id is None:
                 continue

@@ -39,7 +39,7 @@ MAX_TXN_OPS_DEFAULT = 128
 
 WRITES, READS_AT_REVISION, NESTS, UNCHECKED = 1, 2, 4, 8
 """Bit flags that classify a transaction."""
-Look = Compare | RangeRequest
+Lookup = Compare | RangeRequest
 """A read of a transaction: a compare or a range."""
 NESTED_INLINE_BYTES_MAX = 4096
 """A larger transaction with nested ones is validated on a thread: see `check_txn`."""
@@ -96,7 +96,7 @@ def check_txn(
     request: TxnRequest,
     rules: Rules = V3_6,
     max_ops: int = MAX_TXN_OPS_DEFAULT,
-    looks: list[Look] | None = None,
+    lookups: list[Lookup] | None = None,
     nested: bool = True,
 ) -> int:
     """Reject a transaction with an invalid operation, too many, or a duplicate key.
@@ -106,7 +106,7 @@ def check_txn(
         rules: selects the sort option check.
         max_ops: the limit of its longest list (compares, success, failure). The remainder is the
             limit of nested transactions.
-        looks: collects the ranges, and the compares that read more than one index key.
+        lookups: collects the ranges, and the compares that read more than one index key.
         nested: if False, return `UNCHECKED` at a nested transaction. Nesting multiplies `max_ops`,
             so the full check can be slow.
 
@@ -119,7 +119,7 @@ def check_txn(
         TooManyOpsError, EmptyKeyError, KeyNotFoundError (an empty operation),
         DuplicateKeyError, and the errors of the operations' checks.
     """
-    does = _check_operations(request, rules, max_ops, [] if looks is None else looks, nested)
+    does = _check_operations(request, rules, max_ops, [] if lookups is None else lookups, nested)
     if does & UNCHECKED:
         return UNCHECKED
     if does & WRITES:
@@ -131,18 +131,18 @@ def check_txn(
     return 0
 
 
-def is_small(looks: Sequence[Look]) -> bool:
-    """Return whether `looks` are a few single keys, whose work is bounded for any data."""
-    if len(looks) > SINGLE_KEYS_MAX:
+def is_small(lookups: Sequence[Lookup]) -> bool:
+    """Return whether `lookups` are a few single keys, whose work is bounded for any data."""
+    if len(lookups) > SINGLE_KEYS_MAX:
         return False
-    for look in looks:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
+    for look in lookups:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
         if look.range_end:
             return False
     return True
 
 
 def _check_operations(
-    request: TxnRequest, rules: Rules, max_ops: int, looks: list[Look], nested: bool
+    request: TxnRequest, rules: Rules, max_ops: int, lookups: list[Lookup], nested: bool
 ) -> int:
     compares, success, failure = request.compare, request.success, request.failure
     count = max(len(compares), len(success), len(failure))
@@ -152,7 +152,7 @@ def _check_operations(
         if not compare.key:
             raise EmptyKeyError
         if compare.range_end or compare.target == _BY_VALUE:
-            looks.append(compare)
+            lookups.append(compare)
     does = 0
     for branch in (success, failure):
         for operation in branch:
@@ -162,7 +162,7 @@ def _check_operations(
                 check_range(wanted, rules)
                 if wanted.revision:
                     does |= READS_AT_REVISION
-                looks.append(wanted)
+                lookups.append(wanted)
                 continue
             does |= WRITES
             if kind == "request_put":
@@ -176,7 +176,7 @@ def _check_operations(
                 # `entries.canonical` does this too, but protobuf stops at a depth of 64.
                 inner = operation.request_txn
                 inner.DiscardUnknownFields()
-                does |= NESTS | _check_operations(inner, rules, max_ops - count, looks, nested)
+                does |= NESTS | _check_operations(inner, rules, max_ops - count, lookups, nested)
             else:
                 raise KeyNotFoundError
     return does

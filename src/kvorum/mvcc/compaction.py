@@ -159,7 +159,7 @@ class Compaction:
                 ):
                     yield from drop(key, row)
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""
         self._end()
 

@@ -24,11 +24,11 @@ from kvorum.proto.rpc_pb2 import Compare
 EQUAL, GREATER, LESS, NOT_EQUAL = range(4)
 BY_VERSION, BY_CREATE, BY_MOD, BY_VALUE, BY_LEASE = range(5)
 
-Held = dict[bytes, bool]
+CompareResults = dict[bytes, bool]
 """One transaction's cache of range compare results, by encoded compare."""
 
 
-def all_hold(store: Store, compares: Iterable[Compare], held: Held) -> bool:
+def all_hold(store: Store, compares: Iterable[Compare], held: CompareResults) -> bool:
     """Return whether all compares hold at the current revision."""
     for compare in compares:
         if compare.range_end:

@@ -32,7 +32,7 @@ from sortedcontainers import SortedList
 from kvorum.clock import let_threads_run
 from kvorum.mvcc.key_count_log import KeyCountLog
 from kvorum.mvcc.keyvalue import key_of
-from kvorum.mvcc.packed import PackedRecords, Piece
+from kvorum.mvcc.packed import Chunk, PackedRecords
 from kvorum.mvcc.record import (
     COPIED_BYTES_MAX,
     CREATE_AT,
@@ -108,7 +108,7 @@ class KeyIndex:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over all keys and records, unordered. The index must not change meanwhile."""
         return chain(
-            self.records.items(), chain.from_iterable(map(Piece.items, self.packed.pieces))
+            self.records.items(), chain.from_iterable(map(Chunk.items, self.packed.pieces))
         )
 
     def _unpack(self, key: bytes) -> bytes:
@@ -384,7 +384,7 @@ class KeyIndex:
             self.records = dict(pieces.pop().items())
             removed += self._sweep_loose(bound, buried)
             if self.records:
-                self.packed.append(Piece.of(list(self.records), self.records.values()))
+                self.packed.append(Chunk.of(list(self.records), self.records.values()))
         self.records = loose
         return removed
 

@@ -43,14 +43,14 @@ from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 
-class Pieces(NamedTuple):
+class Chunks(NamedTuple):
     """A response without its header, in parts, and the number of keys in it."""
 
     parts: list[bytes]
     keys: int
 
 
-Steps = Generator[int, None, Pieces]
+Steps = Generator[int, None, Chunks]
 """A read in steps. Each yields the growth of its memory in bytes; the last returns the response."""
 
 STEP_KEYS: Final = 512
@@ -165,7 +165,7 @@ def _txn_steps(
         yield 0
     store.counters.txns += len(ranges) > 1
     store.counters.ranges += len(ranges)
-    return Pieces(parts, keys)
+    return Chunks(parts, keys)
 
 
 def _all_hold(
@@ -222,7 +222,7 @@ def _range_steps(
 ) -> Steps:
     count = yield from counting
     if request.count_only or not count:
-        return Pieces([range_tail(count, more=False)], 0)
+        return Chunks([range_tail(count, more=False)], 0)
     selected = selection(request, count)
     end = range_bound(request.range_end)
     rows = scan_rows(store, request.key, end, revision, selected.fetch_max or count)
@@ -237,7 +237,7 @@ def _range_steps(
         parts.append(part)
         yield len(part)
     parts.append(range_tail(count, more=0 < selected.limit < matching))
-    return Pieces(parts, keys)
+    return Chunks(parts, keys)
 
 
 def scan_rows(

@@ -20,10 +20,10 @@ from zlib import adler32
 
 from kvorum.mvcc.record import COPIED_BYTES_MAX, OLDER_AT
 
-PIECE_KEYS_MAX: Final = 360
+CHUNK_KEYS_MAX: Final = 360
 _RECORD_BYTES_MAX: Final = OLDER_AT + COPIED_BYTES_MAX
 assert _RECORD_BYTES_MAX < 256, "the size of a record is one byte"
-assert PIECE_KEYS_MAX * _RECORD_BYTES_MAX < 65521, "see `Piece.offset`"
+assert CHUNK_KEYS_MAX * _RECORD_BYTES_MAX < 65521, "see `Chunk.offset`"
 
 _ZEROS: Final = bytes(4)
 _FOR_ZEROS: Final = b"\xff"
@@ -41,7 +41,7 @@ def _expanded(kept: bytes) -> bytes:
     return kept.replace(_FOR_ZEROS, _ZEROS) if kept[0] == 0xFF else kept
 
 
-class Piece:
+class Chunk:
     """Sorted keys, their concatenated compressed records, and the size of each record."""
 
     __slots__ = ("keys", "records", "sizes")
@@ -52,7 +52,7 @@ class Piece:
         self.records = records
 
     @classmethod
-    def of(cls, keys: list[bytes], records: Iterable[bytes]) -> Piece:
+    def of(cls, keys: list[bytes], records: Iterable[bytes]) -> Chunk:
         kept = [_squeezed(record) for record in records]
         return cls(keys, bytearray(map(len, kept)), bytearray().join(kept))
 
@@ -61,7 +61,7 @@ class Piece:
         # The low half of Adler-32 is the sum of the bytes, below 65,521. `sum` is much slower.
         return adler32(self.sizes[:at], 0) & 0xFFFF
 
-    def unpacked(self, low: int = 0, high: int = PIECE_KEYS_MAX) -> list[bytes]:
+    def unpacked(self, low: int = 0, high: int = CHUNK_KEYS_MAX) -> list[bytes]:
         """Return the records of `keys[low:high]`."""
         reader = BytesIO(self.records[self.offset(low) : self.offset(high)])
         return [_expanded(kept) for kept in map(reader.read, self.sizes[low:high])]
@@ -69,12 +69,12 @@ class Piece:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         return zip(self.keys, self.unpacked(), strict=True)
 
-    def halves(self) -> tuple[Piece, Piece]:
+    def halves(self) -> tuple[Chunk, Chunk]:
         at = len(self.keys) // 2
         offset = self.offset(at)
         return (
-            Piece(self.keys[:at], self.sizes[:at], self.records[:offset]),
-            Piece(self.keys[at:], self.sizes[at:], self.records[offset:]),
+            Chunk(self.keys[:at], self.sizes[:at], self.records[:offset]),
+            Chunk(self.keys[at:], self.sizes[at:], self.records[offset:]),
         )
 
 
@@ -85,20 +85,20 @@ class PackedRecords:
 
     def __init__(self) -> None:
         self._firsts: list[bytes] = []
-        self.pieces: list[Piece] = []
+        self.pieces: list[Chunk] = []
         # The last result of `get`: the same key is usually read again and then changed.
         self._found_key: bytes | None = None
         self._found = b""
         self._found_at = (0, 0, 0)
         """Its piece, its position in the piece, and its offset."""
 
-    def append(self, piece: Piece) -> None:
+    def append(self, chunk: Chunk) -> None:
         """Append a piece whose keys follow all existing ones."""
-        assert 0 < len(piece.keys) <= PIECE_KEYS_MAX
-        self._firsts.append(piece.keys[0])
-        self.pieces.append(piece)
+        assert 0 < len(chunk.keys) <= CHUNK_KEYS_MAX
+        self._firsts.append(chunk.keys[0])
+        self.pieces.append(chunk)
 
-    def pop(self, place: int = -1) -> Piece:
+    def pop(self, place: int = -1) -> Chunk:
         """Remove and return a piece, by default the last."""
         self._found_key = None
         del self._firsts[place]
@@ -113,24 +113,24 @@ class PackedRecords:
         if key == self._found_key:
             return self._found
         place = self.place_of(key)
-        piece = self.pieces[place]
-        keys = piece.keys
+        chunk = self.pieces[place]
+        keys = chunk.keys
         at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
             return None
-        offset = piece.offset(at)
+        offset = chunk.offset(at)
         self._found_key, self._found_at = key, (place, at, offset)
-        self._found = _expanded(bytes(piece.records[offset : offset + piece.sizes[at]]))
+        self._found = _expanded(bytes(chunk.records[offset : offset + chunk.sizes[at]]))
         return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
         """Return the records of existing, sorted keys. Cost: 0.6 µs per record spanned."""
         found: list[bytes] = []
         while (done := len(found)) < len(keys):
-            piece = self.pieces[self.place_of(keys[done])]
-            wanted = keys[done : bisect_right(keys, piece.keys[-1], done)]
-            low, high = bisect_left(piece.keys, wanted[0]), bisect_right(piece.keys, wanted[-1])
-            there, records = piece.keys[low:high], piece.unpacked(low, high)
+            chunk = self.pieces[self.place_of(keys[done])]
+            wanted = keys[done : bisect_right(keys, chunk.keys[-1], done)]
+            low, high = bisect_left(chunk.keys, wanted[0]), bisect_right(chunk.keys, wanted[-1])
+            there, records = chunk.keys[low:high], chunk.unpacked(low, high)
             if there == wanted:
                 found += records
             else:
@@ -140,31 +140,31 @@ class PackedRecords:
     def put(self, key: bytes, record: bytes) -> None:
         """Add or replace the record of a key."""
         if not self.pieces:
-            self.append(Piece.of([key], [record]))
+            self.append(Chunk.of([key], [record]))
             return
         place, at, offset = self._where_to_change(key)
-        piece = self.pieces[place]
-        keys = piece.keys
+        chunk = self.pieces[place]
+        keys = chunk.keys
         if at == len(keys) or keys[at] != key:
             keys.insert(at, key)
-            piece.sizes.insert(at, 0)
+            chunk.sizes.insert(at, 0)
             self._firsts[place] = keys[0]
         kept = _squeezed(record)
-        piece.records[offset : offset + piece.sizes[at]] = kept
-        piece.sizes[at] = len(kept)
-        if len(keys) > PIECE_KEYS_MAX:
-            lower, upper = piece.halves()
+        chunk.records[offset : offset + chunk.sizes[at]] = kept
+        chunk.sizes[at] = len(kept)
+        if len(keys) > CHUNK_KEYS_MAX:
+            lower, upper = chunk.halves()
             self.pieces[place : place + 1] = lower, upper
             self._firsts.insert(place + 1, upper.keys[0])
 
     def remove(self, key: bytes) -> None:
         """Remove an existing key."""
         place, at, offset = self._where_to_change(key)
-        piece = self.pieces[place]
-        assert piece.keys[at] == key
-        del piece.records[offset : offset + piece.sizes.pop(at)], piece.keys[at]
-        if piece.keys:
-            self._firsts[place] = piece.keys[0]
+        chunk = self.pieces[place]
+        assert chunk.keys[at] == key
+        del chunk.records[offset : offset + chunk.sizes.pop(at)], chunk.keys[at]
+        if chunk.keys:
+            self._firsts[place] = chunk.keys[0]
         else:
             self.pop(place)
 

@@ -1,6 +1,6 @@
 """RangeStream (etcd 3.7): a range in chunks of bounded size, all at one revision.
 
-    for piece in RangePieces(store, request, bytes_target):
+    for piece in RangeChunks(store, request, bytes_target):
         ...  # between two chunks the store may change, and be compacted
 
 The concatenated chunks are the RangeResponse at that revision; only the last has the header, `more`
@@ -57,7 +57,7 @@ def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
         raise StatusError(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
 
-class RangePieces:
+class RangeChunks:
     """Iterates over one range as encoded RangeResponses. The caller adds the last one's header.
 
     Attributes:
@@ -101,8 +101,8 @@ class RangePieces:
         store.check_readable(self._revision, self._revision)
         work_max = store.work + INLINE_WORK_MAX
         while store.work <= work_max:
-            if (piece := next(self._steps)) is not None:
-                return piece
+            if (chunk := next(self._steps)) is not None:
+                return chunk
         return b""
 
     def _read(self) -> Iterator[bytes | None]:
@@ -115,19 +115,19 @@ class RangePieces:
         except StopIteration as end:
             count: int = end.value
         left = wanted = 0 if self._count_only else min(self._limit or count, count)
-        piece = b""
+        chunk = b""
         while left:
-            if piece:
-                yield piece
+            if chunk:
+                yield chunk
             values = yield from self._next_values(min(self._keys_max, left))
             left -= len(values)
             self._next = key_of(values[-1]) + b"\0"
             self._adapt(sum(map(len, values)))
             if self._keys_only:
                 values = [without_value(stored) for stored in values]
-            piece = b"".join([delimited(_KVS, stored) for stored in values])
+            chunk = b"".join([delimited(_KVS, stored) for stored in values])
         self.is_last = True
-        yield piece + range_tail(count, more=0 < wanted < count)
+        yield chunk + range_tail(count, more=0 < wanted < count)
 
     def _next_values(self, keys_max: int) -> Generator[None, None, list[bytes]]:
         rows: list[bytes] = []

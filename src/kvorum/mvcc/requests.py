@@ -224,8 +224,8 @@ def _rows_briefly(
 ) -> list[bytes] | None:
     """Return a range's rows at a revision, or None if too many deleted keys are in the way."""
     found: list[bytes] = []
-    for looks in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
-        rows, next_start = store.rows_from(start, end, revision, looks)
+    for limit in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
+        rows, next_start = store.rows_from(start, end, revision, limit)
         found += rows
         if next_start is None or 0 < fetch_max <= len(found):
             return found[: fetch_max or None]

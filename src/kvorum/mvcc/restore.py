@@ -154,17 +154,19 @@ def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
     index, leases = KeyIndex(), dict[bytes, int]()
     restorer = Restorer(index, leases, max(finished, scheduled))
     rows = backend.scan(KEY)
-    revision = restorer.run(rows if log is None else _told(rows, backend.count(KEY), log))
+    revision = restorer.run(rows if log is None else _log_progress(rows, backend.count(KEY), log))
     return StoredIndex(index, leases, revision, finished, scheduled)
 
 
-def _told(pieces: Iterable[Sequence[Row]], total: int, log: Logger) -> Iterator[Sequence[Row]]:
-    done, told_s = 0, monotonic_s()
+def _log_progress(
+    pieces: Iterable[Sequence[Row]], total: int, log: Logger
+) -> Iterator[Sequence[Row]]:
+    done, logged_s = 0, monotonic_s()
     for rows in pieces:
         yield rows
         done += len(rows)
-        if monotonic_s() - told_s >= PROGRESS_S:
-            told_s = monotonic_s()
+        if monotonic_s() - logged_s >= PROGRESS_S:
+            logged_s = monotonic_s()
             log.info("building the key index", rows_done=done, rows=total)
 
 

@@ -31,7 +31,7 @@ from sortedcontainers import SortedList
 from kvorum.errors import KvorumError
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.packed import PIECE_KEYS_MAX, Piece
+from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk
 from kvorum.mvcc.record import (
     ELSEWHERE,
     OLDER_AT,
@@ -53,9 +53,9 @@ NAME: Final = "db.keys"
 """The file's name, next to the database."""
 FORMAT: Final = 4
 MARK_BYTES: Final = 16
-STEP_KEYS: Final = PIECE_KEYS_MAX
+STEP_KEYS: Final = CHUNK_KEYS_MAX
 """Keys per piece: 1 to 2 ms, or 5 to 12 ms if all keys change meanwhile."""
-PIECE_BYTES_MAX: Final = 1 << 30
+CHUNK_BYTES_MAX: Final = 1 << 30
 """A longer piece is corrupt. The longest valid one has a key with about 10^7 revisions."""
 _FRAME: Final = Struct(">II")
 _ALL_COMPACTIONS: Final = -1
@@ -120,8 +120,8 @@ class Saving:
             self._open = False
             self._store.revisions_read.remove(_ALL_COMPACTIONS)
 
-    def _framed(self, piece: IndexPiece) -> bytes:
-        content = piece.SerializeToString()
+    def _framed(self, chunk: IndexPiece) -> bytes:
+        content = chunk.SerializeToString()
         self._crc = int(google_crc32c.extend(self._crc, content))
         return _FRAME.pack(len(content), self._crc) + content
 
@@ -136,11 +136,11 @@ class Saving:
             leases = {key: leases[key] for key in keys if key in leases}
             keys, records = self._as_before(keys, records, histories, leases)
         self._rows += _count_rows(records) + sum(map(len, histories.values())) // OLDER_BYTES
-        piece = Piece.of(keys, records)
+        chunk = Chunk.of(keys, records)
         return IndexKeys(
             keys=keys,
-            records=bytes(piece.records),
-            sizes=bytes(piece.sizes),
+            records=bytes(chunk.records),
+            sizes=bytes(chunk.sizes),
             long_keys=histories.keys(),
             histories=histories.values(),
             leases=map(leases.get, keys, repeat(0)) if leases else (),
@@ -235,7 +235,7 @@ def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -
 
 
 def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> SavedIndex:
-    pieces = _pieces(file)
+    pieces = _read_chunks(file)
     head = next(pieces).head
     if head.format != FORMAT or head.keeps_tombstone != keeps_tombstone:
         raise UnfitIndexError("the saved index was written by another version")
@@ -245,13 +245,13 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
     index, leases = saved.index, saved.leases
     live: list[bytes] = []
     dead: list[bytes] = []
-    for piece in pieces:
-        kind = piece.WhichOneof("piece")
+    for chunk in pieces:
+        kind = chunk.WhichOneof("piece")
         if kind == "keys":
-            part = piece.keys
+            part = chunk.keys
             keys = part.keys[:]
             if keys:
-                index.packed.append(Piece(keys, bytearray(part.sizes), bytearray(part.records)))
+                index.packed.append(Chunk(keys, bytearray(part.sizes), bytearray(part.records)))
             index.histories.update(zip(part.long_keys, map(bytearray, part.histories), strict=True))
             if part.dead:
                 gone = set(part.dead)
@@ -262,21 +262,21 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
             if part.leases:
                 leases |= {key: one for key, one in zip(keys, part.leases, strict=True) if one}
         elif kind == "changes":
-            index.key_counts.read(piece.changes)
+            index.key_counts.read(chunk.changes)
         elif kind == "end":
-            saved.rows = piece.end.rows
+            saved.rows = chunk.end.rows
             index.live, index.dead = SortedList(live), SortedList(dead)
             return saved
     raise UnfitIndexError("the saved index is truncated")
 
 
-def _pieces(file: BinaryIO) -> Iterator[IndexPiece]:
+def _read_chunks(file: BinaryIO) -> Iterator[IndexPiece]:
     """Yield a file's pieces, verifying their checksums."""
     crc = 0
     while True:
         frame = file.read(_FRAME.size)
         size, wanted = _FRAME.unpack(frame) if len(frame) == _FRAME.size else (0, 0)
-        content = file.read(size) if 0 < size <= PIECE_BYTES_MAX else b""
+        content = file.read(size) if 0 < size <= CHUNK_BYTES_MAX else b""
         crc = int(google_crc32c.extend(crc, content))
         if not content or len(content) != size or crc != wanted:
             raise UnfitIndexError("the saved index is corrupt")

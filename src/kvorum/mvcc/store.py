@@ -167,7 +167,7 @@ class Store:
         if scheduled > finished:
             self.compactions.append(Compaction(self, scheduled, known=stored.removed))
         for compaction in given_up:
-            compaction.give_up()
+            compaction.abandon()
 
     # Writes.
 

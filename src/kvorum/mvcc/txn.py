@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kvorum.errors import AnswerTooLargeError, KeyNotFoundError, LeaseNotFoundError
-from kvorum.mvcc.compares import Held, all_hold
+from kvorum.mvcc.compares import CompareResults, all_hold
 from kvorum.mvcc.long_reads import range_within
 from kvorum.mvcc.requests import (
     WRITE_RESPONSE_BYTES_MAX,
@@ -93,7 +93,7 @@ def is_serializable(request: TxnRequest) -> bool:
 def planned(store: Store, request: TxnRequest) -> Plan:
     """Evaluate all compares and return the plan."""
     plan = Plan()
-    held: Held = {}
+    held: CompareResults = {}
     nested = [(plan, request)]
     for each, inner in nested:  # the list grows during the loop
         each.decide(store, inner, held, nested)
@@ -109,7 +109,7 @@ class Plan:
         self,
         store: Store,
         request: TxnRequest,
-        held: Held,
+        held: CompareResults,
         nested: list[tuple[Plan, TxnRequest]],
     ) -> None:
         """Choose the branch, and append its nested transactions to `nested`."""

@@ -13,7 +13,7 @@ from itertools import accumulate
 from typing import Final
 
 from kvorum.errors import TooManyKeysError
-from kvorum.mvcc.checks import Look
+from kvorum.mvcc.checks import Lookup
 from kvorum.mvcc.compares import BY_VALUE
 from kvorum.mvcc.long_reads import begin_range, pinned, scan_rows, scan_values
 from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound
@@ -29,12 +29,12 @@ _Steps = Generator[int, None, None]
 
 
 class DryRun:
-    """Adds up the work of `looks`, the compares and ranges of `request`, in bounded steps."""
+    """Adds up the work of `lookups`, the compares and ranges of `request`, in bounded steps."""
 
-    def __init__(self, store: Store, request: TxnRequest, looks: Sequence[Look]) -> None:
+    def __init__(self, store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> None:
         self._store = store
         self._request = request
-        self._looks = looks
+        self._lookups = lookups
         self._restart()
 
     def step(self) -> bool:
@@ -68,15 +68,15 @@ class DryRun:
     def _restart(self) -> None:
         store = self._store
         self._reloads = store.reloads
-        steps = _measure(store, self._request, self._looks)
+        steps = _measure(store, self._request, self._lookups)
         self._steps = pinned(store, store.compact_revision, steps)
         self.work = 0
 
 
-def _measure(store: Store, request: TxnRequest, looks: Sequence[Look]) -> _Steps:
+def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _Steps:
     seen = set()
     ranges = []
-    for look in looks:
+    for look in lookups:
         store.work += OPERATION_WORK
         if isinstance(look, RangeRequest):
             ranges.append(look)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from kvorum.peer.http import Answer, HeaderList, PeerHttpError
+from kvorum.peer.http import HeaderList, PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 from kvorum.peer.pool import ConnectionPool
@@ -48,10 +48,10 @@ class PeerRequests:
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
         """Fetch the cluster ID and the members' JSON records (`id`, `peerURLs`, …)."""
-        answer = await self._ask(urls, "GET", "/members")
+        response = await self._request(urls, "GET", "/members")
         try:
-            cluster_id = int(answer.headers["x-etcd-cluster-id"], 16)
-            members = json.loads(answer.body)
+            cluster_id = int(response.headers["x-etcd-cluster-id"], 16)
+            members = json.loads(response.body)
         except (KeyError, ValueError):
             raise PeerHttpError("the response of /members is malformed") from None
         if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
@@ -60,33 +60,33 @@ class PeerRequests:
 
     async def versions(self, urls: Sequence[str]) -> dict[str, str]:
         """Fetch `/version`: `etcdserver` and `etcdcluster`."""
-        value = _object((await self._ask(urls, "GET", "/version")).body)
+        value = _object((await self._request(urls, "GET", "/version")).body)
         return {name: text for name, text in value.items() if isinstance(text, str)}
 
     async def downgrade_enabled(self, urls: Sequence[str]) -> bool:
         """Fetch whether a downgrade is enabled. Members before 3.5 lack the endpoint."""
         try:
-            answer = await self._ask(urls, "GET", "/downgrade/enabled")
+            response = await self._request(urls, "GET", "/downgrade/enabled")
         except PeerRefusedError as error:
             if error.status == 404:
                 return False
             raise
-        return answer.body.strip() == b"true"
+        return response.body.strip() == b"true"
 
     async def promote(self, urls: Sequence[str], member_id: int, token: str) -> None:
-        await self._ask(urls, "POST", f"/members/promote/{member_id}", token=token)
+        await self._request(urls, "POST", f"/members/promote/{member_id}", token=token)
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]:
         """Fetch `hash`, `compact_revision`, `hash_revision` and `header`. Zeros are omitted."""
         body = json.dumps({"revision": revision}).encode()
-        return _object((await self._ask(urls, "GET", "/members/hashkv", body)).body)
+        return _object((await self._request(urls, "GET", "/members/hashkv", body)).body)
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
         """Renew a lease on the leader. Returns the TTL in seconds."""
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        answer = await self._ask(urls, "POST", "/leases", body, often=True)
+        response = await self._request(urls, "POST", "/leases", body, often=True)
         try:
-            return LeaseKeepAliveResponse.FromString(answer.body).TTL
+            return LeaseKeepAliveResponse.FromString(response.body).TTL
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases is malformed: {error}") from None
 
@@ -97,23 +97,23 @@ class PeerRequests:
             LeaseTimeToLiveRequest=LeaseTimeToLiveRequest(ID=lease_id, keys=with_keys)
         )
         body = request.SerializeToString()
-        answer = await self._ask(urls, "POST", "/leases/internal", body, often=True)
+        response = await self._request(urls, "POST", "/leases/internal", body, often=True)
         try:
-            found = LeaseInternalResponse.FromString(answer.body).LeaseTimeToLiveResponse
+            found = LeaseInternalResponse.FromString(response.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases/internal is malformed: {error}") from None
         return LeaseTtl(found.grantedTTL, found.TTL, tuple(found.keys))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
-        answer = await self._ask(
+        response = await self._request(
             urls, "POST", "/kvorum/database", (reason or "").encode(), often=True
         )
         try:
-            return DatabaseState(**_object(answer.body))
+            return DatabaseState(**_object(response.body))
         except TypeError as error:
             raise PeerHttpError(f"the response of /kvorum/database is malformed: {error}") from None
 
-    async def _ask(
+    async def _request(
         self,
         urls: Sequence[str],
         method: str,
@@ -122,7 +122,7 @@ class PeerRequests:
         *,
         often: bool = False,
         token: str = "",
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send a request to each URL until one responds. `often` uses a pooled connection."""
         problem = PeerHttpError("the member has no peer URLs")
         headers = [
@@ -130,25 +130,25 @@ class PeerRequests:
             ("Content-Type", "application/protobuf"),
             *([("Authorization", token)] if token else []),
         ]
-        ask = self._pool.request if often else self._ask_once
+        ask = self._pool.request if often else self._request_once
         for url in urls:
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUTS * self._timeout_s):
-                    answer = await ask(url, method, path, headers, body)
+                    response = await ask(url, method, path, headers, body)
             except TimeoutError:
                 problem = PeerHttpError(f"{url}: the request timed out")
                 continue
             except PeerHttpError as error:
                 problem = error
                 continue
-            if answer.status == 200:
-                return answer
-            raise PeerRefusedError(answer.status, answer.text)
+            if response.status == 200:
+                return response
+            raise PeerRefusedError(response.status, response.text)
         raise problem
 
-    async def _ask_once(
+    async def _request_once(
         self, url: str, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> Answer:
+    ) -> PeerResponse:
         connection = connection_to(url, self._options, io_timeout_s=self._timeout_s)
         try:
             return await connection.request(method, path, headers, body)

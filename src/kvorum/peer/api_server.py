@@ -24,8 +24,8 @@ from kvorum.errors import (
 )
 from kvorum.golang.text import read_digits
 from kvorum.logs.logger import Logger
-from kvorum.peer.bodies import Answer, BodyReceiver
-from kvorum.peer.checks import method_not_allowed, refusal
+from kvorum.peer.bodies import BodyHandler, BodyReceiver
+from kvorum.peer.checks import method_not_allowed, reject
 from kvorum.peer.options import PeerOptions
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
@@ -103,7 +103,7 @@ class PeerApiService:
             exchange.common = self._cluster
 
     def _with_body(
-        self, request: HttpRequest, exchange: Exchange, method: str, answer: Answer
+        self, request: HttpRequest, exchange: Exchange, method: str, answer: BodyHandler
     ) -> Receiver:
         if request.method != method:
             says = not request.path.startswith("/leases")
@@ -111,7 +111,7 @@ class PeerApiService:
         self._add_cluster_id(request, exchange)
         theirs = request.header(b"x-etcd-cluster-id")
         if request.path == HASH_PATH and theirs and theirs != self._cluster[0][1]:
-            return FixedReceiver(refusal(412, "cluster ID mismatch"), exchange)
+            return FixedReceiver(reject(412, "cluster ID mismatch"), exchange)
         return BodyReceiver(exchange, answer, self._log)
 
     def _versions(self) -> HttpResponse:
@@ -126,12 +126,12 @@ class PeerApiService:
 
     async def _promote(self, word: str, token: bytes | None) -> HttpResponse:
         if not (word.isascii() and word.isdecimal() and read_digits(word) < 2**64):
-            return refusal(404, f"member {word} not found in cluster")
+            return reject(404, f"member {word} not found in cluster")
         try:
             await self._info.promote(int(word), token)
         except WireError as error:
             kind = type(error)
-            return refusal(_PROMOTE_STATUS.get(kind, 500), _PROMOTE_TEXT.get(kind, error.message))
+            return reject(_PROMOTE_STATUS.get(kind, 500), _PROMOTE_TEXT.get(kind, error.message))
         return self._members()
 
     def _hash_kv(self, body: bytes) -> HttpResponse | Awaitable[HttpResponse]:
@@ -144,14 +144,14 @@ class PeerApiService:
         revision = 0 if revision is None else revision
         is_number = isinstance(revision, int) and not isinstance(revision, bool)
         if not is_number or not isinstance(asked, dict | None):
-            return refusal(400, "error unmarshalling request")
+            return reject(400, "error unmarshalling request")
         return self._hash_at(revision)
 
     async def _hash_at(self, revision: int) -> HttpResponse:
         try:
             current, value, compacted, hashed = await self._info.hash_kv_here(revision)
         except RequestError as error:
-            return refusal(400, error.message.removeprefix("etcdserver: "))
+            return reject(400, error.message.removeprefix("etcdserver: "))
         answer = {
             "header": {"revision": current},
             "hash": value,
@@ -165,25 +165,25 @@ class PeerApiService:
         try:
             reason = DefragReason(body.decode()) if body else None
         except ValueError:
-            return refusal(400, "the reason is not known")
+            return reject(400, "the reason is not known")
         return HttpResponse(200, _json(asdict(self._info.database(reason))), JSON)
 
     def _renew(self, body: bytes) -> HttpResponse | Awaitable[HttpResponse]:
         try:
             request = LeaseKeepAliveRequest.FromString(body)
         except ProtobufDecodeError:
-            return refusal(400, "error unmarshalling request")
+            return reject(400, "error unmarshalling request")
         return self._renew_here(request.ID)
 
     async def _renew_here(self, lease_id: int) -> HttpResponse:
         try:
             ttl_s = await self._info.lease_renew_here(lease_id)
         except LeaseNotFoundError:
-            return refusal(404, "lease not found")
+            return reject(404, "lease not found")
         except NotLeaderError:
-            return refusal(400, "not a primary lessor")  # as in stock; the other endpoint uses 500
+            return reject(400, "not a primary lessor")  # as in stock; the other endpoint uses 500
         except UnavailableError:
-            return refusal(408, "waiting for node to catch up its applied index has timed out")
+            return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
         return HttpResponse(200, response.SerializeToString(), PROTOBUF)
 
@@ -191,18 +191,18 @@ class PeerApiService:
         try:
             request = LeaseInternalRequest.FromString(body).LeaseTimeToLiveRequest
         except ProtobufDecodeError:
-            return refusal(400, "error unmarshalling request")
+            return reject(400, "error unmarshalling request")
         return self._time_to_live_here(request.ID, request.keys)
 
     async def _time_to_live_here(self, lease_id: int, with_keys: bool) -> HttpResponse:
         try:
             life = await self._info.lease_time_to_live_here(lease_id, with_keys=with_keys)
         except LeaseNotFoundError:
-            return refusal(404, "lease not found")
+            return reject(404, "lease not found")
         except NotLeaderError:
-            return refusal(500, "not a primary lessor")
+            return reject(500, "not a primary lessor")
         except UnavailableError:
-            return refusal(408, "waiting for node to catch up its applied index has timed out")
+            return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseInternalResponse(
             LeaseTimeToLiveResponse=LeaseTimeToLiveResponse(
                 header=ResponseHeader(),  # a stock member crashes without it

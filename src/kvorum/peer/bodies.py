@@ -9,7 +9,7 @@ from typing import Final
 
 from kvorum.errors import DecodeError
 from kvorum.logs.logger import Logger
-from kvorum.peer.checks import refusal
+from kvorum.peer.checks import reject
 from kvorum.peer.snapshots import SnapshotReceiver
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpResponse
@@ -22,27 +22,27 @@ MESSAGE_BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit of a posted Raft message: an append has up to 1 MiB of entries, or one of any size."""
 SMALL_BODY_BYTES_MAX: Final = 64 * 1024
 
-Answer = Callable[[bytes], "HttpResponse | Awaitable[HttpResponse]"]
+BodyHandler = Callable[[bytes], "HttpResponse | Awaitable[HttpResponse]"]
 
 
 class BodyReceiver:
     """Buffers a body, and responds when it is complete.
 
     Args:
-        answer: builds the response from the body; it may return an awaitable.
+        handler: builds the response from the body; it may return an awaitable.
         size_max: a longer body is rejected.
     """
 
     def __init__(
         self,
         exchange: Exchange,
-        answer: Answer,
+        handler: BodyHandler,
         log: Logger,
         *,
         size_max: int = SMALL_BODY_BYTES_MAX,
     ) -> None:
         self._exchange = exchange
-        self._answer = answer
+        self._handler = handler
         self._log = log
         self._size_max = size_max
         self._body = bytearray()
@@ -56,24 +56,24 @@ class BodyReceiver:
         if len(self._body) > self._size_max:
             self._refused = True
             self._body.clear()
-            self._exchange.respond(refusal(413, "request body too large"))
+            self._exchange.respond(reject(413, "request body too large"))
         elif ended:
-            response = self._answer(bytes(self._body))
+            response = self._handler(bytes(self._body))
             if isinstance(response, HttpResponse):
                 self._exchange.respond(response)
             else:
-                self._task = asyncio.ensure_future(self._answer_later(response))
+                self._task = asyncio.ensure_future(self._respond_later(response))
 
     def cancelled(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
-    async def _answer_later(self, response: Awaitable[HttpResponse]) -> None:
+    async def _respond_later(self, response: Awaitable[HttpResponse]) -> None:
         try:
             self._exchange.respond(await response)
         except Exception as error:
             self._log.error("failed to handle a peer request", error=error)
-            self._exchange.respond(refusal(500, "internal error"))
+            self._exchange.respond(reject(500, "internal error"))
 
 
 class StreamBody:
@@ -169,13 +169,13 @@ class SnapshotBody:
         self._receiver.discard()
         self._log.warn("rejected a database snapshot", error=text)
         self._exchange.hold_back(False)
-        self._exchange.respond(refusal(status, text))
+        self._exchange.respond(reject(status, text))
 
     async def _finish(self) -> None:
         try:
             self._exchange.respond(await self._receive(self._receiver))
         except Exception as error:
             self._log.error("failed to save a database snapshot", error=error)
-            self._exchange.respond(refusal(500, f"failed to save KV snapshot ({error})"))
+            self._exchange.respond(reject(500, f"failed to save KV snapshot ({error})"))
         finally:
             self._receiver.discard()

@@ -19,15 +19,15 @@ UNKNOWN_VERSION: Final = Version(2, 0)
 """The version of a member that sends none. Source: rafthttp (serverVersion)."""
 
 
-def refusal(status: int, text: str) -> HttpResponse:
+def reject(status: int, text: str) -> HttpResponse:
     """Build an error response as Go's `http.Error` does."""
     return HttpResponse(status, f"{text}\n".encode(), extra=NOSNIFF)
 
 
 NOSNIFF: Final = (("X-Content-Type-Options", "nosniff"),)
-INCOMPATIBLE: Final = refusal(412, "incompatible version")
-WRONG_CLUSTER: Final = refusal(412, "cluster ID mismatch")
-NOT_FOUND: Final = refusal(404, "404 page not found")
+INCOMPATIBLE: Final = reject(412, "incompatible version")
+WRONG_CLUSTER: Final = reject(412, "cluster ID mismatch")
+NOT_FOUND: Final = reject(404, "404 page not found")
 
 
 def version_in(request: HttpRequest, name: bytes) -> Version:

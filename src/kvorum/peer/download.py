@@ -21,12 +21,12 @@ class IncomingFile:
     """A temporary file that is written in the background.
 
     Args:
-        folder: its directory. It gets a unique name that starts with `prefix`.
+        directory: its directory. It gets a unique name that starts with `prefix`.
         on_written: called on the thread after each completed or failed write.
     """
 
-    def __init__(self, folder: str, prefix: str, on_written: Callable[[], object]) -> None:
-        self._fd, self.path = tempfile.mkstemp(dir=folder, prefix=prefix)
+    def __init__(self, directory: str, prefix: str, on_written: Callable[[], object]) -> None:
+        self._fd, self.path = tempfile.mkstemp(dir=directory, prefix=prefix)
         self._on_written = on_written
         # Only this thread uses the file, so it is never closed during a write.
         self._thread = ThreadPoolExecutor(1, "snapshot")

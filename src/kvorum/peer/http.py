@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsClient
 
 HEAD_BYTES_MAX: Final = 64 * 1024
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
+RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 READ_BYTES: Final = 256 * 1024
 KEEP_ALIVE: Final = (
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -43,7 +43,7 @@ class PeerHttpError(PeerError):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class PeerResponse:
     """A complete response, with lowercase header names."""
 
     status: int
@@ -63,7 +63,7 @@ class PeerConnection:
         url: scheme, host and port. A path is kept as a prefix.
         dial_timeout_s: the connect timeout.
         io_timeout_s: the idle timeout, in either direction.
-        answer_timeout_s: the timeout for the response header; None means `io_timeout_s`.
+        response_timeout_s: the timeout for the response header; None means `io_timeout_s`.
         tls: returns the TLS client for `https`.
         local_address: the source address; empty lets the system choose.
     """
@@ -74,7 +74,7 @@ class PeerConnection:
         *,
         dial_timeout_s: float,
         io_timeout_s: float,
-        answer_timeout_s: float | None = None,
+        response_timeout_s: float | None = None,
         tls: Callable[[], TlsClient] | None = None,
         local_address: str = "",
     ) -> None:
@@ -86,7 +86,9 @@ class PeerConnection:
             self._parts = self._parts._replace(path="")
         self._dial_timeout_s = dial_timeout_s
         self._io_timeout_s = io_timeout_s
-        self._answer_timeout_s = io_timeout_s if answer_timeout_s is None else answer_timeout_s
+        self._response_timeout_s = (
+            io_timeout_s if response_timeout_s is None else response_timeout_s
+        )
         self._tls = tls
         self._local = (local_address, 0) if local_address else None
         self._machine = h11.Connection(h11.CLIENT)
@@ -103,7 +105,7 @@ class PeerConnection:
         path: str,
         headers: HeaderList = (),
         body: bytes | AsyncIterator[bytes] = b"",
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send a request and read the whole response.
 
         Raises:
@@ -115,7 +117,7 @@ class PeerConnection:
             parts, size = [], 0
             async for chunk in self._chunks():
                 size += len(chunk)
-                if size > ANSWER_BYTES_MAX:
+                if size > RESPONSE_BYTES_MAX:
                     raise PeerHttpError(f"{self.url}: the response is too long")
                 parts.append(chunk)
         except BaseException as error:
@@ -126,9 +128,9 @@ class PeerConnection:
             self._machine.start_next_cycle()
         else:
             self.close()
-        return Answer(head.status, head.headers, b"".join(parts))
+        return PeerResponse(head.status, head.headers, b"".join(parts))
 
-    async def open(self, path: str, headers: HeaderList = ()) -> Answer:
+    async def open(self, path: str, headers: HeaderList = ()) -> PeerResponse:
         """Open a stream and return its response header. Read the body with `chunks`.
 
         Raises:
@@ -273,14 +275,14 @@ class PeerConnection:
         connect = partial(loop.create_connection, host=host, port=port, local_addr=self._local)
         return await open_streams(connect, tls.session(host or ""), READ_BYTES)
 
-    async def _head(self) -> Answer:
-        event = await self._event(self._answer_timeout_s)
+    async def _head(self) -> PeerResponse:
+        event = await self._event(self._response_timeout_s)
         while isinstance(event, h11.InformationalResponse):
-            event = await self._event(self._answer_timeout_s)
+            event = await self._event(self._response_timeout_s)
         if not isinstance(event, h11.Response):
             raise PeerHttpError(f"{self.url}: no response")
         headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
-        return Answer(event.status_code, headers)
+        return PeerResponse(event.status_code, headers)
 
     async def _chunks(self) -> AsyncIterator[bytes]:
         while True:

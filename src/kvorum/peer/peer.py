@@ -129,7 +129,7 @@ class Peer(Remote):
         """The pipeline of `PeerTransport.send_from_thread`, which runs on that thread's loop."""
         self.disconnects = 0
         self.active_since: float | None = None
-        self._told_ignored: set[int] = set()
+        self._logged_ignored: set[int] = set()
         """Message types already logged as ignored since a stream last changed."""
         self._writers: dict[StreamKind, StreamWriter] = {}
         self._readers = [
@@ -200,14 +200,14 @@ class Peer(Remote):
         try:
             self._port.process(message)
         except (RemovedSenderError, WrongTargetError, KvorumError) as error:
-            if message.type not in self._told_ignored:
-                self._told_ignored.add(message.type)  # a peer may send thousands a second
+            if message.type not in self._logged_ignored:
+                self._logged_ignored.add(message.type)  # a peer may send thousands a second
                 self._log.warn(
                     "ignored a raft message", raft_message=repr(message), error=repr(error)
                 )
 
     def _streams_changed(self) -> None:
-        self._told_ignored.clear()
+        self._logged_ignored.clear()
         if not all(reader.is_up for reader in self._readers):
             self._set_inactive("a stream is down")
         elif self.active_since is None:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.peer.http import Answer, PeerConnection, PeerHttpError
+from kvorum.peer.http import PeerConnection, PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message
@@ -22,18 +22,18 @@ A proxy may respond 403 too, as do newer stock members to a message for their UR
 """
 
 
-def check_answer(answer: Answer, removed: Callable[[], None]) -> None:
+def check_response(response: PeerResponse, removed: Callable[[], None]) -> None:
     """Check that the peer accepted a POST.
 
     Raises:
         PeerHttpError: it did not.
     """
-    if answer.status == 204:
+    if response.status == 204:
         return
-    if answer.status == 403 and REMOVED in answer.text:
+    if response.status == 403 and REMOVED in response.text:
         removed()
         raise PeerHttpError("the member has been permanently removed from the cluster")
-    raise PeerHttpError(f"unexpected http status {answer.status}: {answer.text}")
+    raise PeerHttpError(f"unexpected http status {response.status}: {response.text}")
 
 
 class Pipeline:
@@ -106,8 +106,8 @@ class Pipeline:
                 ("Content-Type", "application/protobuf"),
                 ("X-PeerURLs", ",".join(self._options.peer_urls)),
             ]
-            answer = await connection.request("POST", RAFT_PATH, headers, data)
-            check_answer(answer, self._removed)
+            response = await connection.request("POST", RAFT_PATH, headers, data)
+            check_response(response, self._removed)
         except PeerHttpError as error:
             self._urls.failed(connection.url)
             self._done(error)
@@ -121,14 +121,14 @@ def connection_to(
     options: PeerOptions,
     *,
     io_timeout_s: float | None = None,
-    answer_timeout_s: float | None = None,
+    response_timeout_s: float | None = None,
 ) -> PeerConnection:
     """Create a connection with this member's timeouts."""
     return PeerConnection(
         url,
         dial_timeout_s=options.config.dial_timeout_s,
         io_timeout_s=options.config.raft_read_timeout_s if io_timeout_s is None else io_timeout_s,
-        answer_timeout_s=answer_timeout_s,
+        response_timeout_s=response_timeout_s,
         tls=options.tls,
         local_address=options.config.local_address,
     )

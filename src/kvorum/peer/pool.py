@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from kvorum.peer.http import Answer, HeaderList, PeerConnection, PeerHttpError
+from kvorum.peer.http import HeaderList, PeerConnection, PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 
@@ -31,7 +31,7 @@ class ConnectionPool:
 
     async def request(
         self, url: str, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send an idempotent request.
 
         If the peer has just closed a pooled connection, the request is retried on a new one.
@@ -42,12 +42,12 @@ class ConnectionPool:
         kept = self._take(url)
         if kept is not None:
             try:
-                return await self._ask(kept, method, path, headers, body)
+                return await self._request(kept, method, path, headers, body)
             except PeerHttpError as error:
                 if isinstance(error.__cause__, TimeoutError):
                     raise
         fresh = connection_to(url, self._options, io_timeout_s=self._io_timeout_s)
-        return await self._ask(fresh, method, path, headers, body)
+        return await self._request(fresh, method, path, headers, body)
 
     def close(self) -> None:
         """Close all connections and stop pooling."""
@@ -58,12 +58,12 @@ class ConnectionPool:
             connection.close()
         self._idle.clear()
 
-    async def _ask(
+    async def _request(
         self, connection: PeerConnection, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> Answer:
-        answer = await connection.request(method, path, headers, body)
+    ) -> PeerResponse:
+        response = await connection.request(method, path, headers, body)
         self._keep(connection)
-        return answer
+        return response
 
     def _take(self, url: str) -> PeerConnection | None:
         for place in range(len(self._idle) - 1, -1, -1):

@@ -13,7 +13,7 @@ from typing import Final
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
-from kvorum.peer.http import Answer, PeerHttpError
+from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 from kvorum.peer.urls import UrlPicker
@@ -34,7 +34,7 @@ class Prober:
         self._log = log
         self.is_healthy = True
         self.round_trips_s = Histogram(ROUND_TRIP_SECONDS)
-        self._told_clock = False
+        self._logged_clock_drift = False
         self._task = asyncio.ensure_future(self._run())
 
     def stop(self) -> None:
@@ -46,9 +46,9 @@ class Prober:
             connection = connection_to(self._urls.pick(), self._options)
             try:
                 started = monotonic_s()
-                answer = await connection.request("GET", PROBING_PATH)
+                response = await connection.request("GET", PROBING_PATH)
                 took_s = monotonic_s() - started
-                ahead_s = _time_of(answer) - unix_ms() / 1000 + took_s / 2
+                ahead_s = _time_of(response) - unix_ms() / 1000 + took_s / 2
             except (PeerHttpError, ValueError) as error:
                 self._note_failure(error)
             else:
@@ -68,26 +68,26 @@ class Prober:
     def _note(self, took_s: float, ahead_s: float) -> None:
         self.is_healthy = True
         self.round_trips_s.observe(took_s)
-        if abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX and not self._told_clock:
+        if abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX and not self._logged_clock_drift:
             self._log.warn(
                 "prober found high clock drift",
                 remote_peer_id=f"{self._peer_id:x}",
                 clock_drift=f"{ahead_s:.3f}s",
                 rtt=f"{took_s:.6f}s",
             )
-        self._told_clock = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
+        self._logged_clock_drift = abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX
 
 
-def _time_of(answer: Answer) -> float:
+def _time_of(response: PeerResponse) -> float:
     """Return the peer's Unix time in a probe response.
 
     Raises:
         ValueError: the response has none.
     """
-    if answer.status != 200:
-        raise ValueError(f"unexpected http status {answer.status}")
-    told = json.loads(answer.body)
-    if not isinstance(told, dict) or not isinstance(told.get("Now"), str):
+    if response.status != 200:
+        raise ValueError(f"unexpected http status {response.status}")
+    payload = json.loads(response.body)
+    if not isinstance(payload, dict) or not isinstance(payload.get("Now"), str):
         raise ValueError("the response has no time")
     # Go sends nanoseconds; Python keeps six digits.
-    return datetime.fromisoformat(told["Now"]).timestamp()
+    return datetime.fromisoformat(payload["Now"]).timestamp()

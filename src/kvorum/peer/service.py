@@ -28,7 +28,7 @@ from kvorum.peer.checks import (
     check_sender,
     method_not_allowed,
     parse_hex_id,
-    refusal,
+    reject,
     version_in,
 )
 from kvorum.peer.metrics import PeerMetrics
@@ -74,8 +74,8 @@ class PeerService:
         self._log = log
         self.figures = PeerMetrics()
         self._information = PeerApiService(info, self._options, log)
-        self._told_misaddressed: set[int] = set()
-        self._told_refused: set[str] = set()
+        self._logged_misaddressed: set[int] = set()
+        self._logged_rejections: set[str] = set()
         """Senders whose rejection has been logged since they were last admitted."""
 
     def covers(self, request: HttpRequest) -> bool:
@@ -91,7 +91,7 @@ class PeerService:
         if path == SNAPSHOT_PATH:
             return self._checked(request, exchange, "POST", self._open_snapshot)
         if path == PROBING_PATH:
-            return FixedReceiver(_probing_answer(), exchange)
+            return FixedReceiver(_probe_response(), exchange)
         return self._information.open(request, exchange) or FixedReceiver(NOT_FOUND, exchange)
 
     def _checked(
@@ -109,18 +109,18 @@ class PeerService:
         refused = check_sender(request, self._options)
         sender = request.header(b"x-server-from")
         if refused is not None:
-            if sender not in self._told_refused:
+            if sender not in self._logged_rejections:
                 self._log_rejection(request, refused)
             return FixedReceiver(refused, exchange)
-        self._told_refused.discard(sender)
+        self._logged_rejections.discard(sender)
         return handler(request, exchange)
 
     def _log_rejection(self, request: HttpRequest, refused: HttpResponse) -> None:
         """Log a rejection, once per sender. The first message is stock's."""
         sender = request.header(b"x-server-from")
-        if len(self._told_refused) >= LOGGED_REJECTIONS_MAX:
-            self._told_refused.clear()
-        self._told_refused.add(sender)
+        if len(self._logged_rejections) >= LOGGED_REJECTIONS_MAX:
+            self._logged_rejections.clear()
+        self._logged_rejections.add(sender)
         if refused is WRONG_CLUSTER:
             self._log.error(
                 "request sent was ignored due to cluster ID mismatch",
@@ -149,7 +149,7 @@ class PeerService:
         try:
             message = Message.decode(body)
         except DecodeError:
-            return refusal(400, "error unmarshalling raft message")
+            return reject(400, "error unmarshalling raft message")
         # An unknown sender ID could be anything
         if self._transport.peer(message.from_) is not None:
             self.figures.posted_bytes[message.from_] += len(body)
@@ -165,7 +165,7 @@ class PeerService:
             self._log_wrong_target(message)
         except Exception as error:
             self._log.warn("failed to process a raft message", error=error)
-            return refusal(500, "error processing raft message")
+            return reject(500, "error processing raft message")
         return None
 
     # Streams.
@@ -174,19 +174,19 @@ class PeerService:
         words = request.path.removeprefix(STREAM_PATH).split("/")
         kind = next((kind for kind in StreamKind if kind.value == words[0]), None)
         if kind is None or len(words) != 2:
-            return FixedReceiver(refusal(404, "invalid path"), exchange)
+            return FixedReceiver(reject(404, "invalid path"), exchange)
         sender = parse_hex_id(words[1])
         if sender is None:
-            return FixedReceiver(refusal(404, "invalid from"), exchange)
+            return FixedReceiver(reject(404, "invalid from"), exchange)
         if self._port.is_removed(sender):
-            return FixedReceiver(refusal(410, "removed member"), exchange)
+            return FixedReceiver(reject(410, "removed member"), exchange)
         self._note_sender(request)
         peer = self._transport.peer(sender)
         if peer is None:
-            return FixedReceiver(refusal(404, "error sender not found"), exchange)
+            return FixedReceiver(reject(404, "error sender not found"), exchange)
         if (to := request.header(b"x-raft-to")) != f"{self._options.member_id:x}":
-            if sender not in self._told_misaddressed:
-                self._told_misaddressed.add(sender)
+            if sender not in self._logged_misaddressed:
+                self._logged_misaddressed.add(sender)
                 self._log.warn(
                     "ignored streaming request; ID mismatch",  # start scripts wait for it
                     local_member_id=f"{self._options.member_id:x}",
@@ -194,7 +194,7 @@ class PeerService:
                     remote_peer_id_from=f"{sender:x}",
                     cluster_id=f"{self._options.cluster_id:x}",
                 )
-            return FixedReceiver(refusal(412, "to field mismatch"), exchange)
+            return FixedReceiver(reject(412, "to field mismatch"), exchange)
         writer = peer.attach(kind, exchange, version_in(request, b"x-server-version"))
         self.figures.stream_opened(sender, kind, writer)
         return StreamBody(writer.lost)
@@ -222,7 +222,7 @@ class PeerService:
     async def _take_snapshot(self, receiver: SnapshotReceiver) -> HttpResponse:
         message = receiver.check_complete()
         if not receiver.is_snapshot:
-            return refusal(400, "wrong raft message type")
+            return reject(400, "wrong raft message type")
         file = receiver.file
         assert message.snapshot is not None
         assert file is not None
@@ -267,6 +267,6 @@ def _json_error(text: str) -> HttpResponse:
     return HttpResponse(403, json.dumps({"message": text}, separators=(",", ":")).encode(), JSON)
 
 
-def _probing_answer() -> HttpResponse:
+def _probe_response() -> HttpResponse:
     now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
     return HttpResponse(200, f'{{"OK":true,"Now":"{now}"}}\n'.encode(), TEXT)

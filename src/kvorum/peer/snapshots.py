@@ -17,7 +17,7 @@ from kvorum.peer.buffer import PeerBuffer, block_of
 from kvorum.peer.download import IncomingFile
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.options import PeerOptions, request_headers
-from kvorum.peer.pipeline import check_answer, connection_to
+from kvorum.peer.pipeline import check_response, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import RaftPort, SnapshotBytes
@@ -28,7 +28,7 @@ HEAD_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit of the Raft message, which holds the membership."""
 STUCK_S_MAX: Final = 60.0
 """The idle timeout of the upload."""
-ANSWER_S_MAX: Final = 600.0
+RESPONSE_TIMEOUT_S: Final = 600.0
 """The response timeout after the last byte.
 
 Kvorum first converts and indexes the database, in about 6 s of CPU for 500 MB. Stock waits forever.
@@ -49,11 +49,11 @@ async def send_snapshot(
     """
     url = urls.pick()
     connection = connection_to(
-        url, options, io_timeout_s=STUCK_S_MAX, answer_timeout_s=ANSWER_S_MAX
+        url, options, io_timeout_s=STUCK_S_MAX, response_timeout_s=RESPONSE_TIMEOUT_S
     )
     try:
         async with port.snapshot_bytes(message) as database:
-            answer = await connection.request(
+            response = await connection.request(
                 "POST",
                 SNAPSHOT_PATH,
                 [
@@ -63,7 +63,7 @@ async def send_snapshot(
                 ],
                 _body(database),
             )
-            check_answer(answer, removed)
+            check_response(response, removed)
             return database.size_bytes
     except PeerHttpError:
         urls.failed(url)
@@ -81,11 +81,11 @@ async def _body(database: SnapshotBytes) -> AsyncIterator[bytes]:
 class SnapshotReceiver:
     """Receives one snapshot request: the message, then the database into a temporary file."""
 
-    def __init__(self, folder: str) -> None:
+    def __init__(self, directory: str) -> None:
         self._buffer = PeerBuffer()
         self._head = self._read_head()
-        self._has_begun = False
-        self._folder = folder
+        self._has_started = False
+        self._directory = directory
         self.file: IncomingFile | None = None
         self.on_written: Callable[[], object] = _nothing
         """Called on another thread after each completed or failed write."""
@@ -99,7 +99,7 @@ class SnapshotReceiver:
             DecodeError: it does not start with a valid message.
             OSError: the file cannot be created.
         """
-        self._has_begun = self._has_begun or bool(data)
+        self._has_started = self._has_started or bool(data)
         if self.message is None:
             found = self._buffer.feed(data, self._head)
             if not found:
@@ -107,7 +107,7 @@ class SnapshotReceiver:
             self.message = found[0]
             if not self.is_snapshot:
                 return
-            self.file = IncomingFile(self._folder, TEMPORARY_PREFIX, self.on_written)
+            self.file = IncomingFile(self._directory, TEMPORARY_PREFIX, self.on_written)
             data = self._buffer.rest()
         if self.file is not None:
             self.file.write(data)
@@ -148,7 +148,7 @@ class SnapshotReceiver:
             DecodeError: the body ended before it.
         """
         if self.message is None:
-            raise DecodeError("unexpected EOF" if self._has_begun else "EOF")
+            raise DecodeError("unexpected EOF" if self._has_started else "EOF")
         return self.message
 
 

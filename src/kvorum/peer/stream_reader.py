@@ -14,7 +14,7 @@ from typing import Final
 
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
-from kvorum.peer.http import Answer, PeerConnection, PeerHttpError
+from kvorum.peer.http import PeerConnection, PeerHttpError, PeerResponse
 from kvorum.peer.messages import MessageDecoder
 from kvorum.peer.msgapp import MsgAppDecoder
 from kvorum.peer.options import PeerOptions, request_headers
@@ -73,7 +73,7 @@ class StreamReader:
         self._removed = removed
         self._changed = changed
         self._log = log
-        self._told = ""
+        self._last_logged = ""
         self._is_stopped = False
         self._task = asyncio.ensure_future(self._run())
         self._task.add_done_callback(self._ended)
@@ -109,7 +109,7 @@ class StreamReader:
             await asyncio.sleep(RETRY_S)
 
     async def _read(self, connection: PeerConnection) -> None:
-        answer = await connection.open(
+        response = await connection.open(
             f"/raft/stream/{self.kind.value}/{self._options.member_id:x}",
             [
                 *request_headers(self._options),
@@ -117,11 +117,11 @@ class StreamReader:
                 ("X-PeerURLs", ",".join(self._options.peer_urls)),
             ],
         )
-        if answer.status != 200:
-            await self._refused(connection, answer)
-        _check_version(answer)
+        if response.status != 200:
+            await self._refused(connection, response)
+        _check_version(response)
         self._set_up(True)
-        self._told = ""
+        self._last_logged = ""
         decoder: MessageDecoder | MsgAppDecoder = MessageDecoder()
         if self.kind is StreamKind.MSGAPP:
             decoder = MsgAppDecoder(remote=self._peer_id, local=self._options.member_id)
@@ -130,28 +130,30 @@ class StreamReader:
             for message in decoder.feed(data):
                 self._process(message)
 
-    async def _refused(self, connection: PeerConnection, answer: Answer) -> None:
+    async def _refused(self, connection: PeerConnection, response: PeerResponse) -> None:
         body = b"".join([chunk async for chunk in connection.chunks()])
         text = body.decode(errors="replace").strip()
-        if answer.status == 410:
+        if response.status == 410:
             self._removed()
         if text in _IGNORED:
             problem = f"request sent was ignored by remote peer due to {_IGNORED[text]}"
-            if problem != self._told:  # start scripts wait for `"error":"cluster ID mismatch"`
+            if (
+                problem != self._last_logged
+            ):  # start scripts wait for `"error":"cluster ID mismatch"`
                 self._log.warn(
                     problem,
                     remote_peer_id=f"{self._peer_id:x}",
-                    remote_peer_cluster_id=answer.headers.get("x-etcd-cluster-id", ""),
+                    remote_peer_cluster_id=response.headers.get("x-etcd-cluster-id", ""),
                     local_member_id=f"{self._options.member_id:x}",
                     local_member_cluster_id=f"{self._options.cluster_id:x}",
                     error=text,
                 )
             raise PeerHttpError(problem)
-        if answer.status == 404:
+        if response.status == 404:
             raise PeerHttpError(
                 f"peer {self._peer_id:x} failed to find local node {self._options.member_id:x}"
             )
-        raise PeerHttpError(f"the peer rejected the stream: {answer.status} {text}")
+        raise PeerHttpError(f"the peer rejected the stream: {response.status} {text}")
 
     def _set_up(self, is_up: bool) -> None:
         if self.is_up == is_up or self._is_stopped:
@@ -170,8 +172,8 @@ class StreamReader:
 
     def _log_once(self, problem: str) -> None:
         """Log why the stream is down, once per reason."""
-        if problem != self._told:
-            self._told = problem
+        if problem != self._last_logged:
+            self._last_logged = problem
             self._log.warn(
                 "failed to reach the peer URL",
                 stream_reader_type=f"stream {self.kind.value}",
@@ -180,10 +182,10 @@ class StreamReader:
             )
 
 
-def _check_version(answer: Answer) -> None:
+def _check_version(response: PeerResponse) -> None:
     """Reject a stream without a supported server version, as stock does."""
     try:
-        version = parse_version(answer.headers.get("x-server-version", ""))
+        version = parse_version(response.headers.get("x-server-version", ""))
     except ConfigError:
         version = parse_version("2.0.0")
     if version[:2] < LINK_PATHS_SINCE:

@@ -4,7 +4,7 @@ It has no I/O, clock, threads or randomness of its own. `RawNode` takes ticks, m
 proposals and returns `Ready`; the module `ready` lists the driver's duties.
 """
 
-from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NOBODY, Config, Rng
+from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NO_MEMBER, Config, Rng
 from kvorum.raft.errors import (
     CompactedLogError,
     ConfChangeError,
@@ -31,8 +31,8 @@ from kvorum.raft.trace import Trace, TraceEvent, TraceKind
 __all__ = [
     "APPEND_THREAD",
     "APPLY_THREAD",
-    "NOBODY",
     "NO_LIMIT",
+    "NO_MEMBER",
     "CompactedLogError",
     "ConfChangeError",
     "Config",

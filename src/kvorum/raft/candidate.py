@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.raft import follower, replication
-from kvorum.raft.config import NOBODY
+from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.election import Campaign, campaign
 from kvorum.raft.errors import DropReason, ProposalDroppedError
 from kvorum.raft.quorum import VoteResult
@@ -26,14 +26,14 @@ def step(raft: Raft, message: Message) -> None:
         # Another member has won the term or, during a pre-vote, still leads it.
         raft.follow(message.from_)
         follower.step(raft, message)
-    elif kind == _awaited_answer(raft):
+    elif kind == _expected_vote_response(raft):
         _count_vote(raft, message)
     else:
         # Includes late pre-vote responses, and MsgTimeoutNow: it is campaigning already.
         raft.ignore(message, "candidate")
 
 
-def _awaited_answer(raft: Raft) -> MessageType:
+def _expected_vote_response(raft: Raft) -> MessageType:
     pre = raft.role is StateRole.PRE_CANDIDATE
     return MessageType.PRE_VOTE_RESP if pre else MessageType.VOTE_RESP
 
@@ -52,7 +52,7 @@ def _count_vote(raft: Raft, message: Message) -> None:
     if result is VoteResult.LOST:
         # A pre-vote rejection with a higher term has already made this member a follower, so the
         # term stays.
-        raft.become_follower(raft.term, NOBODY)
+        raft.become_follower(raft.term, NO_MEMBER)
     elif result is VoteResult.WON:
         if raft.role is StateRole.PRE_CANDIDATE:
             campaign(raft, Campaign.ELECTION)

@@ -10,7 +10,7 @@ from kvorum.raft.sizes import NO_LIMIT
 from kvorum.raft.storage import Storage
 from kvorum.raft.trace import Trace
 
-NOBODY: Final = 0
+NO_MEMBER: Final = 0
 """The ID of no member."""
 
 APPEND_THREAD: Final = 2**64 - 1

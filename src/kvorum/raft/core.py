@@ -30,7 +30,7 @@ from kvorum.proto.raftpb import (
 )
 from kvorum.raft import candidate, election, follower, leader, terms
 from kvorum.raft.confchange import configuration_of
-from kvorum.raft.config import NOBODY, Config
+from kvorum.raft.config import NO_MEMBER, Config
 from kvorum.raft.errors import ProposalDroppedError
 from kvorum.raft.log import RaftLog
 from kvorum.raft.membership import Configuration
@@ -125,14 +125,14 @@ class Raft:
         )
         self.tracker = Tracker(config.id, config.max_inflight_msgs, config.max_inflight_bytes)
         self.term = 0
-        self.vote = NOBODY
+        self.vote = NO_MEMBER
         self.role = StateRole.FOLLOWER
-        self.lead = NOBODY
+        self.lead = NO_MEMBER
         self.is_learner = False
         self.messages: list[Message] = []
         self.messages_after_append: list[Message] = []
         self.read_states: list[ReadState] = []
-        self.lead_transferee = NOBODY
+        self.lead_transferee = NO_MEMBER
         self.term_start_index = 0
         self.pending_conf_index = 0
         self.uncommitted_bytes = 0
@@ -146,7 +146,7 @@ class Raft:
         hard_state, conf_state = config.storage.initial_state()
         self.switch_config(configuration_of(conf_state))
         self._load(hard_state, config.applied)
-        self.become_follower(self.term, NOBODY)
+        self.become_follower(self.term, NO_MEMBER)
 
     # -- state -------------------------------------------------------------------------------
 
@@ -220,7 +220,7 @@ class Raft:
         """Start a pre-vote. Term and vote do not change."""
         assert self.role is not StateRole.LEADER, self.role
         self.tracker.votes = {}
-        self.lead = NOBODY
+        self.lead = NO_MEMBER
         self.role = StateRole.PRE_CANDIDATE
         self.emit(TraceKind.BECAME_PRE_CANDIDATE)
 
@@ -254,7 +254,7 @@ class Raft:
         """Forget the leader, keeping the term and the running election timeout."""
         assert self.role is StateRole.FOLLOWER, self.role
         self.emit(TraceKind.LEADER_FORGOTTEN, lead=self.lead)
-        self.lead = NOBODY
+        self.lead = NO_MEMBER
 
     def follow(self, lead: int) -> None:
         """Stay or become a follower of `lead`, which was just heard."""
@@ -266,7 +266,7 @@ class Raft:
 
     def cast_vote(self, candidate_id: int) -> None:
         """Record this term's vote."""
-        assert self.vote in {NOBODY, candidate_id}, self.vote  # R1
+        assert self.vote in {NO_MEMBER, candidate_id}, self.vote  # R1
         self.vote = candidate_id
         self.election_elapsed = 0
 
@@ -274,15 +274,15 @@ class Raft:
         assert term >= self.term, (term, self.term)  # R1
         if term != self.term:
             self.term = term
-            self.vote = NOBODY
-        self.lead = NOBODY
+            self.vote = NO_MEMBER
+        self.lead = NO_MEMBER
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.leader_lost = False
         # Redraw each term: members with the same timeout would split every vote.
         ticks = self.config.election_tick
         self.randomized_election_timeout = self.config.rng.randrange(ticks, 2 * ticks)
-        self.lead_transferee = NOBODY
+        self.lead_transferee = NO_MEMBER
         self.pending_conf_index = 0
         self.term_start_index = 0
         self.uncommitted_bytes = 0
@@ -315,7 +315,7 @@ class Raft:
         elif kind == _STORAGE_APPLY_RESP:
             self._applied(message)
         elif kind in (_VOTE, _PRE_VOTE):
-            election.answer(self, message)
+            election.handle_vote_request(self, message)
         elif kind == _HUP:
             election.start(self, election.first_campaign(self))
         else:
@@ -373,5 +373,5 @@ class Raft:
             if self.id in config.all_voters:
                 leader.config_switched(self)
             elif self.config.step_down_on_removal:
-                self.become_follower(self.term, NOBODY)
+                self.become_follower(self.term, NO_MEMBER)
         return config.conf_state()

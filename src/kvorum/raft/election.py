@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.raftpb import EntryType, Message, MessageType
-from kvorum.raft.config import NOBODY
+from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.ready import StateRole
 from kvorum.raft.trace import TraceKind
 
@@ -129,13 +129,13 @@ def is_withheld(raft: Raft, message: Message) -> bool:
     """
     return (
         raft.config.check_quorum
-        and raft.lead != NOBODY
+        and raft.lead != NO_MEMBER
         and raft.election_elapsed < raft.config.election_tick
         and message.context != TRANSFER_CONTEXT
     )
 
 
-def answer(raft: Raft, message: Message) -> None:
+def handle_vote_request(raft: Raft, message: Message) -> None:
     """Grant or reject a vote, in any role.
 
     A learner votes too: being asked means that it is a voter in a newer configuration, which might
@@ -145,7 +145,7 @@ def answer(raft: Raft, message: Message) -> None:
     answer_ = MessageType.PRE_VOTE_RESP if pre_vote else MessageType.VOTE_RESP
     free = (
         raft.vote == message.from_
-        or (raft.vote == NOBODY and raft.lead == NOBODY)
+        or (raft.vote == NO_MEMBER and raft.lead == NO_MEMBER)
         or (pre_vote and message.term > raft.term)
     )
     granted = free and raft.log.is_up_to_date(message.index, message.log_term)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.raft import election
 from kvorum.raft.confchange import configuration_of
-from kvorum.raft.config import NOBODY
+from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.errors import (
     ConfChangeError,
     DropReason,
@@ -159,7 +159,7 @@ def _restore(raft: Raft, snapshot: Snapshot) -> bool:
 
 
 def _propose(raft: Raft, message: Message) -> None:
-    if raft.lead == NOBODY:
+    if raft.lead == NO_MEMBER:
         raise ProposalDroppedError(DropReason.NO_LEADER)
     if raft.config.disable_proposal_forwarding:
         raise ProposalDroppedError(DropReason.FORWARDING_DISABLED)
@@ -168,7 +168,7 @@ def _propose(raft: Raft, message: Message) -> None:
 
 def _send_on(raft: Raft, message: Message) -> None:
     """Forward a message to the leader. Without one it is dropped, and the caller retries."""
-    if raft.lead == NOBODY:
+    if raft.lead == NO_MEMBER:
         raft.ignore(message, "no leader")
         return
     # Copy it: the original may be shared, and has another term.
@@ -187,7 +187,7 @@ def _forget_leader(raft: Raft, message: Message) -> None:
     if raft.config.read_only_lease_based:
         # Early votes could elect a leader while the old one still relies on its lease.
         raft.emit(TraceKind.FORGET_LEADER_REFUSED)
-    elif raft.lead != NOBODY:
+    elif raft.lead != NO_MEMBER:
         raft.forget_leader()
 
 

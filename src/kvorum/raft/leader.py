@@ -13,7 +13,7 @@ from kvorum.errors import DecodeError
 from kvorum.proto.raftpb import ConfChangeV2, Entry, EntryType, Message, MessageType
 from kvorum.raft import replication
 from kvorum.raft.confchange import decode_change, refusal
-from kvorum.raft.config import NOBODY
+from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.errors import DropReason, MalformedMessageError, ProposalDroppedError
 from kvorum.raft.progress import Progress, ProgressState
 from kvorum.raft.quorum import VoteResult
@@ -37,9 +37,9 @@ def tick(raft: Raft) -> None:
         raft.election_elapsed = 0
         if raft.config.check_quorum and not raft.tracker.quorum_active():
             raft.emit(TraceKind.QUORUM_LOST)
-            raft.become_follower(raft.term, NOBODY)
+            raft.become_follower(raft.term, NO_MEMBER)
             return
-        if raft.lead_transferee != NOBODY:
+        if raft.lead_transferee != NO_MEMBER:
             # The transfer had a full timeout; proposals must not be dropped longer (thesis 3.10).
             _abort_transfer(raft)
             raft.leave_joint_if_due()
@@ -108,7 +108,7 @@ def propose(raft: Raft, entries: list[Entry]) -> None:
     for index, entry in enumerate(entries, raft.log.last_index + 1):
         kind, data, change = entry.type, entry.data, changes[len(numbered)]
         if change is not None:
-            reason = _change_refusal(raft, change, pending_index)
+            reason = _find_change_error(raft, change, pending_index)
             if reason is None or raft.config.disable_conf_change_validation:
                 pending_index = index
             else:
@@ -124,7 +124,7 @@ def propose(raft: Raft, entries: list[Entry]) -> None:
 def _check_open(raft: Raft) -> None:
     if raft.id not in raft.tracker.progress:
         raise ProposalDroppedError(DropReason.REMOVED)
-    if raft.lead_transferee != NOBODY:
+    if raft.lead_transferee != NO_MEMBER:
         raise ProposalDroppedError(DropReason.TRANSFERRING)
 
 
@@ -147,7 +147,7 @@ def _decoded(entry: Entry) -> ConfChangeV2:
         raise ProposalDroppedError(DropReason.MALFORMED) from error
 
 
-def _change_refusal(raft: Raft, change: ConfChangeV2, pending_index: int) -> str | None:
+def _find_change_error(raft: Raft, change: ConfChangeV2, pending_index: int) -> str | None:
     applied = raft.log.applied
     if pending_index > applied:
         return f"possible unapplied conf change at index {pending_index} (applied to {applied})"
@@ -176,10 +176,10 @@ def _commit(raft: Raft) -> bool:
     return True
 
 
-def _on_append_answer(raft: Raft, message: Message, progress: Progress) -> None:
+def _on_append_response(raft: Raft, message: Message, progress: Progress) -> None:
     progress.recent_active = True
     if message.reject:
-        replication.handle_refusal(raft, message, progress)
+        replication.handle_rejection(raft, message, progress)
         return
     if message.index > raft.log.last_index:
         # No member can have more of this term's log than the leader.
@@ -200,7 +200,7 @@ def _on_append_answer(raft: Raft, message: Message, progress: Progress) -> None:
         replication.send_timeout_now(raft, message.from_)
 
 
-def _on_heartbeat_answer(raft: Raft, message: Message, progress: Progress) -> None:
+def _on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
     progress.recent_active = True
     progress.waiting = False
     # The peer is behind, or a message was lost. Send at once, even an empty append into a full
@@ -209,7 +209,7 @@ def _on_heartbeat_answer(raft: Raft, message: Message, progress: Progress) -> No
         replication.send_append(raft, message.from_, progress)
     if message.context and not raft.config.read_only_lease_based:
         acks = raft.reads.acknowledge(message.from_, message.context)
-        _answer_confirmed(raft, message.context, acks)
+        _respond_to_confirmed_reads(raft, message.context, acks)
 
 
 def _on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
@@ -237,11 +237,11 @@ def config_switched(raft: Raft) -> None:
         for member, progress in raft.tracker.peers:
             # A new member would otherwise wait for the next heartbeat.
             replication.send_append(raft, member, progress, if_empty=False)
-    if raft.lead_transferee not in raft.tracker.config.all_voters | {NOBODY}:
+    if raft.lead_transferee not in raft.tracker.config.all_voters | {NO_MEMBER}:
         _abort_transfer(raft)
     newest = raft.reads.newest_acks()
     if newest is not None:
-        _answer_confirmed(raft, *newest)
+        _respond_to_confirmed_reads(raft, *newest)
 
 
 # -- reads -----------------------------------------------------------------------------------
@@ -280,7 +280,7 @@ def _on_read(raft: Raft, message: Message) -> None:
 def _admit_read(raft: Raft, message: Message) -> None:
     index = read_index_now(raft)
     if index is not None:
-        _answer_read(raft, message, index)
+        _respond_to_read_index(raft, message, index)
         return
     if raft.reads.full:
         raft.emit(TraceKind.READ_DROPPED, sender=message.from_, reason="too many reads wait")
@@ -290,14 +290,14 @@ def _admit_read(raft: Raft, message: Message) -> None:
     replication.broadcast_heartbeat(raft, context)
 
 
-def _answer_confirmed(raft: Raft, context: bytes, acks: dict[int, bool]) -> None:
+def _respond_to_confirmed_reads(raft: Raft, context: bytes, acks: dict[int, bool]) -> None:
     if raft.tracker.config.vote_result(acks) is VoteResult.WON:
         for read in raft.reads.take_to(context):
-            _answer_read(raft, read.request, read.index)
+            _respond_to_read_index(raft, read.request, read.index)
 
 
-def _answer_read(raft: Raft, request: Message, index: int) -> None:
-    if request.from_ in {NOBODY, raft.id}:
+def _respond_to_read_index(raft: Raft, request: Message, index: int) -> None:
+    if request.from_ in {NO_MEMBER, raft.id}:
         raft.read_states.append(ReadState(index, request.entries[0].data or b""))
     else:
         raft.send(
@@ -315,7 +315,7 @@ def _on_transfer(raft: Raft, message: Message, progress: Progress) -> None:
     if progress.is_learner or to in {raft.id, raft.lead_transferee}:
         raft.ignore(message, "nothing to hand over")
         return
-    if raft.lead_transferee != NOBODY:
+    if raft.lead_transferee != NO_MEMBER:
         _abort_transfer(raft)
     raft.emit(TraceKind.TRANSFER_STARTED, to=to)
     # The transferee gets one election timeout from now.
@@ -329,7 +329,7 @@ def _on_transfer(raft: Raft, message: Message, progress: Progress) -> None:
 
 def _abort_transfer(raft: Raft) -> None:
     raft.emit(TraceKind.TRANSFER_ABORTED, to=raft.lead_transferee)
-    raft.lead_transferee = NOBODY
+    raft.lead_transferee = NO_MEMBER
 
 
 _HANDLERS: dict[int, Callable[[Raft, Message], None]] = {
@@ -338,8 +338,8 @@ _HANDLERS: dict[int, Callable[[Raft, Message], None]] = {
 }
 
 _PEER_HANDLERS: dict[int, Callable[[Raft, Message, Progress], None]] = {
-    MessageType.APP_RESP: _on_append_answer,
-    MessageType.HEARTBEAT_RESP: _on_heartbeat_answer,
+    MessageType.APP_RESP: _on_append_response,
+    MessageType.HEARTBEAT_RESP: _on_heartbeat_response,
     MessageType.SNAP_STATUS: _on_snapshot_status,
     MessageType.UNREACHABLE: _on_unreachable,
     MessageType.TRANSFER_LEADER: _on_transfer,

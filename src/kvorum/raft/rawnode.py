@@ -37,7 +37,7 @@ _LOCAL_TYPES: Final = _STORAGE_TYPES | {
     MessageType.STORAGE_APPLY,
     MessageType.FORGET_LEADER,
 }
-_ANSWER_TYPES: Final = frozenset(
+_RESPONSE_TYPES: Final = frozenset(
     {
         MessageType.APP_RESP,
         MessageType.VOTE_RESP,
@@ -175,7 +175,7 @@ class RawNode:
         if kind in _LOCAL_TYPES:
             if sender not in _THREADS or kind not in _STORAGE_TYPES:
                 raise LocalMessageError
-        elif kind in _ANSWER_TYPES:
+        elif kind in _RESPONSE_TYPES:
             raft = self.raft
             if sender not in raft.tracker.progress and sender != raft.id:
                 raise PeerNotFoundError
@@ -294,7 +294,7 @@ class RawNode:
         raft.messages = []
         raft.read_states = []
         if self._async:
-            self._ask_for_storage(ready, held)
+            self._add_storage_messages(ready, held)
         else:
             self._hold_until_advance(ready, held)
             self._out = ready
@@ -335,12 +335,12 @@ class RawNode:
         self._soft_state = raft.soft_state()
         return self._soft_state
 
-    def _ask_for_storage(self, ready: Ready, held: list[Message]) -> None:
+    def _add_storage_messages(self, ready: Ready, held: list[Message]) -> None:
         """Add the messages to the local threads. `held` become the append's responses."""
         append = ready.entries or ready.hard_state or ready.snapshot or held
         if append:
             hard_state = ready.hard_state or _NO_HARD_STATE
-            stored = self._stored_answer(ready.snapshot)
+            stored = self._storage_append_response(ready.snapshot)
             if stored is not None:
                 held.append(stored)
             ready.messages.append(
@@ -363,7 +363,7 @@ class RawNode:
                     APPLY_THREAD,
                     self.raft.id,
                     entries=ready.committed_entries,
-                    responses=[self._applied_answer(ready.committed_entries)],
+                    responses=[self._storage_apply_response(ready.committed_entries)],
                 )
             )
 
@@ -372,13 +372,13 @@ class RawNode:
         own = self._on_advance
         for message in held:
             (own if message.to == self.raft.id else ready.messages).append(message)
-        stored = self._stored_answer(ready.snapshot)
+        stored = self._storage_append_response(ready.snapshot)
         if stored is not None:
             own.append(stored)
         if ready.committed_entries:
-            own.append(self._applied_answer(ready.committed_entries))
+            own.append(self._storage_apply_response(ready.committed_entries))
 
-    def _stored_answer(self, snapshot: Snapshot | None) -> Message | None:
+    def _storage_append_response(self, snapshot: Snapshot | None) -> Message | None:
         """Build the response that marks the current log as stable, or None if it already is.
 
         A write without entries carries one too while entries are unstable, with the current term.
@@ -396,7 +396,7 @@ class RawNode:
             answer.index, answer.log_term = raft.log.last_index, raft.log.last_term
         return answer
 
-    def _applied_answer(self, entries: list[Entry]) -> Message:
+    def _storage_apply_response(self, entries: list[Entry]) -> Message:
         return Message(MessageType.STORAGE_APPLY_RESP, self.raft.id, APPLY_THREAD, entries=entries)
 
 

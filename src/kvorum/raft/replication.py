@@ -112,7 +112,7 @@ def send_timeout_now(raft: Raft, to: int) -> None:
     raft.send(Message(MessageType.TIMEOUT_NOW, to))
 
 
-def handle_refusal(raft: Raft, message: Message, progress: Progress) -> None:
+def handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
     """Handle a rejected append by probing further back.
 
     The hint is the member's last entry that could match, with its term. Local entries of a higher

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.raft import election
-from kvorum.raft.config import NOBODY
+from kvorum.raft.config import NO_MEMBER
 from kvorum.raft.follower import FROM_LEADER
 from kvorum.raft.trace import TraceKind
 
@@ -55,7 +55,7 @@ def _meet_higher(raft: Raft, message: Message) -> bool:
     raft.emit(
         TraceKind.HIGHER_TERM_SEEN, sender=message.from_, type=kind, message_term=message.term
     )
-    raft.become_follower(message.term, message.from_ if kind in FROM_LEADER else NOBODY)
+    raft.become_follower(message.term, message.from_ if kind in FROM_LEADER else NO_MEMBER)
     return True
 
 

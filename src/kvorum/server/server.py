@@ -201,7 +201,7 @@ class EtcdServer:
             send=self.transport.send_from_thread,
             is_idle=partial(self._disk.is_stuck, options.election_timeout_s),
             stopping=self.stopping,
-            told=self._held,
+            on_stall=self._on_stall,
         )
 
     def _make_api(self, opened: OpenedMember) -> None:
@@ -357,9 +357,9 @@ class EtcdServer:
         if self.node.is_leader():
             self.membership.leadership.transfer_if_disk_stalled(self._disk.waited_s())
 
-    def _held(self, took_s: float, by: str) -> None:
+    def _on_stall(self, took_s: float, by: str) -> None:
         """Record an event loop stall."""
-        self.slow.held(took_s, by)
+        self.slow.record_stall(took_s, by)
         self.counters.heartbeat_send_failures += self.node.is_leader()
 
     # Callbacks from Raft and apply.

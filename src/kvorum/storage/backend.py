@@ -410,7 +410,7 @@ class Backend:
             self._refuse(error)
             raise
         figures, ended_s = self.figures, time.monotonic()
-        commit_s = self._environment.commit_begun_s
+        commit_s = self._environment.commit_started_s
         figures.spills_s.observe(commit_s - started_s)
         figures.writes_s.observe(ended_s - commit_s)
         figures.commits_s.observe(ended_s - started_s)

@@ -43,7 +43,7 @@ _MODE: Final = 0o600
 
 
 MAP_BYTES_MIN: Final = 32 * MIB
-"""Enough for the tables and for the headroom of `_make_room`."""
+"""Enough for the tables and for the headroom of `_grow_map`."""
 
 
 class BulkWriter:
@@ -93,7 +93,7 @@ class BulkWriter:
             return
         size = sum([len(key) + len(value) for key, value in rows]) + ROW_BYTES * len(rows)
         # Grow first: a full map would lose the whole transaction.
-        self._make_room(size)
+        self._grow_map(size)
         try:
             self._put(bucket, rows)
         except lmdb.Error as error:
@@ -145,7 +145,7 @@ class BulkWriter:
         except lmdb.Error as error:
             raise self._failed(error) from error
 
-    def _make_room(self, size_bytes: int) -> None:
+    def _grow_map(self, size_bytes: int) -> None:
         """Grow the map if the open transaction plus `size_bytes` might not fit."""
         assert self._env is not None
         page_bytes = self._env.stat()["psize"]
@@ -181,15 +181,15 @@ class ProgressMeter:
     def __init__(self, total_bytes: int, progress: Progress | None) -> None:
         self._total = total_bytes
         self._progress = progress
-        self._done = self._told = 0
+        self._done = self._last_logged = 0
 
     def note(self, rows: Sequence[Row]) -> None:
         """Count copied rows."""
         if self._progress is None:
             return
         self._done += sum([len(key) + len(value) for key, value in rows])
-        if self._done - self._told >= PROGRESS_BYTES:
-            self._told = self._done
+        if self._done - self._last_logged >= PROGRESS_BYTES:
+            self._last_logged = self._done
             self._progress(min(self._done, self._total), self._total)
 
     def end(self) -> None:

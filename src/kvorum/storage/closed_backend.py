@@ -19,14 +19,14 @@ class Refusal(list[Rows]):
     def __init__(self, cause: BaseException, path: Path) -> None:
         super().__init__()
         self._cause, self._path = cause, path
-        self._room = _room_beside(path)
+        self._free_space = _describe_free_space(path)
 
     def __getitem__(self, index: object) -> Rows:  # type: ignore[override]
         raise self.error()
 
     def error(self) -> CommitFailedError:
         error = CommitFailedError(
-            f"{self._path}: a batch could not be written ({self._cause}; {self._room});"
+            f"{self._path}: a batch could not be written ({self._cause}; {self._free_space});"
             " free disk space or repair the disk, then restart the member: it replays what is"
             " missing from the WAL"
         )
@@ -34,7 +34,7 @@ class Refusal(list[Rows]):
         return error
 
 
-def _room_beside(path: Path) -> str:
+def _describe_free_space(path: Path) -> str:
     """Describe the free disk space, since LMDB may report a full disk as an I/O error."""
     try:
         return f"the disk has {format_size(shutil.disk_usage(path.parent).free)} left"

@@ -107,7 +107,7 @@ class Environment:
         """
         self.path = path
         self._fsync = fsync
-        self.commit_begun_s = 0.0
+        self.commit_started_s = 0.0
         """The monotonic time at which the last `write` had put its rows and began to commit."""
         if path.exists():
             refuse_bbolt(path)
@@ -285,7 +285,7 @@ class Environment:
             for bucket, rows in zip(TABLES, batch.rows, strict=True):
                 if rows:
                     self._write_rows(txn, bucket, rows)
-            self.commit_begun_s = monotonic()
+            self.commit_started_s = monotonic()
 
     def _write_rows(self, txn: lmdb.Transaction[bytes], bucket: Bucket, rows: Rows) -> None:
         keys = sorted(rows)

@@ -31,7 +31,7 @@ from kvorum.storage.buckets import KEY, TABLES, Bucket
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import Environment, lock_table
 
-PIECE_ROWS: Final = 2048
+CHUNK_ROWS: Final = 2048
 """Rows replayed at a time: 1 to 2 ms on the owner's thread."""
 
 
@@ -91,12 +91,12 @@ class Rewrite:
         changed, self._changed = self._changed, [set() for _ in TABLES]
         for bucket in TABLES:
             keys = sorted(changed[bucket.index])
-            for start in range(0, len(keys), PIECE_ROWS):
-                part = keys[start : start + PIECE_ROWS]
-                piece = Batch()
+            for start in range(0, len(keys), CHUNK_ROWS):
+                part = keys[start : start + CHUNK_ROWS]
+                chunk = Batch()
                 values = [used.get(bucket, key) for key in part]
-                piece.rows[bucket.index].update(zip(part, values, strict=True))
-                yield piece
+                chunk.rows[bucket.index].update(zip(part, values, strict=True))
+                yield chunk
         yield from self._added(used, KEY)
 
     def _added(self, used: Environment, bucket: Bucket) -> Iterator[Batch]:
@@ -104,12 +104,12 @@ class Rewrite:
         end = self._newest + b"\0"
         done = False
         while not done:
-            rows, done = used.chunk(bucket, self._tail_from + b"\0", end, PIECE_ROWS)
+            rows, done = used.chunk(bucket, self._tail_from + b"\0", end, CHUNK_ROWS)
             if rows:
                 self._tail_from = rows[-1][0]
-                piece = Batch()
-                piece.rows[bucket.index].update(rows)
-                yield piece
+                chunk = Batch()
+                chunk.rows[bucket.index].update(rows)
+                yield chunk
 
     # The copy.
 
@@ -119,14 +119,14 @@ class Rewrite:
         self._copy = self._open_environment(self.path)
         self._tail_from = self._copy.last_key(KEY)
 
-    def write(self, piece: Batch) -> None:
+    def write(self, chunk: Batch) -> None:
         """Replay a batch onto the copy."""
         assert self._copy is not None
         try:
-            self._copy.write(piece)
+            self._copy.write(chunk)
         except lmdb.MapFullError:
             self._copy.grow()
-            self.write(piece)
+            self.write(chunk)
         self._copy.refresh()  # so that freed pages can be reused
 
     def flush(self) -> None:

@@ -45,9 +45,9 @@ class SnapshotStream:
 
     def database(self) -> Iterator[bytes]:
         """Yield the database in chunks of about 1 MiB. Call it once."""
-        for piece in self._layout.chunks():
-            self._hash.update(piece)
-            yield piece
+        for chunk in self._layout.chunks():
+            self._hash.update(chunk)
+            yield chunk
 
     @property
     def trailer(self) -> bytes:

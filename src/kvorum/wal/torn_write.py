@@ -47,8 +47,8 @@ _HEAD = re.compile(
     rb"\x08([\x01\x02\x03\x05])\x10[\x80-\xff]{0,4}[\x00-\x7f]\x1a([\x80-\xff]{0,7}[\x00-\x7f])"
 )
 _RECORD_START = re.compile(rb"\x08[\x02\x03\x05]\x10")
-_PIECE_BYTES: Final = 1 << 20
-_ZEROS: Final = bytes(_PIECE_BYTES)
+_CHUNK_BYTES: Final = 1 << 20
+_ZEROS: Final = bytes(_CHUNK_BYTES)
 _HEAD_BYTES_MAX: Final = 2 + 6 + 1 + 8
 
 
@@ -63,9 +63,9 @@ def damage_of_record(data: Data, offset: int, reason: str) -> str | None:
     length, padding = frame_sizes(LENGTH.unpack_from(data, offset)[0])
     start = offset + LENGTH_BYTES
     stop = start + length + padding
-    told = _told_length(data, start)
-    if told is not None and told != length:
-        return f"a length field says {length} where the record says {told}"
+    declared = _declared_length(data, start)
+    if declared is not None and declared != length:
+        return f"a length field says {length} where the record says {declared}"
     if stop > len(data):
         return None
     if not _has_empty_sector(data, start, stop):
@@ -93,10 +93,10 @@ def first_written(data: Data, offset: int) -> int | None:
 
     Cost: 0.3 ms per MiB. A regular expression takes ten times as long.
     """
-    for place in range(offset, len(data), _PIECE_BYTES):
-        piece = data[place : place + _PIECE_BYTES]
-        if piece != _ZEROS[: len(piece)]:
-            return place + len(piece) - len(piece.lstrip(b"\0"))
+    for place in range(offset, len(data), _CHUNK_BYTES):
+        chunk = data[place : place + _CHUNK_BYTES]
+        if chunk != _ZEROS[: len(chunk)]:
+            return place + len(chunk) - len(chunk.lstrip(b"\0"))
     return None
 
 
@@ -105,7 +105,7 @@ def _sector_end(offset: int) -> int:
     return (offset // SECTOR_BYTES + 1) * SECTOR_BYTES
 
 
-def _told_length(data: Data, start: int) -> int | None:
+def _declared_length(data: Data, start: int) -> int | None:
     """Return a record's length according to its own fields, if its header is valid.
 
     Returns None if the header spans two sectors, since it may then be torn.

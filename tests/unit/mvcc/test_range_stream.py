@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, EmptyKeyError, FutureRevisionError, StatusError
-from kvorum.mvcc.range_stream import KEYS_MAX, RangePieces, check_range_stream
+from kvorum.mvcc.range_stream import KEYS_MAX, RangeChunks, check_range_stream
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.unit.mvcc.stores import Client, open_client
 
@@ -27,7 +27,7 @@ def pieces(
 ) -> list[RangeResponse]:
     """The pieces of a range; `between` is called after each."""
     found = []
-    for piece in RangePieces(client.store, RangeRequest(**fields), bytes_target):
+    for piece in RangeChunks(client.store, RangeRequest(**fields), bytes_target):
         found.append(RangeResponse.FromString(piece))
         between()
     return found
@@ -112,14 +112,14 @@ def test_what_is_written_meanwhile_is_not_seen(client: Client) -> None:
 
 def test_the_newest_revision_is_told_as_of_the_beginning(client: Client) -> None:
     fill(client, 20)
-    stream = RangePieces(client.store, RangeRequest(**ALL, revision=5), 64 * KIB)
+    stream = RangeChunks(client.store, RangeRequest(**ALL, revision=5), 64 * KIB)
     client.put(b"a")
     assert (stream.newest, len(list(stream))) == (21, 1)
 
 
 def test_a_compaction_meanwhile_ends_it(client: Client) -> None:
     fill(client, 100)
-    stream = RangePieces(client.store, RangeRequest(**ALL), 64 * KIB)
+    stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
     next(stream)
     client.put(b"x")
     client.compact(client.store.revision)
@@ -130,7 +130,7 @@ def test_a_compaction_meanwhile_ends_it(client: Client) -> None:
 def test_a_compaction_up_to_its_own_revision_does_not(client: Client) -> None:
     fill(client, 100)
     before = client.range(**ALL)
-    stream = RangePieces(client.store, RangeRequest(**ALL), 64 * KIB)
+    stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
     first = RangeResponse.FromString(next(stream))
     client.put(b"x")
     client.compact(client.store.revision - 1)
@@ -142,7 +142,7 @@ def test_revisions_that_are_not_there_are_refused(client: Client) -> None:
     client.compact(8)
     for revision, error in ((7, CompactedError), (12, FutureRevisionError)):
         with pytest.raises(error):
-            RangePieces(client.store, RangeRequest(**ALL, revision=revision), 64 * KIB)
+            RangeChunks(client.store, RangeRequest(**ALL, revision=revision), 64 * KIB)
 
 
 @pytest.mark.parametrize(

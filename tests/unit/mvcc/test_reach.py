@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.errors import TooManyKeysError
 from kvorum.mvcc import txn_limits
-from kvorum.mvcc.checks import Look, check_txn
+from kvorum.mvcc.checks import Lookup, check_txn
 from kvorum.mvcc.txn import apply_txn
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, VALUE_WORK
@@ -26,9 +26,9 @@ def finished(check: DryRun) -> DryRun:
     return check
 
 
-def looks_of(request: TxnRequest) -> list[Look]:
-    looks: list[Look] = []
-    assert check_txn(request, looks=looks)
+def looks_of(request: TxnRequest) -> list[Lookup]:
+    looks: list[Lookup] = []
+    assert check_txn(request, lookups=looks)
     return looks
 
 
@@ -39,7 +39,7 @@ def measure(client: Client, request: TxnRequest) -> DryRun:
 def test_what_is_looked_at_is_counted(client: Client) -> None:
     client.txn(*(put_op(b"k%d" % number) for number in range(10)))
 
-    def keys(*looks: Look) -> int:
+    def keys(*looks: Lookup) -> int:
         """The work on keys, without that for each operation."""
         ranges = sum(isinstance(look, RangeRequest) for look in looks)
         work = finished(DryRun(client.store, TxnRequest(), looks)).work

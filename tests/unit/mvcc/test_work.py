@@ -11,7 +11,7 @@ import pytest
 from kvorum.mvcc import key_count_log
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.long_reads import long_txn, txn_inline
-from kvorum.mvcc.range_stream import RangePieces
+from kvorum.mvcc.range_stream import RangeChunks
 from kvorum.mvcc.requests import apply_range, range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
@@ -135,7 +135,7 @@ def test_random_range_stream_takes_bounded_steps_and_answers_alike(
 ) -> None:
     for seed in seeds(12):
         request = random_range(random.Random(seed))
-        pieces, answer = RangePieces(queue.store, request, 1_500_000), b""
+        pieces, answer = RangeChunks(queue.store, request, 1_500_000), b""
         while not pieces.is_last:
             answer += meter.step(next, pieces)
         assert answer == apply_range(queue.store, request)

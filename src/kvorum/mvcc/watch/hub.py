@@ -94,7 +94,7 @@ class WatchHub:
         self._wake = wake
         self._streams: dict[WatchStream, None] = {}
         self._notified_revision = history.revision
-        self._asked: dict[WatchStream, None] = {}  # pending progress requests
+        self._progress_requests: dict[WatchStream, None] = {}  # pending progress requests
         self._progress_watchers: dict[Watcher, None] = {}
         self._progress_due: dict[Watcher, None] = {}
         self._progress_revision = history.revision  # at the last progress round
@@ -120,7 +120,7 @@ class WatchHub:
         index = self.index
         if not index.groups:
             return
-        if self._asked:
+        if self._progress_requests:
             self._wake()
         frames_by_group: dict[WatchGroup, list[bytes]] = {}
         for event in events:
@@ -158,8 +158,8 @@ class WatchHub:
             for watcher in batch:
                 if watcher.min_revision <= window.last_revision:
                     self._catch_up(watcher, window, newest)
-        for stream in tuple(self._asked):
-            self._answer_progress(stream)
+        for stream in tuple(self._progress_requests):
+            self._send_requested_progress(stream)
         self._send_due_progress()
         return bool(self.unsynced or self._progress_due)
 
@@ -231,27 +231,27 @@ class WatchHub:
         """Unregister a watcher."""
         self._retire(watcher)
         self.index.leave(watcher.group)
-        if watcher.stream in self._asked:
+        if watcher.stream in self._progress_requests:
             self._wake()
 
     def forget(self, stream: WatchStream) -> None:
         self._streams.pop(stream, None)
-        self._asked.pop(stream, None)
+        self._progress_requests.pop(stream, None)
 
     def resume(self, stream: WatchStream) -> None:
         """Resume syncing the watchers of a stream whose sink is writable again."""
         for watcher in tuple(stream.stalled):
             watcher.move(self.unsynced)
-        if self.unsynced or stream in self._asked:
+        if self.unsynced or stream in self._progress_requests:
             self._wake()
 
-    def ask_progress(self, stream: WatchStream) -> None:
+    def request_progress(self, stream: WatchStream) -> None:
         """Respond to a progress request once all of the stream's watchers are synced.
 
         Requests that arrive meanwhile share one response.
         """
-        self._asked[stream] = None
-        self._answer_progress(stream)
+        self._progress_requests[stream] = None
+        self._send_requested_progress(stream)
 
     # Live events.
 
@@ -354,7 +354,7 @@ class WatchHub:
 
     # Progress notifications.
 
-    def _answer_progress(self, stream: WatchStream) -> None:
+    def _send_requested_progress(self, stream: WatchStream) -> None:
         if stream.is_blocked or stream.behind_count:
             return
         newest = self._history.revision
@@ -366,7 +366,7 @@ class WatchHub:
                 del stream.future[watcher]
             if stream.future:
                 return
-        del self._asked[stream]
+        del self._progress_requests[stream]
         stream.reply(self._header(newest) + response.NO_WATCH_ID_FIELD)
 
     def _send_due_progress(self) -> None:

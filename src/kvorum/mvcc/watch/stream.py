@@ -128,7 +128,7 @@ class WatchStream:
         elif kind == "cancel_request":
             self._cancel(request.cancel_request.watch_id)
         elif kind == "progress_request":
-            self._hub.ask_progress(self)
+            self._hub.request_progress(self)
 
     def writable(self) -> None:
         """Resume after backpressure. The next sync rounds send what was missed."""

@@ -36,8 +36,8 @@ from kvorum.server.interfaces.read_scheduler import LongRead
 from kvorum.server.replication.proposals import Propose, canonical
 from kvorum.server.workers.steps import in_steps
 
-Answer = Callable[[Any], bytes | LongRead]
-Read = Callable[[bool, Answer, Any], ReadResponse]
+Respond = Callable[[Any], bytes | LongRead]
+Read = Callable[[bool, Respond, Any], ReadResponse]
 """See `Reads.read`."""
 
 _TRANSIENT: Final = (AuthOldRevisionError, PermissionDeniedError, UserEmptyError, UserNotFoundError)
@@ -240,7 +240,7 @@ class CallerAccess:
             tag, raw, authorize, request, auth_fields, original
         )
 
-    def _read(self, serializable: bool, answer: Answer, request: Any) -> ReadResponse:
+    def _read(self, serializable: bool, answer: Respond, request: Any) -> ReadResponse:
         """Read, and check again if users or roles change while the read waits."""
         admitted_at = self.auth.revision
 

@@ -47,7 +47,7 @@ HASHES_MAX: Final = 10_000
 SHOWN_BYTES_MAX: Final = 1024
 """The logged length of a user name. Failed logins could otherwise fill the disk."""
 
-NOBODY: Final = b""
+UNKNOWN_USER: Final = b""
 """The queue key shared by all unknown user names."""
 
 
@@ -110,7 +110,7 @@ class Credentials:
             user = self._state.auth.user(name)
         except UserNotFoundError:
             cost = self._options.bcrypt_cost
-            await self._on_thread(NOBODY, lambda: is_password(password, dummy_hash(cost)))
+            await self._on_thread(UNKNOWN_USER, lambda: is_password(password, dummy_hash(cost)))
             raise AuthFailedError from None
         if user.options.no_password:
             text = "auth: authentication failed, password was given for no password user"

@@ -49,7 +49,7 @@ class FairSemaphore:
 
     async def _wait(self, user: bytes) -> None:
         if self._count >= self._waiting_max:
-            self._make_room(user)
+            self._evict(user)
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(user, deque()).append(turn)
         self._count += 1
@@ -60,7 +60,7 @@ class FairSemaphore:
                 self._pass_on()
             raise
 
-    def _make_room(self, user: bytes) -> None:
+    def _evict(self, user: bytes) -> None:
         longest = max(self._waiting, key=lambda one: len(self._waiting[one]), default=user)
         if len(self._waiting.get(longest, ())) <= len(self._waiting.get(user, ())) + 1:
             raise TooManyRequestsError

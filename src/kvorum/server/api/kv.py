@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 
 from kvorum.mvcc import checks, txn_envelope
 from kvorum.mvcc import txn as transactions
-from kvorum.mvcc.range_stream import RangePieces, check_range_stream
+from kvorum.mvcc.range_stream import RangeChunks, check_range_stream
 from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto import capabilities, entries, strict
 from kvorum.proto.fast_path import parse_fast_put
@@ -82,12 +82,12 @@ class KvApi:
         if not request.serializable:
             await self.wait_linearizable()
             self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
-        pieces = RangePieces(self._store, request, self._options.max_request_bytes)
-        for piece in pieces:
+        pieces = RangeChunks(self._store, request, self._options.max_request_bytes)
+        for chunk in pieces:
             if pieces.is_last:
-                yield self._header_at(pieces.newest) + piece
-            elif piece:
-                yield piece
+                yield self._header_at(pieces.newest) + chunk
+            elif chunk:
+                yield chunk
             else:
                 await asyncio.sleep(0)
 
@@ -120,14 +120,14 @@ class KvApi:
                     entries.TXN, raw, self._applier.compare_and_put, request
                 )
             request = request.message()
-        looks: list[checks.Look] = []
+        lookups: list[checks.Lookup] = []
         nested = len(raw) <= checks.NESTED_INLINE_BYTES_MAX
-        does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks, nested)
+        does = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups, nested)
         if not does:
             serializable = transactions.is_serializable(request)
             return self._read(serializable, self._range_reader.txn, request)
         if does == checks.UNCHECKED or (
-            looks and not self._preflight.passes_inline(request, looks)
+            lookups and not self._preflight.passes_inline(request, lookups)
         ):
             admitted_at = self._state.auth.revision
             return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
@@ -137,14 +137,14 @@ class KvApi:
 
     async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
         """Validate and propose a writing transaction whose checks would block the event loop."""
-        looks: list[checks.Look] = []
+        lookups: list[checks.Lookup] = []
 
         def prepare() -> _TxnEntry:
-            does = checks.check_txn(request, self._rules, self._options.max_txn_ops, looks)
+            does = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups)
             return self._txn_entry(request, raw, does)
 
         entry = await self._preflight.on_thread(prepare)
-        await self._preflight.check_read_work(request, looks)
+        await self._preflight.check_read_work(request, lookups)
         if self._state.auth.revision != admitted_at:
             await self._access.admit(TXN, request)
         if not self._within_quota_for(request, raw):

@@ -90,8 +90,8 @@ class MaintenanceApi:
     async def hash_kv(self, revision: int) -> tuple[int, int, int]:
         hashed = await self._maintenance.key_hashes.at(revision)
         # The hash revision is reported since 3.6.
-        told = hashed.revision if self._options.version >= STORAGE_VERSION_SINCE else 0
-        return hashed.value, hashed.compact_revision, told
+        hash_revision = hashed.revision if self._options.version >= STORAGE_VERSION_SINCE else 0
+        return hashed.value, hashed.compact_revision, hash_revision
 
     async def check_read(self, *, linearizable: bool) -> None:
         if linearizable:
@@ -103,10 +103,10 @@ class MaintenanceApi:
         stops = self._options.stop_grpc_service_on_defrag
         return not (stops and self._maintenance.defragmenter.is_running)
 
-    def on_serving_changed(self, told: Callable[[], None]) -> Callable[[], None]:
+    def on_serving_changed(self, listener: Callable[[], None]) -> Callable[[], None]:
         listeners = self._maintenance.defragmenter.listeners
-        listeners.append(told)
-        return lambda: listeners.remove(told)
+        listeners.append(listener)
+        return lambda: listeners.remove(listener)
 
     # The member.
 

@@ -170,7 +170,7 @@ def _as_unknown(error: WireError, _: Version) -> WireError:
 # Members, maintenance, users and roles.
 
 
-def _nobody(_: Subject, __: Any) -> None:
+def _deny(_: Subject, __: Any) -> None:
     raise PermissionDeniedError
 
 
@@ -212,7 +212,7 @@ def _as_maintenance(error: WireError, version: Version) -> WireError:
     return StatusError(Code.UNKNOWN, text.replace("etcdserver:", "auth:"))
 
 
-_DENY: Final = Rule(_nobody)
+_DENY: Final = Rule(_deny)
 _ANYONE: Final = Rule(_anyone)
 _USER: Final = Rule(_user)
 _ROOT: Final = Rule(_root)

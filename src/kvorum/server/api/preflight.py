@@ -28,32 +28,32 @@ class Preflight:
         async with self._range_reader.preflight_lock:
             return await asyncio.to_thread(check)
 
-    def passes_inline(self, request: TxnRequest, looks: Sequence[checks.Look]) -> bool:
+    def passes_inline(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> bool:
         """Return whether `check_read_work` passes in one step. If not, that method has to decide.
 
         Raises:
             TooManyKeysError
         """
-        if checks.is_small(looks):
+        if checks.is_small(lookups):
             return True
         if self._range_reader.is_busy:
             return False
         work = self._store.work
         try:
-            with closing(DryRun(self._store, request, looks)) as dry_run:
+            with closing(DryRun(self._store, request, lookups)) as dry_run:
                 return dry_run.step()
         finally:
             self._range_reader.charge(self._store.work - work)
 
-    async def check_read_work(self, request: TxnRequest, looks: Sequence[checks.Look]) -> None:
+    async def check_read_work(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> None:
         """Reject a transaction whose compares and ranges would block apply for too long.
 
         Raises:
             TooManyKeysError
         """
         async with self._range_reader.preflight_lock:
-            with closing(DryRun(self._store, request, looks)) as dry_run:
-                passed = not looks
+            with closing(DryRun(self._store, request, lookups)) as dry_run:
+                passed = not lookups
                 while not passed:
                     await asyncio.sleep(0)
                     passed = dry_run.step()

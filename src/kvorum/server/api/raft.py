@@ -42,8 +42,8 @@ class OutgoingSnapshot:
         self.size_bytes = source.size_bytes
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        while piece := await self._source.read():
-            yield piece
+        while chunk := await self._source.read():
+            yield chunk
 
 
 class RaftApi:
@@ -122,7 +122,7 @@ class RaftApi:
     # Snapshots.
 
     def snapshot_folder(self) -> str:
-        return str(self._installer.folder)
+        return str(self._installer.directory)
 
     async def receive_snapshot(self, message: Message, path: str) -> None:
         self._check(message)
@@ -143,10 +143,10 @@ class RaftApi:
         The database of the snapshot that Raft asked for no longer exists. A newer one is as good,
         if the message has its index.
         """
-        check_no_marker(self._installer.folder, _V2_ADVICE)
+        check_no_marker(self._installer.directory, _V2_ADVICE)
         async with self._sources.for_member() as source:
             # The marker may have appeared meanwhile
-            check_no_marker(self._installer.folder, _V2_ADVICE)
+            check_no_marker(self._installer.directory, _V2_ADVICE)
             yield OutgoingSnapshot(source, _at(source, message))
 
 

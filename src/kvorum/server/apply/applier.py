@@ -69,7 +69,7 @@ from kvorum.server.interfaces.proposal import ApplyMethod
 if TYPE_CHECKING:
     from kvorum.server.apply.state import State
 
-LONG_ANSWERS = ("put", "delete_range", "txn")
+LARGE_RESPONSE_KINDS = ("put", "delete_range", "txn")
 """Requests whose response may hold many keys. It is only built if a client waits for it."""
 
 
@@ -117,7 +117,7 @@ class Applier:
         auth_changes["auth_role_grant_permission"] = self._role_grant_permission
         self._by_field: Mapping[str, ApplyMethod] = {
             **{name: getattr(self, name) for name in entries.APPLIED_FIELDS},
-            **{name: partial(getattr(self, name), awaited=False) for name in LONG_ANSWERS},
+            **{name: partial(getattr(self, name), awaited=False) for name in LARGE_RESPONSE_KINDS},
             **auth_changes,
             **dict.fromkeys(entries.UNCHANGING_FIELDS, self._nothing),
         }

@@ -1,6 +1,6 @@
 """An in-process watch that buffers its responses until they are read.
 
-With `HELD_MAX` responses buffered it applies backpressure, and later catches up from history.
+With `BUFFERED_MAX` responses buffered it applies backpressure, and later catches up from history.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ from typing import Final
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvorum.server.interfaces.clients import WatchServer
 
-HELD_MAX: Final = 64
+BUFFERED_MAX: Final = 64
 
 
 class WatchReader:
     """A watch on `key`, or on `[key, range_end)`, from `start_revision`."""
 
-    __slots__ = ("_came", "_full", "_held", "_stream")
+    __slots__ = ("_buffered", "_came", "_full", "_stream")
 
     def __init__(
         self, server: WatchServer, key: bytes, range_end: bytes, start_revision: int
     ) -> None:
-        self._held: deque[bytes] = deque()
+        self._buffered: deque[bytes] = deque()
         self._came = asyncio.Event()
         self._full = False
         self._stream = server.new_watch_stream(self)
@@ -31,21 +31,21 @@ class WatchReader:
         self._stream.handle(WatchRequest(create_request=create))
 
     def send(self, message: bytes) -> bool:
-        self._held.append(message)
+        self._buffered.append(message)
         self._came.set()
-        self._full = len(self._held) >= HELD_MAX
+        self._full = len(self._buffered) >= BUFFERED_MAX
         return not self._full
 
     async def next(self) -> WatchResponse:
         """Return the next response that has events or cancels the watch."""
         while True:
-            while not self._held:
+            while not self._buffered:
                 if self._full:
                     self._full = False
                     self._stream.writable()
                 self._came.clear()
                 await self._came.wait()
-            response = WatchResponse.FromString(self._held.popleft())
+            response = WatchResponse.FromString(self._buffered.popleft())
             if response.events or response.canceled:
                 return response
 

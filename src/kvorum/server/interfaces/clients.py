@@ -257,7 +257,7 @@ class ServingStatusSource(Protocol):
     """The serving status that gRPC health checks report."""
 
     def is_serving(self) -> bool: ...
-    def on_serving_changed(self, told: Callable[[], None]) -> Callable[[], None]:
+    def on_serving_changed(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Register a callback for status changes. Returns a function that unregisters it."""
         ...
 

@@ -103,5 +103,5 @@ def end_all(proposals: Sequence[Proposal]) -> None:
         try:
             proposal.end()
         except Exception as error:
-            told = {"message": "failed to hand over a response", "exception": error}
-            asyncio.get_running_loop().call_exception_handler(told)
+            context = {"message": "failed to hand over a response", "exception": error}
+            asyncio.get_running_loop().call_exception_handler(context)

@@ -34,7 +34,7 @@ from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
-from kvorum.mvcc.long_reads import Pieces, Steps
+from kvorum.mvcc.long_reads import Chunks, Steps
 from kvorum.mvcc.store import Store
 
 TIME_SLICE_S: Final = 0.002
@@ -145,7 +145,6 @@ class _Job:
     """A started read and its waiters."""
 
     __slots__ = (
-        "asked_s",
         "futures",
         "has_few_keys",
         "head",
@@ -155,6 +154,7 @@ class _Job:
         "name",
         "read",
         "reloads",
+        "requested_s",
         "steps",
     )
 
@@ -165,7 +165,7 @@ class _Job:
         """The lane that its memory is charged to."""
         self.has_few_keys = lane[1]
         self.futures: list[asyncio.Future[LongResponse]] = []
-        self.asked_s = now_s
+        self.requested_s = now_s
         self.moved_s = now_s
         """The time of its last step."""
         self.head = b""
@@ -378,12 +378,12 @@ class ReadScheduler:
             grown = next(job.steps)
         except StopIteration as end:
             self._leave(job)
-            self._answer(job, end.value)
+            self._respond(job, end.value)
         except Exception as error:
             self._leave(job)
             job.fail(error)
             if isinstance(error, WireError):
-                self._ended(job.moved_s - job.asked_s, job.read.request, error)
+                self._ended(job.moved_s - job.requested_s, job.read.request, error)
         else:
             job.held_bytes += grown
             self._hold(job.lane, grown)
@@ -397,14 +397,14 @@ class ReadScheduler:
                     )
                 )
 
-    def _answer(self, job: _Job, pieces: Pieces) -> None:
+    def _respond(self, job: _Job, pieces: Chunks) -> None:
         parts = [job.head, *pieces.parts]
         answer = LongResponse(parts, pieces.keys, partial(self._freed, job.lane), self.is_short)
         self._hold(job.lane, len(answer))
         for future in job.futures:
             if not future.done():
                 future.set_result(answer)
-        self._ended(monotonic_s() - job.asked_s, job.read.request, answer)
+        self._ended(monotonic_s() - job.requested_s, job.read.request, answer)
 
     def _leave(self, job: _Job) -> None:
         self._running.remove(job)
@@ -435,7 +435,7 @@ def _places(job: _Job) -> int:
 
 
 def _is_due(job: _Job, now_s: float) -> bool:
-    return job.is_over or now_s - job.asked_s >= WAIT_S_MAX
+    return job.is_over or now_s - job.requested_s >= WAIT_S_MAX
 
 
 def _name(read: LongRead) -> bytes:

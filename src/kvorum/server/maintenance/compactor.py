@@ -27,7 +27,7 @@ from kvorum.mvcc.retention import PERIODIC, REVISION, Retention
 NS_PER_S: Final = 1_000_000_000
 LONG_PERIOD_NS: Final = 3600 * NS_PER_S
 """Longer retention periods are compacted at this interval."""
-LOOKS_PER_INTERVAL: Final = 10
+POLLS_PER_INTERVAL: Final = 10
 REVISION_INTERVAL_NS: Final = 300 * NS_PER_S
 
 
@@ -65,7 +65,7 @@ class Periodic:
 
     def __init__(self, period_ns: int, clock_ns: Callable[[], int]) -> None:
         interval_ns = min(period_ns, LONG_PERIOD_NS)
-        look_ns = interval_ns // LOOKS_PER_INTERVAL
+        look_ns = interval_ns // POLLS_PER_INTERVAL
         assert look_ns > 0, period_ns
         self.poll_interval_s = look_ns / NS_PER_S
         self._clock_ns = clock_ns
@@ -188,7 +188,7 @@ class Compactor:
         rule, log = self._rule, self._log
         fields = {"revision": target, **rule.fields()}
         log.info(f"starting auto {rule.mode} compaction", **fields)
-        begun_ns = self._clock_ns()
+        started_ns = self._clock_ns()
         try:
             await self._compact(target)
         except CompactedError:
@@ -199,7 +199,7 @@ class Compactor:
                 f"failed auto {rule.mode} compaction", **fields, retry_interval=retry, error=error
             )
             return
-        took = duration_text((self._clock_ns() - begun_ns) / NS_PER_S)
+        took = duration_text((self._clock_ns() - started_ns) / NS_PER_S)
         log.info(f"completed auto {rule.mode} compaction", **fields, took=took)
         rule.done(target)
 

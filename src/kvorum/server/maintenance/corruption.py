@@ -90,7 +90,7 @@ class CorruptionChecker:
         self._log.info("starting initial corruption check", local_member_id=name)
         ours = await self._hash_here(0)
         differing = 0
-        for theirs in await self._ask(ours.revision):
+        for theirs in await self._fetch_peer_hashes(ours.revision):
             if theirs.value == ours.value or not ours.is_settled:
                 continue
             fields = {
@@ -119,7 +119,7 @@ class CorruptionChecker:
             UnavailableError: the linearizable read failed.
         """
         first = await self._hash_here(0)
-        peers = await self._ask(first.revision)
+        peers = await self._fetch_peer_hashes(first.revision)
         await self._wait_linearizable()
         again = await self._hash_here(0)
         newest = self._newest()
@@ -155,7 +155,7 @@ class CorruptionChecker:
             return False
         by_hash: dict[int, list[int]] = {ours.value: [self._member_id]}
         checked = 0
-        for theirs in await self._ask(ours.revision):
+        for theirs in await self._fetch_peer_hashes(ours.revision):
             if theirs.compact_revision != ours.compact_revision:
                 self._log.warn(
                     "Skipped peer's hash",
@@ -214,7 +214,7 @@ class CorruptionChecker:
         self._log.warn(reason, corrupted_member_id=hex_id(member_id))
         await self._raise_alarm(member_id)
 
-    async def _ask(self, revision: int) -> list[PeerHash]:
+    async def _fetch_peer_hashes(self, revision: int) -> list[PeerHash]:
         """Fetch the hashes of all peers that respond."""
         others = [one for one in self._cluster.members() if one.id != self._member_id]
         answers = await asyncio.gather(
@@ -228,12 +228,12 @@ class CorruptionChecker:
         if self._queries is None:
             return None
         try:
-            told = await self._queries.hash_kv(urls, revision)
-            header = told.get("header") or {}
+            payload = await self._queries.hash_kv(urls, revision)
+            header = payload.get("header") or {}
             return PeerHash(
                 member_id,
-                int(told.get("hash", 0)),
-                int(told.get("compact_revision", 0)),
+                int(payload.get("hash", 0)),
+                int(payload.get("compact_revision", 0)),
                 int(header.get("revision", 0)),
             )
         except (PeerError, ValueError, TypeError, AttributeError) as error:

@@ -57,7 +57,7 @@ class Defragmenter:
         self._running: asyncio.Task[None] | None = None
         self._next: asyncio.Task[None] | None = None
         self._count = 0
-        self._held_s = 0.0
+        self._pause_s = 0.0
         self.listeners: list[Callable[[], None]] = []
         """Called when a defragmentation starts and when it ends."""
 
@@ -131,13 +131,13 @@ class Defragmenter:
             current_db_size_in_use_bytes=in_use,
             current_db_size_in_use=format_size(in_use),
             took=f"{took_s:.6g}s",
-            commits_paused=f"{self._held_s * 1000:.6g}ms",
+            commits_paused=f"{self._pause_s * 1000:.6g}ms",
         )
 
     def _note_running(self, more: int) -> None:
         self._counters.defrags_in_flight += more
-        for told in tuple(self.listeners):
-            told()
+        for listener in tuple(self.listeners):
+            listener()
 
     async def _rewrite(self) -> None:
         backend = self._backend
@@ -167,11 +167,11 @@ class Defragmenter:
     async def _round(self, rewrite: Rewrite) -> int:
         """Replay the pending changes onto the copy. Returns the number of rows."""
         count = 0
-        for piece in self._backend.pieces(rewrite):
+        for chunk in self._backend.pieces(rewrite):
             if rewrite.cancelled:
                 raise RewriteCancelledError
-            count += len(piece)
-            await _in_thread(partial(rewrite.write, piece))
+            count += len(chunk)
+            await _in_thread(partial(rewrite.write, chunk))
         return count
 
     async def _replace(self, rewrite: Rewrite) -> None:
@@ -198,7 +198,7 @@ class Defragmenter:
                 backend.fail(error)
             raise
         backend.take_over(rewrite)
-        self._held_s = monotonic() - held_s
+        self._pause_s = monotonic() - held_s
 
 
 async def _in_thread(work: Callable[[], None]) -> None:

@@ -42,14 +42,14 @@ class DefragScheduler:
         self._is_leader = is_leader
         self._now = now
         self._log = log
-        self._looked = now()
-        self._due = schedule.next(self._looked)
+        self._polled_at = now()
+        self._due = schedule.next(self._polled_at)
         self._task: asyncio.Task[None] | None = None
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start a round if one is due and this member is the leader."""
-        now, before = self._now(), self._looked
-        self._looked = now
+        now, before = self._now(), self._polled_at
+        self._polled_at = now
         if now < before:  # the clock was set back
             self._due = self._schedule.next(now)
         if now < self._due:
@@ -67,13 +67,13 @@ class DefragScheduler:
         done: list[str] = []
         left: list[str] = []
         try:
-            for member in await self._databases.look():
+            for member in await self._databases.poll():
                 if not self._is_leader():
                     return  # the next leader continues at the next scheduled time
                 label = member.name or f"{member.id:x}"
                 did = await self._databases.defragment(member, DefragReason.SCHEDULE)
                 (done if did else left).append(label)
-                await self._databases.look()  # raises if a member is unreachable
+                await self._databases.poll()  # raises if a member is unreachable
         except PeerError as error:
             self._log.warn(
                 "stopped scheduled defragmentation: a member is unreachable", error=error

@@ -172,10 +172,10 @@ class IndexSaver:
         with file:
             pieces, waiting = saving.pieces(), bytearray()
             while not saving.is_void:
-                piece = next(pieces, None)
-                if piece is None:
+                chunk = next(pieces, None)
+                if chunk is None:
                     break
-                waiting += piece
+                waiting += chunk
                 if len(waiting) < WRITE_BYTES:
                     await asyncio.sleep(0)
                 else:

@@ -24,12 +24,12 @@ class Hashed(NamedTuple):
 class _Run:
     """One hash computation, shared by all concurrent callers."""
 
-    __slots__ = ("askers", "is_done", "job", "turn")
+    __slots__ = ("is_done", "job", "turn", "waiters")
 
     def __init__(self, job: HashKV) -> None:
         self.job = job
         self.is_done = False
-        self.askers = 0
+        self.waiters = 0
         self.turn = asyncio.Lock()
         """Its holder runs the steps. If that one is cancelled, the next continues."""
 
@@ -65,15 +65,15 @@ class KeyHashes:
         if run is None:
             run = self._runs[wanted] = _Run(HashKV(store, revision))
         job = run.job
-        run.askers += 1
+        run.waiters += 1
         try:
             async with run.turn:
                 while not run.is_done and not job.is_void:
                     run.is_done = job.step()
                     await _next_turn()
         finally:
-            run.askers -= 1
-            if not run.askers:
+            run.waiters -= 1
+            if not run.waiters:
                 job.close()
                 del self._runs[wanted]
         if not run.is_done:

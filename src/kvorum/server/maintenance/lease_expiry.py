@@ -72,7 +72,7 @@ class LeaseKeeper:
         self._is_confirmed_leader = is_confirmed_leader
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
-        self._held_up_s = options.election_timeout_s
+        self._stall_threshold_s = options.election_timeout_s
         self._timeout_s = options.request_timeout_s
         self._round_s = since_boot_s()
         self._resumed_s = 0.0
@@ -90,7 +90,7 @@ class LeaseKeeper:
     def round(self) -> None:
         """Propose the revokes and checkpoints that are due."""
         now_s = since_boot_s()
-        if now_s - self._round_s > self._held_up_s and not self._is_confirmed_leader():
+        if now_s - self._round_s > self._stall_threshold_s and not self._is_confirmed_leader():
             self._resumed_s = now_s  # or it was just elected, which costs one more confirmation
         self._round_s = now_s
         revoking = self._revoking
@@ -136,7 +136,7 @@ class LeaseKeeper:
         """
         if not self._lessor.is_leader:
             raise NotLeaderError
-        is_held_up = since_boot_s() - self._round_s > self._held_up_s
+        is_held_up = since_boot_s() - self._round_s > self._stall_threshold_s
         asks = (
             is_held_up or self._resumed_s > self._confirmed_s or not self._lessor.exists(lease_id)
         )
@@ -162,9 +162,9 @@ class LeaseKeeper:
 
         Any leader responds, so the caller must check `lessor.is_leader` afterwards.
         """
-        asked_s = since_boot_s()
+        requested_s = since_boot_s()
         await self._wait_linearizable()
-        self._confirmed_s = max(self._confirmed_s, asked_s)
+        self._confirmed_s = max(self._confirmed_s, requested_s)
 
     def _renew(self, lease_id: int) -> int | Awaitable[int]:
         lessor = self._lessor
@@ -174,8 +174,8 @@ class LeaseKeeper:
             if lessor.exists(lease_id):
                 return self._wait_end(lease_id)
             raise
-        told = self.renewed()
-        return ttl_s if told is None else _after(told, ttl_s)
+        proposed = self.renewed()
+        return ttl_s if proposed is None else _after(proposed, ttl_s)
 
     async def _wait_end(self, lease_id: int) -> int:
         """Wait until an expired lease is revoked: a new leader might still keep it."""
@@ -201,10 +201,10 @@ class LeaseKeeper:
         """
         if not self._lessor.has_resets:
             return None
-        told = self._checkpoint()
-        if told is None:
+        proposed = self._checkpoint()
+        if proposed is None:
             raise TooManyRequestsError  # the next renewal retries
-        return told
+        return proposed
 
     # Proposing.
 
@@ -244,12 +244,12 @@ class LeaseKeeper:
         assert error is None or isinstance(error, LeaseNotFoundError | WireError), error
 
 
-async def _after(told: asyncio.Future[bytes], ttl_s: int) -> int:
+async def _after(proposed: asyncio.Future[bytes], ttl_s: int) -> int:
     """Return the TTL once the checkpoint reset is applied.
 
     Other renewals may share the proposal, so cancellation must not reach it.
     """
-    await asyncio.shield(told)
+    await asyncio.shield(proposed)
     return ttl_s
 
 

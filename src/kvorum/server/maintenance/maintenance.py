@@ -139,11 +139,11 @@ class Maintenance:
         every(INDEX_ROUND_S, lambda: untrack(self._state.store.index))
         # LMDB reuses no page while a killed process's reader is in its lock table.
         every(READER_CHECK_INTERVAL_S, self._state.backend.forget_dead_readers)
-        every(FORECAST_POLL_INTERVAL_S, self._space.look)
+        every(FORECAST_POLL_INTERVAL_S, self._space.poll)
         if self.defrag_rounds is not None:
-            every(DEFRAG_POLL_INTERVAL_S, self.defrag_rounds.look)
+            every(DEFRAG_POLL_INTERVAL_S, self.defrag_rounds.poll)
         if self.nospace_recovery is not None:
-            every(RECOVERY_POLL_INTERVAL_S, self.nospace_recovery.look)
+            every(RECOVERY_POLL_INTERVAL_S, self.nospace_recovery.poll)
         if options.corrupt_check_time_s:
             every(options.corrupt_check_time_s, self._keys_round.round)
         if options.compact_hash_check:

@@ -45,7 +45,7 @@ _BY_HAND: Final = "run `kvorum defrag --cluster --auto-disalarm`"
 
 
 class NospaceRecovery:
-    """Recovers from NOSPACE on the leader. Call `look` every `POLL_INTERVAL_S`.
+    """Recovers from NOSPACE on the leader. Call `poll` every `POLL_INTERVAL_S`.
 
     Args:
         permitted: returns the revision that the retention allows to compact to, or 0.
@@ -74,12 +74,12 @@ class NospaceRecovery:
         self._task: asyncio.Task[None] | None = None
         self._tried_s = -math.inf
         """When the last defragmentation finished."""
-        self._told = ""
-        self._told_s = -math.inf
+        self._last_logged = ""
+        self._logged_s = -math.inf
 
-    def look(self) -> None:
+    def poll(self) -> None:
         if not (self._alarms.no_space and self._is_leader()):
-            self._told = ""
+            self._last_logged = ""
         elif self._task is None or self._task.done():
             self._task = asyncio.ensure_future(self._try())
 
@@ -93,7 +93,7 @@ class NospaceRecovery:
             if revision:
                 with suppress(CompactedError):  # a client compacted meanwhile
                     await self._compact(revision)
-            await self._next_step(await self._databases.look())
+            await self._next_step(await self._databases.poll())
         except PeerError as error:
             self._log_once(f"a member is unreachable: {error}", "restart it, or remove it")
         except WireError as error:
@@ -136,9 +136,9 @@ class NospaceRecovery:
 
     def _log_once(self, reason: str, remediation: str) -> None:
         """Log why the alarm stays active, at most hourly for the same reason."""
-        if reason == self._told and monotonic_s() < self._told_s + LOG_REPEAT_INTERVAL_S:
+        if reason == self._last_logged and monotonic_s() < self._logged_s + LOG_REPEAT_INTERVAL_S:
             return
-        self._told, self._told_s = reason, monotonic_s()
+        self._last_logged, self._logged_s = reason, monotonic_s()
         self._log.warn(
             "cannot recover from NOSPACE; writes are rejected",
             reason=reason,

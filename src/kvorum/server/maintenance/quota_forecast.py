@@ -18,16 +18,16 @@ from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 from kvorum.server.metrics.family import Values
 
 POLL_INTERVAL_S: Final = 60.0
-LOOKS_MAX: Final = 360
+SAMPLES_MAX: Final = 360
 """Samples kept: 6 hours."""
-LOOKS_MIN: Final = 10
+SAMPLES_MIN: Final = 10
 """Samples needed for a forecast."""
 LOG_REPEAT_INTERVAL_S: Final = 86_400.0
 HOUR_S: Final = 3600.0
 
 
 class QuotaForecast:
-    """Samples the database size. Call `look` every `POLL_INTERVAL_S`.
+    """Samples the database size. Call `poll` every `POLL_INTERVAL_S`.
 
     Args:
         sizes: returns the current sizes.
@@ -36,18 +36,18 @@ class QuotaForecast:
     def __init__(self, sizes: Callable[[], Sizes], log: Logger) -> None:
         self._sizes = sizes
         self._log = log
-        self._seen: deque[int] = deque(maxlen=LOOKS_MAX)
-        self._told_s = -math.inf
+        self._seen: deque[int] = deque(maxlen=SAMPLES_MAX)
+        self._logged_s = -math.inf
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Take a sample, and warn if the quota is near."""
         sizes = self._sizes()
         self._seen.append(sizes.in_use)
         hours = self.hours_until_full()
         if sizes.usage < USAGE_WARNED and (hours is None or hours >= HOURS_WARNED):
-            self._told_s = -math.inf
-        elif monotonic_s() >= self._told_s + LOG_REPEAT_INTERVAL_S:
-            self._told_s = monotonic_s()
+            self._logged_s = -math.inf
+        elif monotonic_s() >= self._logged_s + LOG_REPEAT_INTERVAL_S:
+            self._logged_s = monotonic_s()
             self._log.warn(
                 "the database is nearing its quota, at which writes are rejected (NOSPACE)",
                 current_db_size=format_size(sizes.size),
@@ -61,7 +61,7 @@ class QuotaForecast:
     def hours_until_full(self) -> float | None:
         """Return the forecast: infinity without growth, None without enough samples or a quota."""
         seen, quota = list(self._seen), self._sizes().quota
-        if len(seen) < LOOKS_MIN or math.isinf(quota):
+        if len(seen) < SAMPLES_MIN or math.isinf(quota):
             return None
         half = len(seen) // 2
         highest = max(seen[-half:])

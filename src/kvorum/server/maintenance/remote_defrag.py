@@ -97,7 +97,7 @@ class Databases:
         self._queries = queries
         self._turn = asyncio.Lock()
 
-    async def look(self) -> dict[Member, DatabaseState | None]:
+    async def poll(self) -> dict[Member, DatabaseState | None]:
         """Fetch each member's database state, this member last; None for a stock member.
 
         Raises:
@@ -106,7 +106,7 @@ class Databases:
         members = sorted(
             self._cluster.members(), key=lambda one: (one.id == self._member_id, one.id)
         )
-        return dict(zip(members, [await self._ask(one) for one in members], strict=True))
+        return dict(zip(members, [await self._request(one) for one in members], strict=True))
 
     async def defragment(self, member: Member, reason: DefragReason) -> bool:
         """Ask a member to defragment, and wait for it. Returns False if it declines.
@@ -119,7 +119,7 @@ class Databases:
         """
         async with self._turn:
             await self._wait_idle()
-            state = await self._ask(member, reason)
+            state = await self._request(member, reason)
             if state is None or not state.is_busy:
                 return False
             await self._wait_idle()
@@ -127,11 +127,11 @@ class Databases:
 
     async def _wait_idle(self) -> None:
         pause_s = POLL_S_MIN
-        while any(state is not None and state.is_busy for state in (await self.look()).values()):
+        while any(state is not None and state.is_busy for state in (await self.poll()).values()):
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S_MAX)
 
-    async def _ask(
+    async def _request(
         self, member: Member, reason: DefragReason | None = None
     ) -> DatabaseState | None:
         if member.id == self._member_id:

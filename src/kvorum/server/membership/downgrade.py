@@ -68,7 +68,7 @@ class DowngradeManager:
         self._is_leader = is_leader
         self._member_versions = member_versions
         self._log = log
-        self._looking: asyncio.Task[None] | None = None
+        self._monitor: asyncio.Task[None] | None = None
 
     # RPC actions. Each returns the cluster version.
 
@@ -141,13 +141,13 @@ class DowngradeManager:
 
     def round(self) -> None:
         """On the leader, check whether all members run the target version."""
-        idle = self._looking is None or self._looking.done()
+        idle = self._monitor is None or self._monitor.done()
         if idle and self._is_leader() and self._cluster.downgrade_target is not None:
-            self._looking = asyncio.ensure_future(self._end_when_reached())
+            self._monitor = asyncio.ensure_future(self._end_when_reached())
 
     def stop(self) -> None:
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._monitor is not None:
+            self._monitor.cancel()
 
     async def _end_when_reached(self) -> None:
         members = self._cluster.members()

@@ -71,19 +71,19 @@ class LeaderForwarder:
             LeaseNotFoundError
             UnavailableError: no leader responded in time.
         """
-        return await self._ask(
+        return await self._request(
             lambda queries, leader: queries.lease_renew(leader.peer_urls, lease_id),
-            _lease_refusal,
+            _to_lease_error,
             self._attempt_s,
         )
 
     async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Fetch a lease's TTL from the leader. Raises the errors of `lease_renew`."""
-        return await self._ask(
+        return await self._request(
             lambda queries, leader: queries.lease_time_to_live(
                 leader.peer_urls, lease_id, with_keys=with_keys
             ),
-            _lease_refusal,
+            _to_lease_error,
             self._attempt_s,
         )
 
@@ -94,9 +94,9 @@ class LeaderForwarder:
             MemberNotFoundError, MemberNotLearnerError, LearnerNotReadyError
             UnavailableError: no leader responded in time.
         """
-        await self._ask(
+        await self._request(
             lambda queries, leader: queries.promote(leader.peer_urls, member_id, token),
-            _promote_refusal,
+            _to_promote_error,
             self._timeout_s,
         )
 
@@ -105,7 +105,7 @@ class LeaderForwarder:
         if self._queries is not None:
             self._queries.close()
 
-    async def _ask(
+    async def _request(
         self,
         question: Callable[[PeerApiClient, Member], Awaitable[T]],
         refusal: Callable[[PeerRefusedError], WireError | None],
@@ -141,12 +141,12 @@ class LeaderForwarder:
             await asyncio.sleep(RETRY_S)
 
 
-def _lease_refusal(error: PeerRefusedError) -> WireError | None:
+def _to_lease_error(error: PeerRefusedError) -> WireError | None:
     """Return the final error for a response, or None to retry."""
     return LeaseNotFoundError() if error.status == 404 else None
 
 
-def _promote_refusal(error: PeerRefusedError) -> WireError | None:
+def _to_promote_error(error: PeerRefusedError) -> WireError | None:
     text = error.text
     for kind in (LearnerNotReadyError, MemberNotLearnerError):
         if kind.text.removeprefix("etcdserver: ") in text:

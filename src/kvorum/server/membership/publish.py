@@ -187,8 +187,8 @@ class Publisher:
         if self._queries is None:
             return None
         try:
-            told = await self._queries.versions(member.peer_urls)
-            version = parse_version(told.get("etcdserver", ""))
+            payload = await self._queries.versions(member.peer_urls)
+            version = parse_version(payload.get("etcdserver", ""))
         except (PeerError, ConfigError) as error:
             self._log.warn("failed to get version", remote_member_id=hex_id(member.id), error=error)
             return None

@@ -55,7 +55,7 @@ Source: etcd (mayAddMember).
 """
 
 
-TELLS_ROLE_SINCE: Final = Version(3, 6)
+LOGS_ROLE_SINCE: Final = Version(3, 6)
 _RAFT_NAMES: Final[dict[int, str]] = {
     ConfChangeType.ADD_NODE: "ConfChangeAddNode",
     ConfChangeType.REMOVE_NODE: "ConfChangeRemoveNode",
@@ -219,7 +219,7 @@ class Reconfiguration:
                 "added member",
                 added_peer_id=member_id,
                 added_peer_peer_urls=member.peer_urls,
-                **(role if self._version >= TELLS_ROLE_SINCE else {}),
+                **(role if self._version >= LOGS_ROLE_SINCE else {}),
             )
         elif before.is_learner and not member.is_learner:
             log.info("promote member", promoted_member_id=member_id)

@@ -70,7 +70,7 @@ class SlowRequests:
         if took_s > self.limit_s:
             self.read(took_s, request, answer)
 
-    def held(self, took_s: float, by: str) -> None:
+    def record_stall(self, took_s: float, by: str) -> None:
         """Record and log an event loop stall."""
         self._counters.loop_stalls_s[by].observe(took_s)
         self._log.warn("the event loop was blocked", took=duration_text(took_s), by=by)

@@ -66,7 +66,7 @@ class HeartbeatThread:
         send: sends messages; called on the thread, in its own event loop.
         is_idle: returns whether the member cannot make progress, so that another should lead.
         stopping: set when ticks stop because of a shutdown.
-        told: called after a stall, with its duration and source.
+        on_stall: called after a stall, with its duration and source.
     """
 
     def __init__(
@@ -77,15 +77,15 @@ class HeartbeatThread:
         send: Callable[[list[Message]], None],
         is_idle: Callable[[], bool],
         stopping: asyncio.Event,
-        told: Callable[[float, str], None],
+        on_stall: Callable[[float, str], None],
     ) -> None:
         self._interval_s = interval_s
         self._make_signs = signs
         self._send = send
         self._is_idle = is_idle
         self._stopping = stopping
-        self._told = told
-        self._told_s = max(REPORT_THRESHOLD_S, interval_s)
+        self._on_stall = on_stall
+        self._report_threshold_s = max(REPORT_THRESHOLD_S, interval_s)
         self._loop_thread = threading.get_ident()
         self._signs: list[Message] = []
         """Replaced, never mutated: the thread may read it at any time."""
@@ -107,12 +107,12 @@ class HeartbeatThread:
         now_s = monotonic_s()
         late_s = now_s - self._beat_s - self._interval_s
         self._beat_s = now_s
-        if late_s >= self._told_s:
+        if late_s >= self._report_threshold_s:
             looked_s = len(seen) * self._interval_s
             is_seen = (
                 looked_s > min(late_s, STALL_S_MAX) / 4
             )  # the thread may have been delayed too
-            self._told(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
+            self._on_stall(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
 
     def renew(self) -> None:
         """Rebuild the messages, after a tick or a change of role."""

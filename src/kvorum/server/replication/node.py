@@ -88,11 +88,11 @@ class IndexWaiter(Protocol):
 class _Round:
     """One ReadIndex request in flight: its waiters, and when it was last sent."""
 
-    __slots__ = ("asked_s", "waiters")
+    __slots__ = ("requested_s", "waiters")
 
-    def __init__(self, waiters: list[IndexWaiter], asked_s: float) -> None:
+    def __init__(self, waiters: list[IndexWaiter], requested_s: float) -> None:
         self.waiters = waiters
-        self.asked_s = asked_s
+        self.requested_s = requested_s
 
 
 class Node:
@@ -155,7 +155,7 @@ class Node:
         self.led_last = b""
         """The last proposal that it appended in that term."""
         self._reads: list[IndexWaiter] = []
-        self._reads_asked: dict[bytes, _Round] = {}
+        self._read_rounds: dict[bytes, _Round] = {}
         self.read_rounds = 0
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
@@ -267,8 +267,8 @@ class Node:
         """Advance the Raft clock by one heartbeat interval."""
         self.raw.tick()
         self.flush_state()
-        if self._reads_asked:
-            self._ask_again()
+        if self._read_rounds:
+            self._retry_read_index()
         self._schedule()
 
     def flush_state(self) -> None:
@@ -335,7 +335,7 @@ class Node:
         """Stop the node. Pending requests are failed by their owners."""
         self._stopped = True
         self._reads.clear()
-        self._reads_asked.clear()
+        self._read_rounds.clear()
 
     # The loop.
 
@@ -352,8 +352,8 @@ class Node:
             # Everything queued since the last iteration or write forms one batch.
             if self._may_propose():
                 self._propose_queued()
-            if self._reads and not self._reads_asked:
-                self._ask_reads()
+            if self._reads and not self._read_rounds:
+                self._request_read_index()
             self._drain()
         except Exception as error:
             self._end(error)
@@ -391,31 +391,31 @@ class Node:
         except ProposalDroppedError:
             self._pending.drop(batch)
 
-    def _ask_reads(self) -> None:
+    def _request_read_index(self) -> None:
         reads, self._reads = self._reads, []
         # The leader keys the reads of all members by context, so it must be unique in the cluster.
         self.read_rounds += 1
         context = self.next_id().to_bytes(8, "big")
-        self._reads_asked[context] = _Round(reads, self._loop.time())
+        self._read_rounds[context] = _Round(reads, self._loop.time())
         self.raw.read_index(context)
 
-    def _answer_reads(self, context: bytes, index: int) -> None:
-        read = self._reads_asked.pop(context, None)
+    def _on_read_index(self, context: bytes, index: int) -> None:
+        read = self._read_rounds.pop(context, None)
         if read is not None:
             for waiter in read.waiters:
                 waiter.indexed(index)
         if self._reads:
             self._schedule()
 
-    def _ask_again(self) -> None:
+    def _retry_read_index(self) -> None:
         """Retry ReadIndex requests whose message or response may have been lost."""
         now_s = self._loop.time()
-        for context, read in list(self._reads_asked.items()):
+        for context, read in list(self._read_rounds.items()):
             if all(waiter.is_over() for waiter in read.waiters):
                 # All waiters gave up. The tick goes on to reads that arrived meanwhile.
-                del self._reads_asked[context]
-            elif now_s - read.asked_s >= READ_RETRY_S:
-                read.asked_s = now_s
+                del self._read_rounds[context]
+            elif now_s - read.requested_s >= READ_RETRY_S:
+                read.requested_s = now_s
                 self.raw.read_index(context)
 
     def _drain(self) -> None:
@@ -432,9 +432,9 @@ class Node:
                 if ready.soft_state is not None:
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
-                    for read in self._reads_asked.values():
+                    for read in self._read_rounds.values():
                         # Retry at the next tick: the old leader may be gone
-                        read.asked_s = -READ_RETRY_S
+                        read.requested_s = -READ_RETRY_S
                 others: list[Message] = []
                 committed: Message | None = None
                 for message in ready.messages:
@@ -448,7 +448,7 @@ class Node:
                 if others:
                     self._deliver(others)
                 for state in ready.read_states:
-                    self._answer_reads(state.context, state.index)
+                    self._on_read_index(state.context, state.index)
                 if committed is not None:
                     self._apply(committed.entries)
                     for response in committed.responses:

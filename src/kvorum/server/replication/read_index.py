@@ -24,24 +24,24 @@ from kvorum.server.replication.node import Node
 class _Read:
     """A waiting read; implements `node.IndexWaiter`."""
 
-    __slots__ = ("answer", "asked_s", "future", "reads", "request")
+    __slots__ = ("future", "reads", "request", "requested_s", "respond")
 
     def __init__(
         self,
         reads: Reads,
-        answer: Callable[[Any], bytes | LongRead],
+        respond: Callable[[Any], bytes | LongRead],
         request: Any,
         future: asyncio.Future[bytes | LongRead],
-        asked_s: float,
+        requested_s: float,
     ) -> None:
         self.reads = reads
-        self.answer = answer
+        self.respond = respond
         self.request = request
         self.future = future
-        self.asked_s = asked_s
+        self.requested_s = requested_s
 
     def indexed(self, index: int) -> None:
-        self.reads.answer_at(index, self)
+        self.reads.respond_at(index, self)
 
     def is_over(self) -> bool:
         return self.future.done()
@@ -79,20 +79,20 @@ class Reads:
         applied.on_advance = self._on_applied
 
     def read(
-        self, serializable: bool, answer: Callable[[Any], bytes | LongRead], request: Any
+        self, serializable: bool, respond: Callable[[Any], bytes | LongRead], request: Any
     ) -> ReadResponse:
-        """Call `answer(request)` now, or once the read index has been applied.
+        """Call `respond(request)` now, or once the read index has been applied.
 
-        The Future raises what `answer` raises, or:
+        The Future raises what `respond` raises, or:
             UnavailableError: no leader responded in time.
             StoppedError: the member is stopping. This may also be raised directly.
         """
         if serializable:
-            return answer(request)
+            return respond(request)
         index = self._node.read_index_nowait()
         if index is not None and index <= self._applied.index:
-            return answer(request)
-        read = _Read(self, answer, request, self._loop.create_future(), monotonic_s())
+            return respond(request)
+        read = _Read(self, respond, request, self._loop.create_future(), monotonic_s())
         if index is None:
             self._node.read_index(read)
         else:
@@ -115,18 +115,18 @@ class Reads:
         if isinstance(waiting, asyncio.Future):
             await waiting
 
-    def answer_at(self, index: int, read: _Read) -> None:
+    def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""
         if self._applied.index < index:
             self._behind.append((index, read))
         else:
-            self._answer(read)
+            self._respond(read)
 
     def expire(self, now_s: float) -> None:
         """Time out the reads that have waited too long."""
         waiting = self._waiting
         while waiting and (
-            waiting[0].future.done() or now_s - waiting[0].asked_s >= self._timeout_s
+            waiting[0].future.done() or now_s - waiting[0].requested_s >= self._timeout_s
         ):
             read = waiting.popleft()
             if not read.future.done():
@@ -157,26 +157,28 @@ class Reads:
             ready = [read for wanted, read in self._behind if wanted <= index]
             self._behind = [one for one in self._behind if one[0] > index]
             for read in ready:
-                self._answer(read)
+                self._respond(read)
 
-    def _answer(self, read: _Read) -> None:
+    def _respond(self, read: _Read) -> None:
         future, request = read.future, read.request
         if future.done():
             return  # cancelled or timed out
         started_s = monotonic_s()
         try:
-            response = read.answer(request)
+            response = read.respond(request)
         except Exception as error:
             future.set_exception(error)
             return
         future.set_result(response)
         ended_s, limit_s = monotonic_s(), self._slow.limit_s
         if (
-            ended_s - read.asked_s > limit_s >= ended_s - started_s
+            ended_s - read.requested_s > limit_s >= ended_s - started_s
             and request is not None
             and isinstance(response, bytes)  # a long read logs itself
         ):
-            self._slow.read(ended_s - read.asked_s, request, response)  # else `answer` logged it
+            self._slow.read(
+                ended_s - read.requested_s, request, response
+            )  # else `respond` logged it
 
 
 def _nothing(_: None) -> bytes:

@@ -52,12 +52,12 @@ _CONVERSION_WORKER: Final = "kvorum.server.workers.conversion"
 _HEX_16: Final = "[0-9a-f]" * 16
 
 
-def received_database(folder: Path, index: int) -> Path:
+def received_database(directory: Path, index: int) -> Path:
     """Return the path of a received database that is not installed yet.
 
     Source: docs/facts/disk.md, "Data directory".
     """
-    return folder / f"{index:016x}.snap.db"
+    return directory / f"{index:016x}.snap.db"
 
 
 def use_database(backend: Backend, cluster: Cluster, database: Path, snapshot: Snapshot) -> None:
@@ -89,20 +89,20 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
 
 
-def remove_unused(folder: Path) -> None:
+def remove_unused(directory: Path) -> None:
     """Delete partial and uninstalled downloads, at startup."""
     for pattern in ("*.snap.db", "*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
-        for path in folder.glob(pattern):
+        for path in directory.glob(pattern):
             path.unlink()
 
 
-def remove_unfinished(folder: Path, newest_index: int) -> None:
+def remove_unfinished(directory: Path, newest_index: int) -> None:
     """Delete the Raft snapshots newer than the last valid one, at startup.
 
     A crash came before the WAL recorded them as committed. Later WAL records could make one valid,
     although its database is gone.
     """
-    for path in folder.glob(f"{_HEX_16}-{_HEX_16}.snap"):
+    for path in directory.glob(f"{_HEX_16}-{_HEX_16}.snap"):
         if int(path.stem[17:], 16) > newest_index:
             path.unlink()
 
@@ -115,20 +115,20 @@ class SnapshotInstaller:
     """Converts, persists and installs a leader's snapshots.
 
     Args:
-        folder: `member/snap`.
+        directory: `member/snap`.
         replaced: replaces the member's database and reloads the state. Called on the loop.
     """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         files: SnapshotFiles,
         wal: Wal,
         replaced: Replaced,
         *,
         workers: DatabaseWorkers,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self._files = files
         self._wal = wal
         self._replaced = replaced
@@ -144,15 +144,15 @@ class SnapshotInstaller:
             CorruptionError: it has invalid rows.
             StoppedError: the member is stopping.
         """
-        target = received_database(self.folder, index)
+        target = received_database(self.directory, index)
         # Unique by PID: a killed member's worker briefly outlives it, and deletes its output.
-        work = self.folder / f"{index:016x}.{os.getpid()}.snap.db.tmp"
+        work = self.directory / f"{index:016x}.{os.getpid()}.snap.db.tmp"
         work.unlink(missing_ok=True)
         try:
             await self._workers.run_beside(_CONVERSION_WORKER, os.fspath(received), os.fspath(work))
             stored = await self._read(work)
             os.replace(work, target)
-            await asyncio.to_thread(fsync_directory, self.folder)
+            await asyncio.to_thread(fsync_directory, self.directory)
             self._indexes[index] = stored
         finally:
             work.unlink(missing_ok=True)
@@ -172,8 +172,8 @@ class SnapshotInstaller:
         """Delete all received databases, except those at the indexes that Raft still needs."""
         for index in self._indexes.keys() - set(wanted):
             self._let_go(self._indexes.pop(index).index)
-        kept = [received_database(self.folder, index) for index in wanted]
-        for path in self.folder.glob("*.snap.db"):
+        kept = [received_database(self.directory, index) for index in wanted]
+        for path in self.directory.glob("*.snap.db"):
             if path not in kept:
                 path.unlink()
 
@@ -187,7 +187,7 @@ class SnapshotInstaller:
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the state with the snapshot."""
         index = snapshot.metadata.index
-        database = received_database(self.folder, index)
+        database = received_database(self.directory, index)
         self._let_go(self._replaced(database, snapshot, self._indexes.pop(index, None)))
 
     def _let_go(self, index: KeyIndex) -> None:

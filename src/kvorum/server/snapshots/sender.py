@@ -36,13 +36,13 @@ from kvorum.storage.snapshot_stream import TRAILER_BYTES
 
 CLIENTS_MAX: Final = 4
 """Concurrent client snapshots. Each costs a process, CPU time and pinned pages."""
-PIECE_BYTES: Final = 128 * 1024
+CHUNK_BYTES: Final = 128 * 1024
 """The largest chunk. Twice as much is buffered."""
 PACE_BYTES: Final = 1024 * 1024
 PACE_S: Final = 60.0
 """A reader that takes less than `PACE_BYTES` in this time is dropped, unless it is waiting."""
-assert PIECE_BYTES <= PACE_BYTES, "a reader that takes one piece would count as too slow"
-LOG_HELD_S: Final = 30.0
+assert CHUNK_BYTES <= PACE_BYTES, "a reader that takes one piece would count as too slow"
+LOG_RETENTION_S: Final = 30.0
 """How long the Raft log stays uncompacted after a snapshot, so that its receiver can catch up.
 
 Source: etcd (releaseDelayAfterSnapshot).
@@ -107,13 +107,13 @@ class SnapshotSource:
                 await self.close()  # buffered data needs no worker
             return b""
         self._is_reading = True
-        piece = await self._reader.read(min(PIECE_BYTES, self._left))
+        chunk = await self._reader.read(min(CHUNK_BYTES, self._left))
         self._is_reading = False
-        if not piece:
+        if not chunk:
             raise await self._failure()
-        self._left -= len(piece)
-        self._taken_bytes += len(piece)
-        return piece
+        self._left -= len(chunk)
+        self._taken_bytes += len(chunk)
+        return chunk
 
     async def close(self) -> None:
         """Kill the worker and wait for it to exit."""
@@ -194,7 +194,7 @@ class SnapshotSources:
         """The occupied client slots."""
         self._members = 0
         """The number of followers that are receiving a snapshot."""
-        self._log_held_until_s = 0.0
+        self._log_retained_until_s = 0.0
         self._stopped = False
 
     async def open_for_client(self) -> SnapshotSource:
@@ -229,11 +229,11 @@ class SnapshotSources:
                 await source.close()
         finally:
             self._members -= 1
-            self._log_held_until_s = monotonic_s() + LOG_HELD_S
+            self._log_retained_until_s = monotonic_s() + LOG_RETENTION_S
 
     def retains_raft_log(self) -> bool:
         """Return whether a follower that is catching up needs the Raft log uncompacted."""
-        return self._members > 0 or monotonic_s() < self._log_held_until_s
+        return self._members > 0 or monotonic_s() < self._log_retained_until_s
 
     async def open(self, ended: Callable[[], None] | None = None) -> SnapshotSource:
         """Open a snapshot that includes everything applied before this call.
@@ -265,7 +265,7 @@ class SnapshotSources:
 
     async def _spawn(self, ended: Callable[[], None] | None) -> SnapshotSource:
         process, reader, transport = await start_worker(
-            _MODULE, os.fspath(self._backend.path), output_bytes_max=PIECE_BYTES
+            _MODULE, os.fspath(self._backend.path), output_bytes_max=CHUNK_BYTES
         )
         started_s = monotonic_s()
 

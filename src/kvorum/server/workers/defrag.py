@@ -34,7 +34,7 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
     with BulkWriter(copy) as writer:
         with LmdbFile.open(used, live=True) as source:
             signal_ready()
-            _check_room(source)
+            _check_disk_space(source)
             newest = _copy_all(source, writer, check)
         for _ in range(PASSES_MAX):
             count, newest = _copy_added(used, newest, writer, check)
@@ -43,7 +43,7 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
         writer.finish()
 
 
-def _check_room(source: LmdbFile) -> None:
+def _check_disk_space(source: LmdbFile) -> None:
     found = os.statvfs(source.path.parent)
     free = found.f_bavail * found.f_frsize
     if free < source.size_bytes:

@@ -60,8 +60,8 @@ def _write(source: LmdbFile) -> None:
     membership = _membership(source)
     _write_all(HEAD.pack(stream.size_bytes, index, term, len(conf_state), len(membership)))
     _write_all(conf_state + membership)
-    for piece in stream.pieces():
-        _write_all(piece)
+    for chunk in stream.pieces():
+        _write_all(chunk)
 
 
 class _Buckets:

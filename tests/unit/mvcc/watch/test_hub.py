@@ -123,12 +123,12 @@ def test_a_closed_stream_leaves_nothing_behind() -> None:
         client.create(b"a", b"z", start_revision=2)
         client.create(b"a", TO_LAST_KEY, start_revision=100)
         m.put(b"k")
-        client.ask_progress()
+        client.request_progress()
         m.hub.progress_round()
         client.stream.close()
         client.stream.close()
         client.create(b"k")
-        client.ask_progress()
+        client.request_progress()
         client.drain()
         statistics = m.hub.statistics()
         assert (statistics.streams, statistics.watchers, statistics.groups) == (0, 0, 0)
@@ -468,12 +468,12 @@ def test_progress_is_answered_when_everything_has_been_sent() -> None:
         client.create(b"k")
         client.create(b"k", start_revision=2)
         client.take()
-        client.ask_progress()
-        client.ask_progress()
+        client.request_progress()
+        client.request_progress()
         assert client.take() == []
         m.catch_up()
         assert client.take_texts() == ["1: +k@2 at 2", "-1: at 2"]
-        client.ask_progress()
+        client.request_progress()
         assert client.take_texts() == ["-1: at 2"]
 
 
@@ -482,7 +482,7 @@ def test_progress_waits_for_a_full_sink() -> None:
         client = synced(m)
         client.room = 1
         m.put(b"k")
-        client.ask_progress()
+        client.request_progress()
         m.put(b"k")
         m.catch_up()
         assert client.take_texts() == ["0: +k@2 at 2"]
@@ -494,7 +494,7 @@ def test_progress_waits_for_a_full_sink() -> None:
 def test_progress_is_not_told_before_a_start_in_the_future() -> None:
     with member() as m:
         client = synced(m, start_revision=3)
-        client.ask_progress()
+        client.request_progress()
         assert client.take() == []
         m.put(b"x")
         assert m.wakes == 1
@@ -505,7 +505,7 @@ def test_progress_is_not_told_before_a_start_in_the_future() -> None:
 def test_progress_waits_no_longer_for_a_watcher_that_was_cancelled() -> None:
     with member() as m:
         client = synced(m, start_revision=9)
-        client.ask_progress()
+        client.request_progress()
         client.cancel(0)
         assert m.wakes == 1
         m.catch_up()
@@ -517,7 +517,7 @@ def test_a_closed_stream_is_owed_no_progress() -> None:
         m.put(b"k")
         client = m.client()
         client.create(b"k", start_revision=2, progress_notify=True)
-        client.ask_progress()
+        client.request_progress()
         m.hub.progress_round()
         client.stream.close()
         client.take()
@@ -528,7 +528,7 @@ def test_a_closed_stream_is_owed_no_progress() -> None:
 def test_a_stream_with_no_watchers_is_told_the_revision() -> None:
     with member() as m:
         client = m.client()
-        client.ask_progress()
+        client.request_progress()
         assert client.take_texts() == ["-1: at 1"]
 
 

@@ -130,7 +130,7 @@ class Run:
             case "sync":
                 self.m.hub.sync_round()
             case "ask progress":
-                self.clients[args[0]].ask_progress()
+                self.clients[args[0]].request_progress()
             case "progress round":
                 self.m.hub.progress_round()
             case "resync":

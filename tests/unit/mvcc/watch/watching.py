@@ -120,7 +120,7 @@ class Client:
     def cancel(self, watch_id: int) -> None:
         self.stream.handle(WatchRequest(cancel_request=WatchCancelRequest(watch_id=watch_id)))
 
-    def ask_progress(self) -> None:
+    def request_progress(self) -> None:
         self.stream.handle(WatchRequest(progress_request=WatchProgressRequest()))
 
     def drain(self, room: int | None = None) -> None:

@@ -46,7 +46,7 @@ from kvorum.server.concurrency.election import Elections
 from kvorum.server.concurrency.mutex import Mutexes
 from kvorum.server.concurrency.observer import observe
 from kvorum.server.concurrency.session import Sessions
-from kvorum.server.concurrency.watch_reader import HELD_MAX
+from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, rows, running
 
@@ -434,7 +434,7 @@ async def test_an_observer_sees_each_leader_and_each_value(locking: Locking) -> 
 
 async def test_a_slow_observer_misses_no_value_and_holds_few(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1), b"-1")
-    count = 10 * HELD_MAX
+    count = 10 * BUFFERED_MAX
     async with aclosing(observe(locking.api, b"e")) as responses:
         assert LeaderResponse.FromString(await anext(responses)).kv.value == b"-1"
         await locking.proclaim(won.leader, b"0")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
-from kvorum.mvcc.long_reads import Pieces, Steps
+from kvorum.mvcc.long_reads import Chunks, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 from kvorum.server.interfaces import read_scheduler
 from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse, ReadScheduler
@@ -219,7 +219,7 @@ def sized_read(reads: ReadScheduler, name: int, keys: int, growth: list[int]) ->
 
     def steps() -> Steps:
         yield from growth
-        return Pieces([bytes(sum(growth))], keys)
+        return Chunks([bytes(sum(growth))], keys)
 
     return LongRead(reads, RangeRequest(limit=name), keys, lambda: (b"", steps()))
 

@@ -57,7 +57,7 @@ async def test_a_round_begins_when_it_is_due_on_the_leader_alone() -> None:
 
         async def after(minutes: int) -> int:
             now.moment += timedelta(minutes=minutes)
-            rounds.look()
+            rounds.poll()
             for _ in range(5):
                 await asyncio.sleep(0)
             return len(own.begun)

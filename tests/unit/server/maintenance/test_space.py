@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from kvorum.rules.defrag import Sizes
-from kvorum.server.maintenance.quota_forecast import LOOKS_MIN, QuotaForecast
+from kvorum.server.maintenance.quota_forecast import SAMPLES_MIN, QuotaForecast
 from tests.unit.server.others import recording_log
 
 GIB = 1 << 30
@@ -29,7 +29,7 @@ def test_the_hours_until_it_is_full_follow_from_how_it_has_grown() -> None:
     for minute in range(120):
         # 6 MiB a minute come, and a compaction frees two thirds of them every five minutes.
         database.in_use = (2 * minute + 4 * (minute % 5)) << 20
-        watch.look()
+        watch.poll()
     (hours,) = watch.values().values()
     assert isinstance(hours, float)
     real = (2 * GIB - database.in_use) / (2 << 20) / 60
@@ -42,8 +42,8 @@ def test_a_database_that_does_not_grow_is_never_full() -> None:
     log, events = recording_log()
     database = Database(quota=GIB)
     watch = QuotaForecast(database.sizes, log)
-    for _ in range(LOOKS_MIN):
-        watch.look()
+    for _ in range(SAMPLES_MIN):
+        watch.poll()
     assert watch.hours_until_full() == math.inf
     assert events == []
 
@@ -53,13 +53,13 @@ def test_who_has_taken_most_of_the_quota_is_warned_at_once_and_once() -> None:
     database = Database(quota=GIB)
     watch = QuotaForecast(database.sizes, log)
     database.in_use = int(0.85 * GIB)
-    watch.look()
-    watch.look()
+    watch.poll()
+    watch.poll()
     assert events.messages == [WARNING]
     database.in_use = 0  # somebody made room, and it fills again
-    watch.look()
+    watch.poll()
     database.in_use = int(0.85 * GIB)
-    watch.look()
+    watch.poll()
     assert events.messages == [WARNING] * 2
 
 
@@ -69,6 +69,6 @@ def test_without_a_quota_there_is_no_end() -> None:
     watch = QuotaForecast(database.sizes, log)
     for minute in range(30):
         database.in_use = minute * GIB
-        watch.look()
+        watch.poll()
     assert watch.values() == {}
     assert events == []

@@ -192,7 +192,7 @@ async def test_below_3_5_it_ends_with_the_version_and_without_an_entry_of_its_ow
 
 async def _round(one: Asked) -> None:
     one.downgrading.round()
-    looking = one.downgrading._looking
+    looking = one.downgrading._monitor
     assert looking is not None
     await looking
 

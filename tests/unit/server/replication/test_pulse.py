@@ -37,7 +37,7 @@ class Member:
             send=self.said.extend,
             is_idle=lambda: self.is_idle,
             stopping=self.stopping,
-            told=lambda took_s, by: self.holds.append((took_s, by)),
+            on_stall=lambda took_s, by: self.holds.append((took_s, by)),
         )
         self.pulse.start()
 

@@ -26,7 +26,7 @@ def ask(server: EtcdServer, answer: Callable[[Any], bytes]) -> asyncio.Future[by
 
 def silence(server: EtcdServer) -> None:
     """Let no question for an index be answered."""
-    server.node._ask_reads = server.node._reads.clear
+    server.node._request_read_index = server.node._reads.clear
 
 
 async def test_a_read_is_answered_after_its_round(tmp_path: Path) -> None:

@@ -21,9 +21,9 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.snapshots import sender as snapshot_sending
 from kvorum.server.snapshots.sender import (
+    CHUNK_BYTES,
     CLIENTS_MAX,
     PACE_BYTES,
-    PIECE_BYTES,
     SnapshotSource,
     SnapshotSources,
 )
@@ -78,7 +78,7 @@ async def wait_until(condition: Callable[[], bool]) -> None:
 async def read_all(source: SnapshotSource) -> bytes:
     pieces = []
     while piece := await source.read():
-        assert len(piece) <= PIECE_BYTES
+        assert len(piece) <= CHUNK_BYTES
         pieces.append(piece)
     return b"".join(pieces)
 
@@ -203,8 +203,8 @@ async def test_a_reader_that_stands_still_holds_the_worker_up(
 
     await wait_until(waits)
     await asyncio.sleep(0)
-    assert source.size_bytes > 8 * PIECE_BYTES
-    assert len(source._reader._buffer) <= 2 * PIECE_BYTES + (64 << 10)  # type: ignore[attr-defined]
+    assert source.size_bytes > 8 * CHUNK_BYTES
+    assert len(source._reader._buffer) <= 2 * CHUNK_BYTES + (64 << 10)  # type: ignore[attr-defined]
     assert len(await read_all(source)) == source.size_bytes
     await source.close()
 
@@ -261,7 +261,7 @@ async def test_a_reader_that_keeps_the_pace_is_not_ended(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_sending, "PACE_S", 1.0)
-    monkeypatch.setattr(snapshot_sending, "PACE_BYTES", PIECE_BYTES)
+    monkeypatch.setattr(snapshot_sending, "PACE_BYTES", CHUNK_BYTES)
     source = await sources.open_for_client()
     assert await read_at_pace(source, 0.06) == source.size_bytes
 
