@@ -111,14 +111,14 @@ class Acceptor:
     def closed(self) -> None:
         self._open -= 1
         if self._is_paused:
-            self._go_on()
+            self._resume()
 
     def _accept(self, port: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         used = self._open + len(self._opening) + len(self._handshakes)
         room = self._connections_max - used
         if room <= 0 and self._handshakes:
-            self._give_up_handshake()
+            self._abort_oldest_handshake()
             room = 1
         if room <= 0:
             self._pause("client connection limit reached; new connections are queued")
@@ -130,7 +130,7 @@ class Acceptor:
                 return
             except OSError as error:
                 self._pause("failed to accept a connection; retrying", error)
-                loop.call_later(RETRY_S, self._go_on)
+                loop.call_later(RETRY_S, self._resume)
                 return
             accepted.setblocking(False)
             make_protocol, secured = self._ports[port]
@@ -144,7 +144,7 @@ class Acceptor:
     def _open_with(self, work: Coroutine[Any, Any, None]) -> None:
         opening = asyncio.get_running_loop().create_task(work)
         self._opening.add(opening)
-        opening.add_done_callback(self._has_opened)
+        opening.add_done_callback(self._on_opened)
 
     async def _connect(
         self, accepted: socket.socket, make_protocol: Callable[[], asyncio.Protocol]
@@ -158,7 +158,7 @@ class Acceptor:
 
     def _begin_handshake(self, handshake: Handshake, port: socket.socket) -> None:
         if len(self._handshakes) >= HANDSHAKES_MAX:
-            self._give_up_handshake()
+            self._abort_oldest_handshake()
         self._handshakes[handshake] = port
         self._threads[0].begin(handshake)
         self._threads.rotate()
@@ -169,13 +169,13 @@ class Acceptor:
         if known is None or isinstance(handshake.error, ConnectionError):
             handshake.client.close()  # aborted by either side
         elif handshake.error is not None:
-            self._refuse(handshake, handshake.error)
+            self._reject(handshake, handshake.error)
         elif handshake.secured.checks_address:
             self._open_with(self._connect_checked(handshake, known[0]))
         else:
-            self._open_with(self._connect(handshake.client, _speaking(handshake, known[0])))
+            self._open_with(self._connect(handshake.client, _with_tls(handshake, known[0])))
         if self._is_paused:
-            self._go_on()
+            self._resume()
 
     async def _connect_checked(
         self, handshake: Handshake, make_protocol: Callable[[], asyncio.Protocol]
@@ -183,25 +183,25 @@ class Acceptor:
         try:
             await handshake.check_address()
         except (PermissionError, TimeoutError) as error:
-            self._refuse(handshake, error)
+            self._reject(handshake, error)
         else:
-            await self._connect(handshake.client, _speaking(handshake, make_protocol))
+            await self._connect(handshake.client, _with_tls(handshake, make_protocol))
 
-    def _refuse(self, handshake: Handshake, error: Exception) -> None:
+    def _reject(self, handshake: Handshake, error: Exception) -> None:
         handshake.client.close()
         where = address_text(handshake.address)
         self._log.warn(handshake.secured.refusal, remote_addr=where, error=refusal_text(error))
 
-    def _give_up_handshake(self) -> None:
+    def _abort_oldest_handshake(self) -> None:
         """Abort the oldest handshake, to free a slot for a legitimate client."""
         oldest = next(iter(self._handshakes))
         del self._handshakes[oldest]
         oldest.give_up()
 
-    def _has_opened(self, opening: asyncio.Task[None]) -> None:
+    def _on_opened(self, opening: asyncio.Task[None]) -> None:
         self._opening.discard(opening)
         if self._is_paused:
-            self._go_on()
+            self._resume()
 
     def _pause(self, reason: str, error: OSError | None = None) -> None:
         self._is_paused = True
@@ -214,14 +214,14 @@ class Acceptor:
             fields = {} if error is None else {"error": error}
             self._log.warn(reason, connections=self._open, **fields)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._is_paused = False
         loop = asyncio.get_running_loop()
         for port in self._ports:
             loop.add_reader(port, self._accept, port)
 
 
-def _speaking(
+def _with_tls(
     handshake: Handshake, make_protocol: Callable[[], asyncio.Protocol]
 ) -> Callable[[], asyncio.Protocol]:
     session, unsent = handshake.tls, handshake.unsent

@@ -22,17 +22,17 @@ from kvorum.logs.logger import Logger
 from kvorum.resolving import listening_socket
 from kvorum.rpc.acceptor import BACKLOG, Acceptor
 from kvorum.rpc.grpc.frames import HEAD_BYTES
-from kvorum.rpc.grpc.routing import CallsFirst, GrpcApp, refused_plain
+from kvorum.rpc.grpc.routing import GrpcApp, GrpcDispatcher, reject_non_grpc
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.http.http1 import Http1Connection
 from kvorum.rpc.http.messages import HttpApp
-from kvorum.rpc.http.on_http2 import PlainRequest
-from kvorum.rpc.http.router import Front, PathService
+from kvorum.rpc.http.on_http2 import Http2Exchange
+from kvorum.rpc.http.router import PathService, Router
 from kvorum.rpc.http2.connection import Connection
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import PREFACE, WINDOW_MAX, Limits
 from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.pings import PROBE_ANSWER_S, KeepAlive, PingPolicy
+from kvorum.rpc.http2.pings import PING_ACK_DELAY_S, KeepAlive, PingPolicy
 from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
@@ -131,7 +131,7 @@ class Listener:
         secured: Mapping[socket.socket, Secured] | None = None,
         log: Logger,
     ) -> None:
-        self.front = http and Front(http, gateway=gateway, access=access, log=log)
+        self.router = http and Router(http, gateway=gateway, access=access, log=log)
         self.grpc = grpc
         self.config = config
         self.limits = limits or (Limits() if grpc is None else client_limits(config))
@@ -153,8 +153,8 @@ class Listener:
 
     def answer_with(self, gateway: PathService) -> None:
         """Route the HTTP paths that `gateway` covers to it from now on."""
-        assert self.front is not None
-        self.front.gateway = gateway
+        assert self.router is not None
+        self.router.gateway = gateway
 
     async def stop(self) -> None:
         """Stop accepting, finish streams, and drain unary requests for up to `DRAIN_S_MAX`."""
@@ -175,11 +175,11 @@ class Listener:
 
     _drained: asyncio.Future[None] | None = None
 
-    def came(self, connection: ClientConnection) -> None:
+    def register(self, connection: ClientConnection) -> None:
         self.connections.add(connection)
         self._acceptor.opened()
 
-    def gone(self, connection: ClientConnection) -> None:
+    def unregister(self, connection: ClientConnection) -> None:
         self.connections.discard(connection)
         self._acceptor.closed()
         if not self.connections and self._drained is not None and not self._drained.done():
@@ -205,10 +205,10 @@ def client_keep_alive(config: RpcConfig) -> KeepAlive:
     )
 
 
-class OldConnection(Protocol):
+class Http1Protocol(Protocol):
     """The HTTP/1.1 side of a connection. Its methods mirror asyncio's protocol callbacks."""
 
-    stuck: bool
+    is_write_paused: bool
     """Writing is paused: the transport's buffer is full."""
 
     def receive(self, data: bytes) -> None: ...
@@ -226,6 +226,7 @@ class ClientConnection(asyncio.Protocol):
         "_flushing",
         "_http1",
         "_http2",
+        "_is_write_paused",
         "_keep_alive",
         "_listener",
         "_loop",
@@ -235,14 +236,13 @@ class ClientConnection(asyncio.Protocol):
         "_received_s",
         "_start",
         "_start_timer",
-        "_stuck",
         "_transport",
     )
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
         self._loop = asyncio.get_running_loop()
-        self._http1: OldConnection | None = None
+        self._http1: Http1Protocol | None = None
         self._http2: Connection | None = None
         self._pings = PingPolicy(listener.keep_alive, monotonic_s)
         self._start = b""
@@ -251,7 +251,7 @@ class ClientConnection(asyncio.Protocol):
         """Close once all requests have been answered."""
         self._over = False
         """Closed: nothing more can be sent."""
-        self._stuck = False
+        self._is_write_paused = False
         """Writing is paused: the transport's buffer is full."""
         self._received_s = 0.0
         self._keep_alive: asyncio.TimerHandle | None = None
@@ -265,7 +265,7 @@ class ClientConnection(asyncio.Protocol):
         transport = cast("asyncio.Transport", transport)
         self._transport = transport
         transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES_MAX)
-        self._listener.came(self)
+        self._listener.register(self)
         self._start_timer = self._loop.call_later(PREFACE_S_MAX, transport.abort)
 
     def data_received(self, data: bytes) -> None:
@@ -275,8 +275,8 @@ class ClientConnection(asyncio.Protocol):
             return
         self._received_s = self._loop.time()
         http2.receive(data)
-        if http2.ping_answer and self._ping_timer is None:
-            self._ping_timer = self._loop.call_later(PROBE_ANSWER_S, self._answer_ping, http2)
+        if http2.pending_ping_ack and self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(PING_ACK_DELAY_S, self._send_ping_ack, http2)
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -290,21 +290,21 @@ class ClientConnection(asyncio.Protocol):
             self._http2.lost()
         # Break the reference cycle, which would otherwise wait for the garbage collector.
         self._http1 = self._http2 = None
-        self._listener.gone(self)
+        self._listener.unregister(self)
 
     def eof_received(self) -> bool:
         # True keeps the transport open: an HTTP/1.1 response may still be pending.
         return self._http1 is not None and self._http1.ended()
 
     def pause_writing(self) -> None:
-        self._stuck = True
+        self._is_write_paused = True
         if self._http1 is not None:
-            self._http1.stuck = True
+            self._http1.is_write_paused = True
         if not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume_writing(self) -> None:
-        self._stuck = False
+        self._is_write_paused = False
         if not self._transport.is_closing():
             self._transport.resume_reading()
             if self._http2 is not None:
@@ -334,13 +334,13 @@ class ClientConnection(asyncio.Protocol):
         self._start = b""
         self.data_received(start)
 
-    def _begin_http1(self) -> OldConnection | None:
-        front = self._listener.front
-        return None if front is None else Http1Connection(front, self._transport)
+    def _begin_http1(self) -> Http1Protocol | None:
+        router = self._listener.router
+        return None if router is None else Http1Connection(router, self._transport)
 
     def _begin_http2(self) -> None:
         self._http2 = Connection(self._handler(), self._wake, self._listener.limits, self._pings)
-        self._http2.hurry = self._flush
+        self._http2.flush_now = self._flush
         self._http2.remote = remote_address(self._transport)
         self._http2.common_name = self._transport.get_extra_info(COMMON_NAME, "").encode()
         interval_s = self._listener.keep_alive.interval_s
@@ -351,14 +351,14 @@ class ClientConnection(asyncio.Protocol):
 
     def _handler(self) -> RequestHandler:
         grpc = self._listener.grpc
-        return self if grpc is None else CallsFirst(grpc, self)
+        return self if grpc is None else GrpcDispatcher(grpc, self)
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
         """Start a non-gRPC request."""
-        if self._listener.front is None:
-            return refused_plain(stream, headers)
+        if self._listener.router is None:
+            return reject_non_grpc(stream, headers)
         is_secure = self._transport.get_extra_info(SSL_OBJECT) is not None
-        return PlainRequest(self._listener.front, stream, headers, is_secure=is_secure)
+        return Http2Exchange(self._listener.router, stream, headers, is_secure=is_secure)
 
     # Sending.
 
@@ -367,9 +367,9 @@ class ClientConnection(asyncio.Protocol):
             self._flushing = True
             self._loop.call_soon(self._flush)
 
-    def _answer_ping(self, http2: Connection) -> None:
+    def _send_ping_ack(self, http2: Connection) -> None:
         self._ping_timer = None
-        http2.answer_ping()
+        http2.send_ping_ack()
 
     def _flush(self) -> None:
         self._flushing = False
@@ -383,7 +383,7 @@ class ClientConnection(asyncio.Protocol):
                 self._transport.write(b"".join(output))
             else:
                 self._transport.writelines(output)
-        if not self._stuck:
+        if not self._is_write_paused:
             http2.refill()
         if http2.closing or (self._closing and not http2.streams and not http2.output):
             self._close()
@@ -401,13 +401,13 @@ class ClientConnection(asyncio.Protocol):
         http2.ping()
         asked_s = self._loop.time()
 
-        def judge() -> None:
+        def check_ack() -> None:
             if self._received_s < asked_s:
                 self._transport.abort()
             else:
                 self._ping_if_quiet()
 
-        self._keep_alive = self._loop.call_later(keep_alive.timeout_s, judge)
+        self._keep_alive = self._loop.call_later(keep_alive.timeout_s, check_ack)
 
     # Shutdown.
 

@@ -25,7 +25,7 @@ def bind_unix(path: str) -> socket.socket:
     """
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        _remove_left(path)
+        _remove_stale(path)
         listener.bind(path)
         listener.listen(BACKLOG)
         listener.setblocking(False)
@@ -46,7 +46,7 @@ def remove_file(listener: socket.socket) -> None:
             os.unlink(listener.getsockname())
 
 
-def _remove_left(path: str) -> None:
+def _remove_stale(path: str) -> None:
     """Unlink a socket that no process listens on.
 
     Raises:

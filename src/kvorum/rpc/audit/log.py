@@ -25,12 +25,12 @@ from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
 from kvorum.rpc.metrics.requests import (
-    LOOKED_AT_MAX,
+    INSPECTED_RANGES_MAX,
     READS,
     Touch,
     changes_keys,
+    loggable_fields,
     text_of,
-    told_fields,
     touched,
 )
 from kvorum.server.interfaces.read_scheduler import LongResponse
@@ -40,7 +40,9 @@ TXN: Final = "KV/Txn"
 ALARM: Final = "Maintenance/Alarm"
 TOUCHES_MAX: Final = 128
 """Key ranges listed per line. Ranges that may have been written are always listed."""
-_REFUSALS: Final = frozenset({Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT})
+_AUTH_ERRORS: Final = frozenset(
+    {Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.INVALID_ARGUMENT}
+)
 """INVALID_ARGUMENT is the code for a client with neither token nor certificate."""
 _NAMES: Final[dict[int, str]] = {code: code.go_name for code in Code}
 _HEADER_TAG: Final = 0x0A
@@ -69,19 +71,19 @@ class AuditLog:
         """Return whether successful calls of this method may be recorded."""
         return self._reads > 0 or _method(path) not in READS
 
-    def tell(self, path: str, call: EndedCall) -> None:
+    def report(self, path: str, call: EndedCall) -> None:
         """Record a finished call, subject to sampling and the prefix filter."""
         method = _method(path)
         if method in READS and not self._takes_read(call):
             return
         request = call.kind.FromString(call.message)
-        is_refused = call.status in _REFUSALS
-        touches = list(islice(touched(request), LOOKED_AT_MAX if is_refused else None))
+        is_refused = call.status in _AUTH_ERRORS
+        touches = list(islice(touched(request), INSPECTED_RANGES_MAX if is_refused else None))
         if method == TXN and not changes_keys(touches) and not self._takes_read(call):
             return
         if method == ALARM and request.action == AlarmRequest.GET and not self._takes_read(call):
             return
-        is_cut = is_refused and len(touches) == LOOKED_AT_MAX
+        is_cut = is_refused and len(touches) == INSPECTED_RANGES_MAX
         if touches and not is_cut and not self._is_watched(touches):
             return
         self._write(self._line(method, request, touches, call))
@@ -107,13 +109,13 @@ class AuditLog:
             if len(touches) > len(listed):
                 line += f'"more_keys":{len(touches) - len(listed)},'
         if not (touches and method.startswith(KEYS)):
-            told = told_fields(request)
-            if told:
-                line += f'"request":{json.dumps(told, ensure_ascii=False)},'
+            fields = loggable_fields(request)
+            if fields:
+                line += f'"request":{json.dumps(fields, ensure_ascii=False)},'
         return f'{line}"took_ms":{call.took_s * 1000:.3f}}}\n'
 
     def _takes_read(self, call: EndedCall) -> bool:
-        return call.status in _REFUSALS or random.random() < self._reads
+        return call.status in _AUTH_ERRORS or random.random() < self._reads
 
     def _is_watched(self, touches: Sequence[Touch]) -> bool:
         return not self._prefixes or any(
@@ -132,7 +134,7 @@ def _method(path: str) -> str:
 
 
 def _listed(touches: Sequence[Touch], status: int) -> Sequence[Touch]:
-    if len(touches) <= TOUCHES_MAX or status in _REFUSALS:
+    if len(touches) <= TOUCHES_MAX or status in _AUTH_ERRORS:
         return touches[:TOUCHES_MAX]
     return [touch for at, touch in enumerate(touches) if at < TOUCHES_MAX or touch.is_write]
 

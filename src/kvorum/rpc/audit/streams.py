@@ -18,7 +18,7 @@ from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import Audit, Client, EndedCall
 
-_REFUSALS = {
+_AUTH_ERRORS = {
     error.text: error.code
     for error in (PermissionDeniedError, InvalidAuthTokenError, UserEmptyError)
 }
@@ -37,10 +37,10 @@ class AuditedStream:
         call: Call,
     ) -> None:
         self._audit, self._path, self._client, self._call = audit, path, client, call
-        self._begun_s = monotonic_s()
+        self._start_s = monotonic_s()
         self._request: Any = None
         """The first request; None before it arrives, and for watches."""
-        self._answer: bytes | None = None
+        self._response: bytes | None = None
         """Captures the response to the current watch request; None outside of one."""
         self._status = Code.CANCELLED
         """The final status, unless the method finishes the call."""
@@ -52,8 +52,8 @@ class AuditedStream:
         self.half_closed = self._handler.half_closed
 
     def send(self, frames: bytes) -> bool:
-        if self._answer == b"":
-            self._answer = frames
+        if self._response == b"":
+            self._response = frames
         return self._call.send(frames)
 
     def finish(self, error: WireError | None = None) -> None:
@@ -74,27 +74,29 @@ class AuditedStream:
 
     def closed(self) -> None:
         if self._request is not None:
-            self._tell(self._request, self._status)
+            self._report(self._request, self._status)
         self._handler.closed()
 
     def _watch(self, request: WatchRequest) -> None:
         """Audit a watch request at once, because its stream may last for days."""
-        self._answer = b""
+        self._response = b""
         self._handler.message(request)
-        answer = WatchResponse.FromString(self._answer[HEAD_BYTES:])
-        self._answer = None
+        response = WatchResponse.FromString(self._response[HEAD_BYTES:])
+        self._response = None
         if request.HasField("create_request"):
-            refusals = (code for text, code in _REFUSALS.items() if text in answer.cancel_reason)
-            status = next(refusals, Code.CANCELLED if answer.canceled else Code.OK)
-            self._tell(request.create_request, status)
+            refusals = (
+                code for text, code in _AUTH_ERRORS.items() if text in response.cancel_reason
+            )
+            status = next(refusals, Code.CANCELLED if response.canceled else Code.OK)
+            self._report(request.create_request, status)
 
-    def _tell(self, request: Any, status: Code) -> None:
+    def _report(self, request: Any, status: Code) -> None:
         ended = EndedCall(
-            took_s=monotonic_s() - self._begun_s,
+            took_s=monotonic_s() - self._start_s,
             client=self._client,
             kind=type(request),
             message=request.SerializeToString(),
             response=None,
             status=status,
         )
-        self._audit.tell(self._path, ended)
+        self._audit.report(self._path, ended)

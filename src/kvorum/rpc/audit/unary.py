@@ -27,11 +27,11 @@ def audited_unary(
     """Wrap the method at `path` to report each call by `client`."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
-        begun_s = monotonic_s()
+        start_s = monotonic_s()
 
         def ended(status: int, response: bytes | LongResponse | None = None) -> None:
-            took_s = monotonic_s() - begun_s
-            figures.tell(path, EndedCall(took_s, client, type(request), raw, response, status))
+            took_s = monotonic_s() - start_s
+            figures.report(path, EndedCall(took_s, client, type(request), raw, response, status))
 
         try:
             response = method(request, raw)

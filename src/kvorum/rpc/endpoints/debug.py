@@ -33,7 +33,7 @@ PROFILE_S_MAX: Final = 300.0
 SAMPLE_S: Final = 0.01
 NS_PER_S: Final = 1_000_000_000
 
-_NOT_HERE: Final = {
+_UNSUPPORTED: Final = {
     "allocs": "Python does not record allocations; run the member under memray instead",
     "heap": "Python does not record allocations; run the member under memray instead",
     "block": "Python has no blocking or contention profiler",
@@ -105,8 +105,8 @@ class Pprof:
             return _text(all_stacks())
         if name == "profile":
             return await self._profile(request)
-        if name in _NOT_HERE:
-            return error(501, f"{name}: {_NOT_HERE[name]}")
+        if name in _UNSUPPORTED:
+            return error(501, f"{name}: {_UNSUPPORTED[name]}")
         return error(404, "Unknown profile", ("x-go-pprof", "1"))
 
     async def _profile(self, request: HttpRequest) -> HttpResponse:

@@ -28,7 +28,7 @@ BEAT_S: Final = 0.5
 """Heartbeat interval."""
 
 
-class Came(NamedTuple):
+class ClientOrigin(NamedTuple):
     """A client's address and TLS identity, as its transport reports them."""
 
     peername: tuple[str, int] | None
@@ -41,7 +41,7 @@ class Came(NamedTuple):
         connection.close()
 
     @classmethod
-    def decode(cls, data: bytes) -> Came:
+    def decode(cls, data: bytes) -> ClientOrigin:
         peername, common_name, is_secure = json.loads(data)
         return cls(peername and tuple(peername), common_name, is_secure)
 

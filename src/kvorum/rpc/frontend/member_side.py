@@ -23,18 +23,18 @@ from kvorum.errors import (
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
 from kvorum.rpc.frontend.records import (
-    ANSWER,
-    ASK,
-    ASK_AS_STREAM,
     CANCEL,
     DEFINE,
     EXPIRE,
+    FAST_GET,
+    FAST_PUT,
     FIRST_KIND,
     FORGET,
     GET_PATH,
-    PLAIN_GET,
-    PLAIN_PUT,
     PUT_PATH,
+    REQUEST,
+    RESPONSE,
+    RETRY_AS_STREAM,
     UNSENT_BYTES_MAX,
     Kind,
     Link,
@@ -43,7 +43,7 @@ from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.grpc.unary import ALWAYS_SENT_BYTES
 from kvorum.rpc.http2.frames import Limits
-from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
+from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
 from kvorum.server.interfaces.clients import KvServer
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead
@@ -56,18 +56,18 @@ EXCESS_BYTES_MAX: Final = 2 * Limits().unsent_bytes
 Further ones are dropped, as on a direct connection; other clients are unaffected.
 """
 
-_Asked = tuple[int, Client, Any, MethodFigures, bytes, float]
+_CallState = tuple[int, Client, Any, MethodMetrics, bytes, float]
 """A call: number, client, request class, metrics, raw request, start time.
 
 (An object with named fields would cost 0.3 µs per call.)
 """
 
 
-_Came = tuple[int, tuple[CallHead, Client], bytes]
+_Received = tuple[int, tuple[CallHead, Client], bytes]
 """A received request: number, parsed headers and client, raw request."""
 
 
-class FrontCalls(Link):
+class FrontendDispatcher(Link):
     """The unary calls of one frontend worker.
 
     Args:
@@ -87,67 +87,67 @@ class FrontCalls(Link):
         self._server = server
         self._kinds: dict[int, tuple[CallHead, Client]] = {}
         self._proposals: dict[int, Proposal] = {}
-        self._futures: dict[int, tuple[_Asked, asyncio.Future[Any]]] = {}
+        self._futures: dict[int, tuple[_CallState, asyncio.Future[Any]]] = {}
         """In-flight calls, by number."""
 
     def take(self, data: bytes) -> int:
-        offset, end, head_bytes, unpack = 0, len(data), ASK.size, ASK.unpack_from
-        kinds, ask = self._kinds, self._ask
+        offset, end, head_bytes, unpack = 0, len(data), REQUEST.size, REQUEST.unpack_from
+        kinds, dispatch = self._kinds, self._dispatch
         if self._excess_bytes and self._has_room:
             self._excess_bytes.clear()
-        puts: list[_Came] = []
-        gets: list[_Came] = []
+        puts: list[_Received] = []
+        gets: list[_Received] = []
         while end - offset >= head_bytes:
             size, number, kind = unpack(data, offset)
             start = offset + head_bytes
             if start + size > end:
                 break
             offset = start + size
-            if kind & PLAIN_GET:
-                gets.append((number, kinds[kind ^ PLAIN_GET], data[start:offset]))
-            elif kind & PLAIN_PUT:
-                puts.append((number, kinds[kind ^ PLAIN_PUT], data[start:offset]))
+            if kind & FAST_GET:
+                gets.append((number, kinds[kind ^ FAST_GET], data[start:offset]))
+            elif kind & FAST_PUT:
+                puts.append((number, kinds[kind ^ FAST_PUT], data[start:offset]))
             elif kind >= FIRST_KIND:
-                ask(number, kinds[kind], data[start:offset])
+                dispatch(number, kinds[kind], data[start:offset])
             else:
                 # The record may cancel a call in these batches, or forget a kind that they use.
-                self._answer_plain(puts, gets)
+                self._serve_batches(puts, gets)
                 self._control(kind, number, data[start:offset])
-        self._answer_plain(puts, gets)
+        self._serve_batches(puts, gets)
         return offset
 
-    def _answer_plain(self, puts: list[_Came], gets: list[_Came]) -> None:
+    def _serve_batches(self, puts: list[_Received], gets: list[_Received]) -> None:
         """Serve fast-path requests in batches where possible, otherwise one by one."""
         for calls, answer in ((puts, self._put), (gets, self._get)):
             for at in range(0, len(calls), AT_ONCE_MAX):
                 part = calls[at : at + AT_ONCE_MAX]
                 if not (self._app.is_open and self._has_room and answer(part)):
                     for one in part:
-                        self._ask(*one)
+                        self._dispatch(*one)
             calls.clear()
 
     @property
     def _has_room(self) -> bool:
         """Whether large responses can be sent to any client."""
-        return self.unsent_bytes < UNSENT_BYTES_MAX and not self.is_stuck
+        return self.unsent_bytes < UNSENT_BYTES_MAX and not self.is_write_paused
 
-    def _put(self, puts: list[_Came]) -> bool:
+    def _put(self, puts: list[_Received]) -> bool:
         messages = [message for _, _, message in puts]
-        begun_s = monotonic_s()
+        start_s = monotonic_s()
         proposals = self._server.put_all(messages)
         if not proposals:
             return False
         figures = self._started(PUT_PATH, puts, messages)
         applied, waiting = self._applied, self._proposals
         for (number, (_, client), message), proposal in zip(puts, proposals, strict=True):
-            proposal.asked = number, client, PutRequest, figures, message, begun_s
+            proposal.asked = number, client, PutRequest, figures, message, start_s
             proposal.waiter = applied
             waiting[number] = proposal
         return True
 
-    def _get(self, gets: list[_Came]) -> bool:
+    def _get(self, gets: list[_Received]) -> bool:
         messages = [message for _, _, message in gets]
-        begun_s = monotonic_s()
+        start_s = monotonic_s()
         try:
             responses = self._server.get_all(messages)
         except Exception:  # retried one by one, so that each gets its own response or error
@@ -155,22 +155,22 @@ class FrontCalls(Link):
         if not responses:
             return False
         figures = self._started(GET_PATH, gets, messages)
-        if monotonic_s() - begun_s > figures.notable_s:
+        if monotonic_s() - start_s > figures.report_above_s:
             for (number, (_, client), message), response in zip(gets, responses, strict=True):
-                self._answer((number, client, RangeRequest, figures, message, begun_s), response)
+                self._respond((number, client, RangeRequest, figures, message, start_s), response)
             return True
         figures.ok += len(gets)
         size = sum(map(len, responses))
         figures.sent_bytes += size
         self.unsent_bytes += size
-        send, pack = self.send, ANSWER.pack
+        send, pack = self.send, RESPONSE.pack
         for (number, _, _), response in zip(gets, responses, strict=True):
             send(pack(len(response), number, 0), response)
         return True
 
-    def _started(self, path: bytes, calls: list[_Came], messages: list[bytes]) -> MethodFigures:
+    def _started(self, path: bytes, calls: list[_Received], messages: list[bytes]) -> MethodMetrics:
         """Count a batch of started calls."""
-        figures: MethodFigures = self._app.unary_methods[path][2]
+        figures: MethodMetrics = self._app.unary_methods[path][2]
         figures.started += len(calls)
         figures.received_bytes += sum(map(len, messages))
         for _, (head, _), _ in calls:
@@ -180,7 +180,7 @@ class FrontCalls(Link):
 
     def connection_lost(self, exc: Exception | None) -> None:
         for number in (*self._proposals, *self._futures):
-            self._give_up(number)
+            self._cancel(number)
         self.on_lost()
 
     def pause_writing(self) -> None:
@@ -201,23 +201,23 @@ class FrontCalls(Link):
         elif kind == FORGET:
             del self._kinds[number]
         elif kind == CANCEL:
-            self._give_up(number)
+            self._cancel(number)
         else:
             assert kind == EXPIRE, kind
-            self._give_up(number, DeadlineError())
+            self._cancel(number, DeadlineError())
 
-    def _ask(self, number: int, known: tuple[CallHead, Client], message: bytes) -> None:
+    def _dispatch(self, number: int, known: tuple[CallHead, Client], message: bytes) -> None:
         app, (head, client) = self._app, known
         kind, method, figures = app.unary_methods[head.path]
-        begun_s = 0.0
+        start_s = 0.0
         try:
             if head.is_special:
                 app.check_head(head)
-            read_plain = app.plain.get(kind)
-            request = (read_plain and read_plain(message)) or kind.FromString(message)
+            parse_fast = app.plain.get(kind)
+            request = (parse_fast and parse_fast(message)) or kind.FromString(message)
             figures.started += 1
             figures.received_bytes += len(message)
-            begun_s = monotonic_s()
+            start_s = monotonic_s()
             if app.users.enabled:
                 method = app.method_of(figures.path, client.headers, client.common_name)
                 client = app.figures.identified(client)
@@ -225,11 +225,11 @@ class FrontCalls(Link):
         except Exception as error:
             reason = strict.fault(kind, message)
             refusal = app.as_wire_error(error) if reason is None else malformed(reason)
-            self._refuse((number, client, kind, figures, message, begun_s), refusal)
+            self._reject((number, client, kind, figures, message, start_s), refusal)
             return
-        asked = (number, client, kind, figures, message, begun_s)
+        asked = (number, client, kind, figures, message, start_s)
         if type(response) is bytes:
-            self._answer(asked, response)
+            self._respond(asked, response)
         elif type(response) is Proposal:
             self._proposals[number] = response
             response.asked = asked
@@ -240,42 +240,42 @@ class FrontCalls(Link):
     def _applied(self, proposal: Proposal) -> None:
         del self._proposals[proposal.asked[0]]
         if proposal.error is None:
-            self._answer(proposal.asked, proposal.response)
+            self._respond(proposal.asked, proposal.response)
         else:
-            self._refuse(proposal.asked, self._app.as_wire_error(proposal.error))
+            self._reject(proposal.asked, self._app.as_wire_error(proposal.error))
 
-    def _wait(self, asked: _Asked, response: Any) -> None:
+    def _wait(self, asked: _CallState, response: Any) -> None:
         if isinstance(response, LongRead):
             figures = asked[3]
             figures.started -= 1  # the worker resends the call as a stream
             figures.received_bytes -= len(asked[4])
-            self.send(ANSWER.pack(0, asked[0], ASK_AS_STREAM))
+            self.send(RESPONSE.pack(0, asked[0], RETRY_AS_STREAM))
             return
         future = asyncio.ensure_future(response)
         self._futures[asked[0]] = asked, future
         future.add_done_callback(partial(self._resolved, asked))
 
-    def _resolved(self, asked: _Asked, future: asyncio.Future[Any]) -> None:
+    def _resolved(self, asked: _CallState, future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
         if self._futures.pop(asked[0], None) is None:
             return  # cancelled or expired
         if future.cancelled():
-            self._refuse(asked, StatusError(Code.CANCELLED, "etcdserver: request canceled"))
+            self._reject(asked, StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
-            self._refuse(asked, self._app.as_wire_error(error))
+            self._reject(asked, self._app.as_wire_error(error))
         elif type(response := future.result()) is bytes:
-            self._answer(asked, response)
+            self._respond(asked, response)
         else:
             self._wait(asked, response)
 
-    def _answer(self, asked: _Asked, response: bytes) -> None:
-        number, client, _, figures, _, begun_s = asked
+    def _respond(self, asked: _CallState, response: bytes) -> None:
+        number, client, _, figures, _, start_s = asked
         figures.ok += 1
         size = len(response)
         figures.sent_bytes += size
-        took_s = monotonic_s() - begun_s
-        if took_s > figures.notable_s:
-            self._tell(asked, took_s, Code.OK, response)
+        took_s = monotonic_s() - start_s
+        if took_s > figures.report_above_s:
+            self._report(asked, took_s, Code.OK, response)
         if size > ALWAYS_SENT_BYTES:
             if not self._has_room:
                 excess_bytes = self._excess_bytes.get(id(client), 0)
@@ -284,13 +284,13 @@ class FrontCalls(Link):
                     return
                 self._excess_bytes[id(client)] = excess_bytes + size
             self.unsent_bytes += size
-        self.send(ANSWER.pack(size, number, 0), response)
+        self.send(RESPONSE.pack(size, number, 0), response)
 
-    def _refuse(self, asked: _Asked, error: WireError) -> None:
+    def _reject(self, asked: _CallState, error: WireError) -> None:
         self._ended(asked, status_of(error))
         self._send_error(asked[0], error)
 
-    def _give_up(self, number: int, error: WireError | None = None) -> None:
+    def _cancel(self, number: int, error: WireError | None = None) -> None:
         """Cancel an in-flight call, responding with `error` if one is given."""
         waiting: Proposal | asyncio.Future[Any]
         if (proposal := self._proposals.pop(number, None)) is not None:
@@ -302,23 +302,25 @@ class FrontCalls(Link):
         if error is None:
             self._ended(asked, Code.CANCELLED)
         else:
-            self._refuse(asked, error)
+            self._reject(asked, error)
         waiting.cancel()
 
     def _send_error(self, number: int, error: WireError) -> None:
         text = error.message.encode()
-        self.send(ANSWER.pack(len(text), number, status_of(error)), text)
+        self.send(RESPONSE.pack(len(text), number, status_of(error)), text)
 
-    def _ended(self, asked: _Asked, status: int) -> None:
+    def _ended(self, asked: _CallState, status: int) -> None:
         """Record the end of a failed call."""
-        figures, begun_s = asked[3], asked[5]
-        if begun_s:
+        figures, start_s = asked[3], asked[5]
+        if start_s:
             figures.count_failed(status)
-            took_s = monotonic_s() - begun_s
-            if took_s > figures.notable_s or self._app.figures.audit is not None:
-                self._tell(asked, took_s, status, None)
+            took_s = monotonic_s() - start_s
+            if took_s > figures.report_above_s or self._app.figures.audit is not None:
+                self._report(asked, took_s, status, None)
 
-    def _tell(self, asked: _Asked, took_s: float, status: int, response: bytes | None) -> None:
+    def _report(
+        self, asked: _CallState, took_s: float, status: int, response: bytes | None
+    ) -> None:
         _, client, kind, figures, message, _ = asked
         ended = EndedCall(took_s, client, kind, message, response, status)
         self._app.figures.finished(figures, took_s, ended)

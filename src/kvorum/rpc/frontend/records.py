@@ -16,12 +16,12 @@ from typing import Final, NamedTuple, cast
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.listener import JOINED_BYTES_MAX
 
-ASK: Final = Struct("<III")
+REQUEST: Final = Struct("<III")
 """Request header: size, call number, kind."""
 CANCEL, EXPIRE, DEFINE, FORGET = 0, 1, 2, 3
 """Control records: cancel a call, expire a call, define a numbered kind, forget a kind."""
 FIRST_KIND: Final = 16
-PLAIN_PUT, PLAIN_GET = 1 << 31, 1 << 30
+FAST_PUT, FAST_GET = 1 << 31, 1 << 30
 """Flags in the kind of a request that `proto.fast_path` can parse.
 
 Those of one event loop iteration are served as a batch.
@@ -30,9 +30,9 @@ Those of one event loop iteration are served as a batch.
 PUT_PATH: Final = b"/etcdserverpb.KV/Put"
 GET_PATH: Final = b"/etcdserverpb.KV/Range"
 
-ANSWER: Final = Struct("<III")
+RESPONSE: Final = Struct("<III")
 """Response header: size, call number, status. The payload is the response or the error text."""
-ASK_AS_STREAM: Final = 0xFFFF
+RETRY_AS_STREAM: Final = 0xFFFF
 """Status: the response is too large for a record, so resend the call as a stream."""
 
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -60,7 +60,7 @@ class Kind(NamedTuple):
         headers = DecodedHeaders(
             (name.encode("latin-1"), value.encode("latin-1")) for name, value in fields
         )
-        headers.reading = None
+        headers.parsed = None
         return cls(remote, common_name.encode(), headers)
 
 
@@ -70,13 +70,13 @@ class Link(asyncio.Protocol):
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._output: list[bytes] = []
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self._missing_bytes = 0
         """Bytes missing from a partial record, whose chunks are joined only once."""
         self.unsent_bytes = 0
         """Bytes of large responses queued in this event loop iteration."""
         self._transport: asyncio.Transport | None = None
-        self.is_stuck = False
+        self.is_write_paused = False
         """Writing is paused: the other process does not read."""
 
     def send(self, head: bytes, data: bytes = b"") -> None:
@@ -109,19 +109,19 @@ class Link(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
 
     def data_received(self, data: bytes) -> None:
-        self._pieces.append(data)
+        self._chunks.append(data)
         self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
             return
-        data = b"".join(self._pieces)
+        data = b"".join(self._chunks)
         rest = data[self.take(data) :]
-        self._pieces = [rest] if rest else []
-        # `ANSWER` has the same layout
-        size = ASK.unpack_from(rest)[0] if len(rest) >= ASK.size else 0
-        self._missing_bytes = ASK.size + size - len(rest)
+        self._chunks = [rest] if rest else []
+        # `RESPONSE` has the same layout
+        size = REQUEST.unpack_from(rest)[0] if len(rest) >= REQUEST.size else 0
+        self._missing_bytes = REQUEST.size + size - len(rest)
 
     def pause_writing(self) -> None:
-        self.is_stuck = True
+        self.is_write_paused = True
 
     def resume_writing(self) -> None:
-        self.is_stuck = False
+        self.is_write_paused = False

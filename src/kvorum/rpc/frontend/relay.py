@@ -13,7 +13,7 @@ import asyncio
 import socket
 from typing import Final, cast
 
-from kvorum.rpc.frontend.handover import Came
+from kvorum.rpc.frontend.handover import ClientOrigin
 from kvorum.rpc.http.http1 import LINGER_S
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.frames import (
@@ -51,16 +51,18 @@ UNSENT_BYTES_MAX: Final = 64 * 1024
 """Write buffer limit toward the member. Above it, reading from the client is paused."""
 
 
-class ToMember(asyncio.Protocol):
+class MemberConnection(asyncio.Protocol):
     """A connection to the member on behalf of a client.
 
     Args:
-        came: the client's address and TLS identity.
+        origin: the client's address and TLS identity.
         control: the control socket, which passes the other end to the member.
         client: the client's transport.
     """
 
-    def __init__(self, came: Came, control: socket.socket, client: asyncio.Transport) -> None:
+    def __init__(
+        self, origin: ClientOrigin, control: socket.socket, client: asyncio.Transport
+    ) -> None:
         self._client = client
         self._loop = asyncio.get_running_loop()
         self._output: list[bytes] = []
@@ -68,7 +70,7 @@ class ToMember(asyncio.Protocol):
         self._is_over = False
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
-        came.hand_over(control, theirs)
+        origin.hand_over(control, theirs)
         self._opening = self._loop.create_task(
             self._loop.connect_accepted_socket(lambda: self, ours)
         )
@@ -109,7 +111,7 @@ class ToMember(asyncio.Protocol):
             self._client.resume_reading()
 
 
-class Http1Relay(ToMember):
+class Http1Relay(MemberConnection):
     """Relays a non-HTTP/2 connection, in place of an `Http1Connection`."""
 
     _has_ended = False
@@ -135,12 +137,12 @@ class Http1Relay(ToMember):
         self.close()
 
     @property
-    def stuck(self) -> bool:
+    def is_write_paused(self) -> bool:
         """Always False. Setting it pauses reading from the member."""
         return False
 
-    @stuck.setter
-    def stuck(self, _: bool) -> None:
+    @is_write_paused.setter
+    def is_write_paused(self, _: bool) -> None:
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
@@ -193,18 +195,20 @@ class RelayedStream:
         self._relay.cancel(self._id)
 
 
-class StreamRelay(ToMember):
+class StreamRelay(MemberConnection):
     """Relays streams of a client's HTTP/2 connection."""
 
-    def __init__(self, came: Came, control: socket.socket, client: asyncio.Transport) -> None:
-        super().__init__(came, control, client)
+    def __init__(
+        self, origin: ClientOrigin, control: socket.socket, client: asyncio.Transport
+    ) -> None:
+        super().__init__(origin, control, client)
         self._streams: dict[int, Stream] = {}
         self._owed: dict[int, int] = {}
         """Pending window increments for the member, by stream."""
         self._owed_in_all = 0
         self._sender: Sender | None = None
         """The client's connection, known from the first stream."""
-        self._newest_id = -1
+        self._last_stream_id = -1
         self._rest = b""
         self._block: bytearray | None = None
         # Without a dynamic table, header blocks can be forwarded to any client unchanged.
@@ -214,7 +218,7 @@ class StreamRelay(ToMember):
 
     def open(self, stream: Stream, headers: Headers) -> RelayedStream:
         """Start relaying a client's stream, and return the receiver for its data."""
-        self._newest_id = stream_id = self._newest_id + 2
+        self._last_stream_id = stream_id = self._last_stream_id + 2
         self._streams[stream_id] = stream
         self._sender = stream.connection
         self.write(header_frames(stream_id, b"".join(literal(*one) for one in headers), end=False))

@@ -32,10 +32,10 @@ from kvorum.rpc.frontend.handover import (
     STOP,
     TAKE,
     USAGE,
-    Came,
+    ClientOrigin,
     decode_event,
 )
-from kvorum.rpc.frontend.member_side import FrontCalls
+from kvorum.rpc.frontend.member_side import FrontendDispatcher
 from kvorum.rpc.frontend.setup import Setup
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import DRAIN_S_MAX, ClientConnection, Listener
@@ -46,9 +46,9 @@ from kvorum.tls.info import TlsInfo
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
 
-FRONT: Final = "kvorum.rpc.frontend.worker"
+WORKER_MODULE: Final = "kvorum.rpc.frontend.worker"
 SHARED_MEMORY: Final = "/dev/shm"
-AGAIN_S: Final = 1.0
+RESTART_INTERVAL_S: Final = 1.0
 """Minimum interval between restarts of a crashing worker."""
 SILENT_S_MAX: Final = 10.0
 """Counted in heartbeats, so that a stall of the member itself does not count."""
@@ -92,15 +92,15 @@ class Fronts:
         self._listener = listener
         self._log = log
         self._is_stopping = False
-        self._fronts: set[Front] = set()
+        self._workers: set[FrontendWorker] = set()
         self._gone_cpu_s = 0.0
 
     def usage(self) -> dict[str, float]:
         """Return the workers' share of the process metrics."""
-        fronts = self._fronts
+        workers = self._workers
         return {
-            "process_cpu_seconds_total": self._gone_cpu_s + sum(one.cpu_s for one in fronts),
-            "process_resident_memory_bytes": sum(one.resident_bytes for one in fronts),
+            "process_cpu_seconds_total": self._gone_cpu_s + sum(one.cpu_s for one in workers),
+            "process_resident_memory_bytes": sum(one.resident_bytes for one in workers),
         }
 
     async def start(self) -> None:
@@ -112,7 +112,7 @@ class Fronts:
         for _ in range(self._count):
             self._begin()
         self._follow_tls_files()
-        if not all(await asyncio.gather(*(front.ready for front in self._fronts))):
+        if not all(await asyncio.gather(*(worker.ready for worker in self._workers))):
             raise ConfigError(
                 "a frontend worker exited during startup; check stderr, "
                 "or start with --frontend-workers=0"
@@ -121,20 +121,20 @@ class Fronts:
     async def stop(self) -> None:
         """Stop accepting, and drain in-flight requests for up to `STOP_S_MAX`."""
         self._is_stopping = True
-        for front in tuple(self._fronts):  # a worker that has just died is removed from the set
-            front.tell(STOP)
+        for worker in tuple(self._workers):  # a worker that has just died is removed from the set
+            worker.send_control(STOP)
         await self._listener.stop()
-        if self._fronts:
-            await asyncio.wait([front.gone for front in self._fronts], timeout=STOP_S_MAX)
-        for front in tuple(self._fronts):
-            front.end()
+        if self._workers:
+            await asyncio.wait([worker.gone for worker in self._workers], timeout=STOP_S_MAX)
+        for worker in tuple(self._workers):
+            worker.end()
         for port in self._ports:
             remove_file(port)
             port.close()
 
     def _begin(self) -> None:
         if not self._is_stopping:
-            calls = FrontCalls(self._app, self._server)
+            calls = FrontendDispatcher(self._app, self._server)
             with ExitStack() as stack:
                 setup, copies = self._setup, {}
                 if self._tls is not None:
@@ -142,8 +142,8 @@ class Fronts:
                     copies = {path: _copy(content, stack) for path, content in files.items()}
                     setup = setup._replace(tls_fallback=_with_copies(setup.tls, copies))
                 descriptors = tuple(copies.values())
-                self._fronts.add(
-                    Front(
+                self._workers.add(
+                    FrontendWorker(
                         calls,
                         self._listener,
                         self._ports,
@@ -160,12 +160,12 @@ class Fronts:
             self._tls.usable_files()
             asyncio.get_running_loop().call_later(BEAT_S, self._follow_tls_files)
 
-    def _gone(self, front: Front) -> None:
-        self._fronts.discard(front)
-        self._gone_cpu_s += front.cpu_s
+    def _gone(self, worker: FrontendWorker) -> None:
+        self._workers.discard(worker)
+        self._gone_cpu_s += worker.cpu_s
         if not self._is_stopping:
-            self._log.warn("frontend worker exited; restarting it", pid=front.pid)
-            self._begin_later(max(0.0, front.began_s + AGAIN_S - monotonic_s()))
+            self._log.warn("frontend worker exited; restarting it", pid=worker.pid)
+            self._begin_later(max(0.0, worker.began_s + RESTART_INTERVAL_S - monotonic_s()))
 
     def _begin_later(self, wait_s: float) -> None:
         asyncio.get_running_loop().call_later(wait_s, self._begin_again)
@@ -175,7 +175,7 @@ class Fronts:
             self._begin()
         except OSError as error:  # out of file descriptors, memory or processes
             self._log.warn("failed to start a frontend worker; retrying", error=error)
-            self._begin_later(AGAIN_S)
+            self._begin_later(RESTART_INTERVAL_S)
 
 
 def _unnamed_file() -> IO[bytes]:
@@ -205,7 +205,7 @@ def _with_copies(info: TlsInfo, copies: Mapping[str, int]) -> TlsInfo:
     )
 
 
-class Front:
+class FrontendWorker:
     """One frontend worker process. Starting it blocks the event loop for 1 to 2 ms.
 
     Attributes:
@@ -216,12 +216,12 @@ class Front:
 
     def __init__(
         self,
-        calls: FrontCalls,
+        calls: FrontendDispatcher,
         listener: Listener,
         ports: Sequence[socket.socket],
         setup: Setup,
         log: Logger,
-        on_gone: Callable[[Front], None],
+        on_gone: Callable[[FrontendWorker], None],
         files: Sequence[int] = (),
     ) -> None:
         self.began_s = monotonic_s()
@@ -242,7 +242,7 @@ class Front:
         with its_link, its_control:
             inherited = (its_link.fileno(), its_control.fileno())
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", FRONT, *map(str, inherited)],
+                [sys.executable, "-P", "-m", WORKER_MODULE, *map(str, inherited)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=(*inherited, *files),
@@ -254,10 +254,10 @@ class Front:
         calls.on_lost = self.end
         self._open(link, lambda: calls)
 
-    def tell(self, word: bytes, ports: Sequence[socket.socket] = ()) -> None:
+    def send_control(self, message: bytes, ports: Sequence[socket.socket] = ()) -> None:
         """Send a control message to the worker."""
         try:
-            socket.send_fds(self._control, [word], [port.fileno() for port in ports])
+            socket.send_fds(self._control, [message], [port.fileno() for port in ports])
         except OSError:  # it is hung or has exited
             self.end()
 
@@ -283,7 +283,7 @@ class Front:
             self._log.warn("frontend worker is unresponsive; killing it", pid=self.pid)
             self.end()
         else:
-            self.tell(BEAT)
+            self.send_control(BEAT)
             self._loop.call_later(BEAT_S, self._beat)
 
     def _heard(self) -> None:
@@ -303,16 +303,17 @@ class Front:
         if kind == TAKE and not descriptors:  # the kernel closed it, which the worker notices
             self._log.warn("failed to receive a frontend worker's connection: too many open files")
         elif kind == TAKE:
-            extra = Came.decode(rest).extra_info()
+            extra = ClientOrigin.decode(rest).extra_info()
             self._open(
-                socket.socket(fileno=descriptors[0]), lambda: _HandedOver(self._listener, extra)
+                socket.socket(fileno=descriptors[0]),
+                lambda: _RelayedConnection(self._listener, extra),
             )
         elif kind == LOG:
             event = decode_event(rest)
             if self._log.takes(event.level, event.message):
                 self._log.emit(event.level, event.message, event.fields, caller=event.caller)
         elif kind == HELLO:
-            self.tell(pickle.dumps(self._setup), self._ports)
+            self.send_control(pickle.dumps(self._setup), self._ports)
         elif kind == ALIVE:
             self.cpu_s, self.resident_bytes = USAGE.unpack(rest)
             if not self.ready.done():
@@ -330,7 +331,7 @@ class Front:
         opening.add_done_callback(self._opening.discard)
 
 
-class _HandedOver(ClientConnection):
+class _RelayedConnection(ClientConnection):
     """A client connection that a frontend worker relays."""
 
     __slots__ = ("_extra",)

@@ -35,22 +35,22 @@ from kvorum.rpc.frontend.handover import (
     PORTS_MAX,
     STOP,
     USAGE,
-    Came,
+    ClientOrigin,
     encode_event,
 )
 from kvorum.rpc.frontend.records import (
-    ANSWER,
-    ASK,
-    ASK_AS_STREAM,
     CANCEL,
     DEFINE,
     EXPIRE,
+    FAST_GET,
+    FAST_PUT,
     FIRST_KIND,
     FORGET,
     GET_PATH,
-    PLAIN_GET,
-    PLAIN_PUT,
     PUT_PATH,
+    REQUEST,
+    RESPONSE,
+    RETRY_AS_STREAM,
     Kind,
     Link,
 )
@@ -59,7 +59,7 @@ from kvorum.rpc.frontend.setup import Setup
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.metadata import CallHead
-from kvorum.rpc.grpc.responses import refusal_block
+from kvorum.rpc.grpc.responses import trailers_only_block
 from kvorum.rpc.grpc.unary import send_response
 from kvorum.rpc.http2.frames import FRAME_BYTES_MAX
 from kvorum.rpc.http2.headers import DecodedHeaders
@@ -80,10 +80,10 @@ KINDS_MAX: Final = 64
 _number: Final = int.from_bytes
 
 
-class FrontHead(NamedTuple):
+class FrontendHead(NamedTuple):
     """A call's parsed headers and its kind."""
 
-    says: CallHead
+    parsed: CallHead
     kind: int
     """0 if the call is relayed as a stream."""
 
@@ -94,42 +94,42 @@ class MemberLink(Link):
     def __init__(self) -> None:
         super().__init__()
         self.deadlines = Deadlines()
-        self._calls: dict[int, FrontCall] = {}
+        self._calls: dict[int, FrontendCall] = {}
         self._newest = 0
         self._newest_kind = FIRST_KIND
 
     def define(self, kind: Kind) -> int:
         """Register a kind with the member, and return its number."""
         self._newest_kind += 1
-        self._tell(DEFINE, self._newest_kind, kind.encode())
+        self._send_control(DEFINE, self._newest_kind, kind.encode())
         return self._newest_kind
 
     def forget(self, kind: int) -> None:
-        self._tell(FORGET, kind)
+        self._send_control(FORGET, kind)
 
-    def ask(self, call: FrontCall, kind: int, message: bytes) -> int:
+    def ask(self, call: FrontendCall, kind: int, message: bytes) -> int:
         """Send a call, and return its number."""
         self._newest = number = (self._newest + 1) & 0xFFFFFFFF
         self._calls[number] = call
-        self.send(ASK.pack(len(message), number, kind), message)
+        self.send(REQUEST.pack(len(message), number, kind), message)
         return number
 
     def cancel(self, number: int) -> None:
         if self._calls.pop(number, None) is not None:
-            self._tell(CANCEL, number)
+            self._send_control(CANCEL, number)
 
     def expire(self, number: int) -> None:
-        self._tell(EXPIRE, number)
+        self._send_control(EXPIRE, number)
 
-    def _tell(self, what: int, number: int, data: bytes = b"") -> None:
-        self.send(ASK.pack(len(data), number, what), data)
+    def _send_control(self, what: int, number: int, data: bytes = b"") -> None:
+        self.send(REQUEST.pack(len(data), number, what), data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Exit immediately: the member is gone."""
         os._exit(0)
 
     def take(self, data: bytes) -> int:
-        offset, end, head_bytes, unpack = 0, len(data), ANSWER.size, ANSWER.unpack_from
+        offset, end, head_bytes, unpack = 0, len(data), RESPONSE.size, RESPONSE.unpack_from
         while end - offset >= head_bytes:
             size, number, status = unpack(data, offset)
             start = offset + head_bytes
@@ -142,13 +142,17 @@ class MemberLink(Link):
         return offset
 
 
-class FrontCall:
+class FrontendCall:
     """A unary call that is forwarded to the member; an `http2.streams.Receiver`."""
 
     __slots__ = ("_chunk", "_connection", "_head", "_headers", "_number", "_stream")
 
     def __init__(
-        self, connection: FrontConnection, head: FrontHead, stream: Stream, headers: DecodedHeaders
+        self,
+        connection: FrontendConnection,
+        head: FrontendHead,
+        stream: Stream,
+        headers: DecodedHeaders,
     ) -> None:
         self._connection = connection
         self._head = head
@@ -160,7 +164,7 @@ class FrontCall:
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._number is not None:
             return  # already forwarded; ignore further data
-        head, link, size = self._head.says, self._connection.link, len(chunk) - HEAD_BYTES
+        head, link, size = self._head.parsed, self._connection.link, len(chunk) - HEAD_BYTES
         if (
             size < 0
             or _number(chunk[:HEAD_BYTES], "big") != size
@@ -168,16 +172,16 @@ class FrontCall:
         ):
             self._pass_on(chunk, ended=ended)
             return
-        if link.is_stuck:
-            self._stream.send_headers(refusal_block(TooManyRequestsError()), end=True)
+        if link.is_write_paused:
+            self._stream.send_headers(trailers_only_block(TooManyRequestsError()), end=True)
             return
         kind, message = self._head.kind, chunk[HEAD_BYTES:]
         if head.wants_leader:
             pass
         elif head.path == PUT_PATH and parse_fast_put(message):
-            kind |= PLAIN_PUT
+            kind |= FAST_PUT
         elif head.path == GET_PATH and parse_fast_get(message):
-            kind |= PLAIN_GET
+            kind |= FAST_GET
         self._chunk = chunk
         self._number = link.ask(self, kind, message)
         if head.timeout_s is not None:
@@ -198,11 +202,11 @@ class FrontCall:
         self._connection.link.deadlines.discard(self, None)
         if status == 0:
             send_response(self._stream, data)
-        elif status == ASK_AS_STREAM:
+        elif status == RETRY_AS_STREAM:
             self._pass_on(self._chunk, ended=self._stream.half_closed)
         else:
             error = StatusError(status, data.decode())
-            self._stream.send_headers(refusal_block(error), end=True)
+            self._stream.send_headers(trailers_only_block(error), end=True)
         del self._stream  # break the reference cycle, which would wait for the garbage collector
 
     def _pass_on(self, chunk: bytes, *, ended: bool) -> None:
@@ -211,35 +215,35 @@ class FrontCall:
         receiver.data(chunk, ended)
 
 
-class FrontConnection(ClientConnection):
+class FrontendConnection(ClientConnection):
     """A client's connection to a frontend worker."""
 
-    __slots__ = ("_front", "_kinds", "_relay")
+    __slots__ = ("_frontend", "_kinds", "_relay")
 
-    def __init__(self, listener: FrontListener) -> None:
+    def __init__(self, listener: FrontendListener) -> None:
         super().__init__(listener)
-        self._front = listener
+        self._frontend = listener
         self._kinds: dict[tuple[tuple[bytes, bytes], ...], int] = {}
         self._relay: StreamRelay | None = None
 
     @property
     def link(self) -> MemberLink:
-        return self._front.link
+        return self._frontend.link
 
     @property
     def message_bytes_max(self) -> int:
-        return self._front.config.message_bytes_max
+        return self._frontend.config.message_bytes_max
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        head: FrontHead = headers.reading or self._read(headers)
+        head: FrontendHead = headers.parsed or self._read(headers)
         if head.kind:
-            return FrontCall(self, head, stream, headers)
+            return FrontendCall(self, head, stream, headers)
         return self.pass_on(stream, headers)
 
     def pass_on(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
         """Relay a stream to the member."""
         if self._relay is None or self._relay.is_over:
-            self._relay = StreamRelay(self._came(), self._front.control, self._transport)
+            self._relay = StreamRelay(self._origin(), self._frontend.control, self._transport)
         return self._relay.open(stream, headers)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -250,33 +254,33 @@ class FrontConnection(ClientConnection):
             self._relay.close()
 
     def _begin_http1(self) -> Http1Relay:
-        return Http1Relay(self._came(), self._front.control, self._transport)
+        return Http1Relay(self._origin(), self._frontend.control, self._transport)
 
-    def _came(self) -> Came:
+    def _origin(self) -> ClientOrigin:
         ask = self._transport.get_extra_info
         peer = ask("peername")
-        return Came(
+        return ClientOrigin(
             peer[:2] if isinstance(peer, tuple) else None,
             ask(COMMON_NAME, ""),
             ask(SSL_OBJECT) is not None,
         )
 
-    def _read(self, headers: DecodedHeaders) -> FrontHead:
+    def _read(self, headers: DecodedHeaders) -> FrontendHead:
         head, kind = CallHead(headers), 0
-        is_usual = head.is_grpc and not head.fault and head.path in self._front.unary
+        is_usual = head.is_grpc and not head.fault and head.path in self._frontend.unary
         if is_usual and not any(name == b"grpc-encoding" for name, _ in headers):
             # The timeout differs on every call, so the worker enforces it.
             common = tuple(one for one in headers if one[0] != TIMEOUT)
             kind = self._kinds.get(common, 0)
             if not kind and len(self._kinds) < KINDS_MAX:
                 assert self._http2 is not None
-                told = Kind(self._http2.remote, self._http2.common_name, DecodedHeaders(common))
-                kind = self._kinds[common] = self.link.define(told)
-        headers.reading = read = FrontHead(head, kind)
+                shared = Kind(self._http2.remote, self._http2.common_name, DecodedHeaders(common))
+                kind = self._kinds[common] = self.link.define(shared)
+        headers.parsed = read = FrontendHead(head, kind)
         return read
 
 
-class FrontListener(Listener):
+class FrontendListener(Listener):
     """Accepts clients for the member."""
 
     def __init__(
@@ -318,29 +322,29 @@ class FrontListener(Listener):
         self.unary = setup.unary
 
     def connect(self) -> asyncio.Protocol:
-        return FrontConnection(self)
+        return FrontendConnection(self)
 
 
-class MemberWatch:
+class MemberWatchdog:
     """Answers the member's heartbeats, and blocks the whole worker while they are overdue.
 
     A worker that kept running would answer pings and accept connections for a hung member, so
     clients would not fail over.
 
     Attributes:
-        last_word: `STOP`, or empty if the member has exited.
+        stop_message: `STOP`, or empty if the member has exited.
     """
 
     def __init__(self, control: socket.socket) -> None:
         self._control = control
         self._loop = asyncio.get_running_loop()
-        self.last_word: asyncio.Future[bytes] = self._loop.create_future()
+        self.stop_message: asyncio.Future[bytes] = self._loop.create_future()
         self._loop.add_reader(control, self._hear)
         # `add_reader` made it non-blocking. A burst of clients must wait for the member, not fail.
         control.setblocking(True)
-        self._answer()
+        self._respond()
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         resident_bytes = memory_values().get("process_resident_memory_bytes", 0)
         self._control.send(ALIVE + USAGE.pack(time.process_time(), resident_bytes))
         self._overdue = self._loop.call_later(2 * BEAT_S, self._hear)
@@ -348,14 +352,14 @@ class MemberWatch:
     def _hear(self) -> None:
         self._overdue.cancel()
         try:
-            word = self._control.recv(MESSAGE_BYTES_MAX)  # blocks if the heartbeat is overdue
-            if word == BEAT:
-                self._answer()
+            message = self._control.recv(MESSAGE_BYTES_MAX)  # blocks if the heartbeat is overdue
+            if message == BEAT:
+                self._respond()
                 return
         except ConnectionError:
-            word = b""
+            message = b""
         self._loop.remove_reader(self._control)
-        self.last_word.set_result(word)
+        self.stop_message.set_result(message)
 
 
 def _log_to(control: socket.socket) -> Callable[[Event], None]:
@@ -370,17 +374,17 @@ def _log_to(control: socket.socket) -> Callable[[Event], None]:
 async def _run(link_socket: socket.socket, control: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     control.send(HELLO)
-    word, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, PORTS_MAX)
-    if word in {STOP, b""}:
+    message, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, PORTS_MAX)
+    if message in {STOP, b""}:
         return
-    setup: Setup = pickle.loads(word)
+    setup: Setup = pickle.loads(message)
     # The member filters by level.
     log = Logger(_log_to(control), Level.DEBUG)
     _, link = await loop.connect_accepted_socket(MemberLink, link_socket)
-    listener = FrontListener(setup, descriptors, link, control, log)
+    listener = FrontendListener(setup, descriptors, link, control, log)
     gc.freeze()  # scanning all imported objects would stall every call
     await listener.start()
-    if await MemberWatch(control).last_word == STOP:
+    if await MemberWatchdog(control).stop_message == STOP:
         await listener.stop()
 
 

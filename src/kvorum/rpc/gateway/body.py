@@ -31,7 +31,7 @@ class Budget:
         self.held_bytes = 0
 
 
-class Holding:
+class Reservation:
     """Charges one request's buffered bytes to the budget and to its connection."""
 
     __slots__ = ("_budget", "_exchange", "_size")
@@ -67,10 +67,10 @@ class Holding:
 class Body:
     """A request body that is buffered in full."""
 
-    __slots__ = ("_chunks", "_holding", "_size")
+    __slots__ = ("_chunks", "_reservation", "_size")
 
     def __init__(self, budget: Budget, exchange: Exchange) -> None:
-        self._holding = Holding(budget, exchange)
+        self._reservation = Reservation(budget, exchange)
         self._chunks: list[bytes] = []
         self._size = 0
 
@@ -82,7 +82,7 @@ class Body:
         """
         if chunk:
             self._size += len(chunk)
-            self._holding.set(self._size)
+            self._reservation.set(self._size)
             self._chunks.append(chunk)
 
     def take(self) -> bytes:
@@ -93,7 +93,7 @@ class Body:
 
     def drop(self) -> None:
         self._chunks.clear()
-        self._holding.drop()
+        self._reservation.drop()
 
 
 def body_too_large() -> StatusError:

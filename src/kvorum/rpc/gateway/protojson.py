@@ -85,7 +85,7 @@ def read_message(kind: Any, text: str) -> Any:
         try:
             _fill(message, value, path)
         except _Fault as fault:
-            raise JsonError(_told(fault, text, path)) from None
+            raise JsonError(_format_error(fault, text, path)) from None
     except RecursionError:
         raise JsonError(TOO_DEEP) from None
     return message
@@ -270,7 +270,7 @@ _KINDS: Final = {
 }
 
 
-def _told(fault: _Fault, text: str, path: list[int]) -> str:
+def _format_error(fault: _Fault, text: str, path: list[int]) -> str:
     """Format an error with its line and column."""
     text = text.lstrip(_SPACE)
     at = _position(text, path, on_key=fault.on_key)
@@ -287,19 +287,19 @@ def _position(text: str, path: list[int], *, on_key: bool) -> int:
     key_at = at = 0
     for number in path:
         is_object = text[at] == "{"
-        at = _behind_space(text, at + 1)
+        at = _skip_space(text, at + 1)
         for before in range(number + 1):
             if before:  # the value before it, and the comma
-                at = _behind_space(text, _parse(text, at)[1])
-                at = _behind_space(text, at + 1)
+                at = _skip_space(text, _parse(text, at)[1])
+                at = _skip_space(text, at + 1)
             if is_object:
                 key_at = at
-                at = _behind_space(text, _parse(text, at)[1])
-                at = _behind_space(text, at + 1)
+                at = _skip_space(text, _parse(text, at)[1])
+                at = _skip_space(text, at + 1)
     return key_at if on_key else at
 
 
-def _behind_space(text: str, at: int) -> int:
+def _skip_space(text: str, at: int) -> int:
     match = _skip(text, at)
     assert match is not None
     return match.end()

@@ -1,8 +1,8 @@
 """Gateway requests to streaming methods: JSON values in, one line per response out.
 
 The HTTP response starts with its first line. While the client does not read, its messages are not
-read either (`_refused`), and the method is paused. Reading also pauses, with backpressure, after a
-time slice and while a large message is being decoded.
+read either (`_is_send_paused`), and the method is paused. Reading also pauses, with backpressure,
+after a time slice and while a large message is being decoded.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
-from kvorum.rpc.gateway.body import Holding, body_too_large
+from kvorum.rpc.gateway.body import Reservation, body_too_large
 from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
 from kvorum.rpc.gateway.dialect import EMPTY_STREAM, GOOD_STREAM
 from kvorum.rpc.gateway.encode import to_json
@@ -47,13 +47,13 @@ class StreamRequest:
         "_gateway",
         "_half_closed",
         "_handler",
-        "_holding",
         "_is_holding_back",
+        "_is_send_paused",
         "_on_writable",
         "_over",
         "_paused",
-        "_refused",
         "_request",
+        "_reservation",
         "_route",
         "_started",
         "_timer",
@@ -69,7 +69,7 @@ class StreamRequest:
         self._request = request
         self._exchange = exchange
         self._values = ValueReader(gateway.budget.body_bytes_max)
-        self._holding = Holding(gateway.budget, exchange)
+        self._reservation = Reservation(gateway.budget, exchange)
         self._frames = FrameReader(_FRAME_BYTES_MAX)
         self._handler: CallHandler | None = None
         self._on_writable: Callable[[], None] | None = None
@@ -79,7 +79,7 @@ class StreamRequest:
         self._decoding_bytes = 0
         self._is_holding_back = False
         self._started = False
-        self._refused = False
+        self._is_send_paused = False
         """Sending is paused until the client reads."""
         self._ended = False
         """The client has sent its last value."""
@@ -110,7 +110,7 @@ class StreamRequest:
     def _read(self) -> None:
         """Pass the buffered values to the method."""
         until_s = monotonic_s() + TIME_SLICE_S
-        while not (self._paused or self._refused or self._over or self._broken):
+        while not (self._paused or self._is_send_paused or self._over or self._broken):
             body = self._next()
             if body is not None:
                 self._decode(body)
@@ -121,12 +121,12 @@ class StreamRequest:
         if self._over:
             return
         is_paused = self._paused is not None
-        is_backlog = is_paused or (self._refused and self._is_holding_back)
-        self._holding.set(self._values.size + self._decoding_bytes, is_backlog=is_backlog)
+        is_backlog = is_paused or (self._is_send_paused and self._is_holding_back)
+        self._reservation.set(self._values.size + self._decoding_bytes, is_backlog=is_backlog)
         if is_backlog or self._is_holding_back:
             self._is_holding_back = is_backlog
             self._exchange.hold_back(is_backlog)
-        if self._ended and not (is_paused or self._refused or self._half_closed):
+        if self._ended and not (is_paused or self._is_send_paused or self._half_closed):
             self._half_closed = True
             self._open().half_closed()
 
@@ -213,7 +213,7 @@ class StreamRequest:
     def _writable(self) -> None:
         if self._over:
             return
-        self._refused = False
+        self._is_send_paused = False
         try:
             if self._on_writable is not None:
                 self._on_writable()
@@ -239,7 +239,7 @@ class StreamRequest:
             self._frames.feed(frames)
             while (message := self._frames.take()) is not None:
                 self._send(message)
-        return not self._refused
+        return not self._is_send_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:
         return self._over or self._exchange.has_room(unsent_bytes_max)
@@ -268,7 +268,7 @@ class StreamRequest:
             self._exchange.start(200, GOOD_STREAM)
         line = b'{"result":%b}\n' % to_json(self._route.response.FromString(message))
         if not self._exchange.send(line):
-            self._refused = True
+            self._is_send_paused = True
 
     # Closing.
 
@@ -294,7 +294,7 @@ class StreamRequest:
             self._paused.cancel()
         if self._is_holding_back:
             self._exchange.hold_back(False)
-        self._holding.drop()
+        self._reservation.drop()
         self._values = ValueReader(0)
         if self._timer is not None:
             self._timer.cancel()

@@ -96,7 +96,7 @@ class UnaryRequest:
         services.check_leader(metadata)
         self._exchange.take_time()
         kind, method = found
-        if services.figures.is_listened_to:
+        if services.figures.has_observers:
             name = self._request.common_name.encode()
             client = services.figures.identified(
                 Client(self._exchange.remote, metadata.headers, name)

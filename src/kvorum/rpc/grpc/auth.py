@@ -22,7 +22,7 @@ from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, Caller
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
 BEARER: Final = b"Bearer "
-OF_GATEWAY: Final = b"grpcgateway-accept"
+GATEWAY_HEADER: Final = b"grpcgateway-accept"
 """Header by which stock etcd recognizes its gateway, whose certificate is not the client's."""
 
 CALLERS_MAX: Final = 1000
@@ -116,7 +116,7 @@ class Callers(Generic[ApiT]):
     def _name(self, headers: Headers, common_name: bytes) -> bytes:
         if not common_name or not self.by_certificate:
             return b""
-        return b"" if any(name == OF_GATEWAY for name, _ in headers) else common_name
+        return b"" if any(name == GATEWAY_HEADER for name, _ in headers) else common_name
 
 
 class OpenStream:

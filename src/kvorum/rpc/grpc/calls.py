@@ -36,10 +36,10 @@ from kvorum.rpc.grpc.metadata import (
     Metadata,
     parse_timeout_s,
 )
-from kvorum.rpc.grpc.responses import ok_block, refusal_block, start_block, status_block
+from kvorum.rpc.grpc.responses import ok_block, start_block, status_block, trailers_only_block
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.streams import Stream
-from kvorum.rpc.metrics.calls import CallFigures, Client, MethodFigures
+from kvorum.rpc.metrics.calls import CallFigures, Client, MethodMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
 from kvorum.server.interfaces.read_scheduler import LongResponse
@@ -194,7 +194,6 @@ class StreamCall:
     """
 
     __slots__ = (
-        "_begun_s",
         "_ended",
         "_figures",
         "_handler",
@@ -203,6 +202,7 @@ class StreamCall:
         "_over",
         "_reader",
         "_server",
+        "_start_s",
         "_started",
         "_stream",
         "_timer",
@@ -213,13 +213,13 @@ class StreamCall:
         self,
         server: CallServer,
         kind: Any,
-        figures: MethodFigures,
+        figures: MethodMetrics,
         stream: Stream,
         headers: Headers,
     ) -> None:
         self._server = server
         self._figures = figures
-        self._begun_s = 0.0
+        self._start_s = 0.0
         """0 until the method is called."""
         self._kind = kind
         self._stream = stream
@@ -254,7 +254,7 @@ class StreamCall:
         pending = None if self._over else self._stream.pending
         if pending is None or pending.size <= unsent_bytes_max:
             return True
-        self._stream.refused = True
+        self._stream.is_paused = True
         return False
 
     def on_writable(self, callback: Callable[[], None]) -> None:
@@ -269,7 +269,7 @@ class StreamCall:
         elif self._started:
             self._stream.end(status_block(error))
         else:
-            self._stream.send_headers(refusal_block(error), end=True)
+            self._stream.send_headers(trailers_only_block(error), end=True)
         self._close(Code.OK if error is None else status_of(error))
 
     # For the connection.
@@ -288,7 +288,7 @@ class StreamCall:
                 timeout_s = parse_timeout_s(timeout)
                 self._timer = asyncio.get_running_loop().call_later(timeout_s, self._expired)
             self._figures.started += 1
-            self._begun_s = monotonic_s()
+            self._start_s = monotonic_s()
             self._handler = method(self)
         except Exception as error:
             self.finish(self._server.as_wire_error(error))
@@ -296,7 +296,7 @@ class StreamCall:
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._over:
             return
-        if not (ended or self._stream.refused) and self._reader.is_whole(chunk):
+        if not (ended or self._stream.is_paused) and self._reader.is_whole(chunk):
             self._hand_over(chunk[HEAD_BYTES:])  # the common case needs no buffer
             return
         self._reader.feed(chunk)
@@ -314,27 +314,27 @@ class StreamCall:
         try:
             self._handler.message(_parsed(self._kind, message))
         except Exception as error:
-            self._break_off(error)
+            self._fail(error)
 
-    def _break_off(self, error: Exception) -> None:
+    def _fail(self, error: Exception) -> None:
         self.finish(error if isinstance(error, WireError) else self._server.failed(error))
 
     def _read(self) -> None:
         reader, handler, stream = self._reader, self._handler, self._stream
         assert handler is not None
         try:
-            while not stream.refused and (message := reader.take()) is not None:
+            while not stream.is_paused and (message := reader.take()) is not None:
                 self._hand_over(message)
                 if self._over:
                     return
             if not stream.hold(reader.size):
-                raise too_much_held()
-            if self._ended and not stream.refused:
+                raise buffer_limit_error()
+            if self._ended and not stream.is_paused:
                 if reader.size:
                     raise StatusError(Code.INTERNAL, "unexpected EOF")
                 handler.half_closed()
         except Exception as error:
-            self._break_off(error)
+            self._fail(error)
 
     def _writable(self) -> None:
         if self._over:
@@ -351,10 +351,10 @@ class StreamCall:
         if self._over:
             return
         self._over = True
-        if self._begun_s:
+        if self._start_s:
             self._figures.ended(status)
-            took_s = monotonic_s() - self._begun_s
-            if took_s > self._figures.notable_s:
+            took_s = monotonic_s() - self._start_s
+            if took_s > self._figures.report_above_s:
                 self._server.figures.finished(self._figures, took_s, None)
         if self._timer is not None:
             self._timer.cancel()
@@ -372,7 +372,7 @@ def client_of(stream: Stream, headers: Headers) -> Client:
     return Client(connection.remote, headers, connection.common_name)
 
 
-def too_much_held() -> StatusError:
+def buffer_limit_error() -> StatusError:
     """Return the error for a connection that buffers too many bytes of incomplete messages."""
     return StatusError(
         Code.RESOURCE_EXHAUSTED, "too many bytes of incomplete messages on one connection"

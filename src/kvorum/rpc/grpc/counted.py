@@ -14,41 +14,41 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
-from kvorum.rpc.metrics.calls import MethodFigures
+from kvorum.rpc.metrics.calls import MethodMetrics
 from kvorum.server.interfaces.read_scheduler import LongResponse, answered
 
 AsWireError = Callable[[BaseException], WireError]
 
 
 def counted_unary(
-    method: UnaryMethod, figures: MethodFigures, as_wire_error: AsWireError
+    method: UnaryMethod, figures: MethodMetrics, as_wire_error: AsWireError
 ) -> SettledMethod:
     """Wrap a unary method to record metrics. `ReadScheduler` treats its callers as one client."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         figures.started += 1
         figures.received_bytes += len(raw)
-        begun_s = monotonic_s()
+        start_s = monotonic_s()
         try:
             response = method(request, raw)
         except Exception as error:
-            _ended(figures, begun_s, status_of(as_wire_error(error)))
+            _ended(figures, start_s, status_of(as_wire_error(error)))
             raise
         if isinstance(response, bytes):
             figures.sent_bytes += len(response)
-            _ended(figures, begun_s, Code.OK)
+            _ended(figures, start_s, Code.OK)
             return response
         future = asyncio.ensure_future(answered(response, counted_unary))
 
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()
             if done.cancelled():
-                _ended(figures, begun_s, Code.CANCELLED)
+                _ended(figures, start_s, Code.CANCELLED)
             elif error is not None:
-                _ended(figures, begun_s, status_of(as_wire_error(error)))
+                _ended(figures, start_s, status_of(as_wire_error(error)))
             else:
                 figures.sent_bytes += len(done.result())
-                _ended(figures, begun_s, Code.OK)
+                _ended(figures, start_s, Code.OK)
 
         future.add_done_callback(resolved)
         return future
@@ -56,7 +56,7 @@ def counted_unary(
     return call
 
 
-def counted_stream(method: StreamMethod, figures: MethodFigures) -> StreamMethod:
+def counted_stream(method: StreamMethod, figures: MethodMetrics) -> StreamMethod:
     """Wrap a streaming method to record metrics."""
     return lambda call: CountedStream(method, figures, call)
 
@@ -64,12 +64,12 @@ def counted_stream(method: StreamMethod, figures: MethodFigures) -> StreamMethod
 class CountedStream:
     """Records metrics between a handler and its call, and implements both interfaces."""
 
-    def __init__(self, method: StreamMethod, figures: MethodFigures, call: Call) -> None:
+    def __init__(self, method: StreamMethod, figures: MethodMetrics, call: Call) -> None:
         self._figures = figures
         self._call = call
         self._status = Code.CANCELLED
         """The final status, unless the method finishes the call."""
-        self._begun_s = monotonic_s()
+        self._start_s = monotonic_s()
         figures.started += 1
         self.metadata = call.metadata
         self.start = call.start
@@ -97,11 +97,11 @@ class CountedStream:
             raise
 
     def closed(self) -> None:
-        _ended(self._figures, self._begun_s, self._status)
+        _ended(self._figures, self._start_s, self._status)
         self._handler.closed()
 
 
-def _ended(figures: MethodFigures, begun_s: float, status: int) -> None:
+def _ended(figures: MethodMetrics, start_s: float, status: int) -> None:
     figures.ended(status)
     if figures.seconds is not None:
-        figures.seconds.observe(monotonic_s() - begun_s)
+        figures.seconds.observe(monotonic_s() - start_s)

@@ -3,7 +3,8 @@
 A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
 which counts toward the memory budget of `ReadScheduler`, so a slow client must not keep it forever.
 Progress is checked every `POLL_INTERVAL_S`. The stream is reset after two consecutive checks
-without progress or, while other reads wait for memory, after one with less than `PACE_BYTES`.
+without progress or, while other reads wait for memory, after one with less than
+`PROGRESS_BYTES_MIN`.
 """
 
 from __future__ import annotations
@@ -19,25 +20,25 @@ from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024
 POLL_INTERVAL_S: Final = 30.0
-PACE_BYTES: Final = 32 * 1024 * 1024
+PROGRESS_BYTES_MIN: Final = 32 * 1024 * 1024
 
 
-def send_long(answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
+def send_long(response: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
     """Send a successful response on `stream`, from headers to trailers."""
     stream.send_headers(start_block(stream))
-    stream.send(b"\0" + len(answer).to_bytes(4, "big"))
-    sender = _Sender(answer, stream, deadlines)
+    stream.send(b"\0" + len(response).to_bytes(4, "big"))
+    sender = _Sender(response, stream, deadlines)
     stream.receiver = sender
-    stream.on_writable = sender.go_on
-    sender.go_on()
+    stream.on_writable = sender.resume
+    sender.resume()
 
 
 class _Sender:
     """Sends one response, and replaces the call as the stream's receiver."""
 
-    def __init__(self, answer: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
-        self._answer: LongResponse | None = answer
-        self._parts = iter(answer.parts)
+    def __init__(self, response: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
+        self._response: LongResponse | None = response
+        self._parts = iter(response.parts)
         self._stream = stream
         self._deadlines = deadlines
         self._given_bytes = 0
@@ -47,29 +48,31 @@ class _Sender:
         self._was_silent = False
         deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Send further parts until the stream's buffer is full."""
         stream = self._stream
         for part in self._parts:
             stream.send(part)
             self._given_bytes += len(part)
             if stream.pending is not None and stream.pending.size > UNSENT_BYTES_MAX:
-                stream.refused = True  # `go_on` is called when the buffer drains
+                stream.is_paused = True  # `resume` is called when the buffer drains
                 return
         if stream.pending is not None:
-            stream.refused = True  # the response counts toward the budget until fully sent
+            stream.is_paused = True  # the response counts toward the budget until fully sent
             return
         self.cancelled()
         stream.end(ok_block(stream))
 
     def expired(self) -> None:
         """Check the client's progress. Implements `deadlines.Expiring`."""
-        answer, pending = self._answer, self._stream.pending
-        assert answer is not None
+        response, pending = self._response, self._stream.pending
+        assert response is not None
         sent_bytes = max(0, self._given_bytes - (0 if pending is None else pending.size))
         taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
-        if (is_silent and taken_bytes == 0) or (taken_bytes < PACE_BYTES and answer.is_short()):
+        if (is_silent and taken_bytes == 0) or (
+            taken_bytes < PROGRESS_BYTES_MIN and response.is_short()
+        ):
             self.cancelled()
             self._stream.reset(ErrorCode.ENHANCE_YOUR_CALM)  # gRPC maps it to RESOURCE_EXHAUSTED
         else:
@@ -82,7 +85,7 @@ class _Sender:
 
     def cancelled(self) -> None:
         """Stop sending and release the response."""
-        self._answer = None
+        self._response = None
         self._parts = iter(())
         self._stream.on_writable = None
         self._deadlines.discard(self, None)

@@ -41,7 +41,7 @@ class LearnerGuard:
         def call(request: Any, raw: bytes) -> Any:
             if not self._is_learner():
                 self.on_voter()
-            elif not _is_answered(request):
+            elif not _is_served_by_learner(request):
                 raise self._refusal()
             return method(request, raw)
 
@@ -63,7 +63,7 @@ class LearnerGuard:
         return NotSupportedForLearnerError() if self._newer else OldLearnerError()
 
 
-def _is_answered(request: Any) -> bool:
+def _is_served_by_learner(request: Any) -> bool:
     if isinstance(request, RangeRequest):
         return request.serializable
     return isinstance(request, StatusRequest)

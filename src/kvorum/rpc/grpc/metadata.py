@@ -76,9 +76,9 @@ class CallHead:
 
 def head_of(headers: DecodedHeaders) -> CallHead:
     """Return the parsed headers, cached on `headers`."""
-    head: CallHead | None = headers.reading
+    head: CallHead | None = headers.parsed
     if head is None:
-        head = headers.reading = CallHead(headers)
+        head = headers.parsed = CallHead(headers)
     return head
 
 

@@ -34,7 +34,7 @@ _TABLE_FULL: Final = 2
 _OK: Final = (literal(*_STATUS_OK), indexed_literal(*_STATUS_OK), b"\xbe")
 _NO_TABLE_START: Final = _STATUS_200 + literal(*_CONTENT_TYPE)
 _NO_TABLE_OK: Final = literal(*_STATUS_OK)
-MESSAGE_REMEMBERED_BYTES_MAX: Final = 512
+CACHED_MESSAGE_BYTES_MAX: Final = 512
 
 
 def start_block(stream: Stream) -> bytes:
@@ -98,8 +98,8 @@ def send_ok(stream: Stream, response: bytes) -> bool:
     connection.sent_since_ping = True
     # Join four chunks with the stream ID: packing or formatting takes twice as long.
     middle, prefix = _AROUND.get(length) or _around(length)
-    pieces = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
-    connection.emit_whole(stream, stream.id.to_bytes(4, "big").join(pieces))
+    chunks = (_FIRST_FRAME, middle, prefix + response + _LAST_FRAME, _SHORTEST_OK)
+    connection.emit_whole(stream, stream.id.to_bytes(4, "big").join(chunks))
     return True
 
 
@@ -109,18 +109,18 @@ def _status_fields(status: int, message: str) -> bytes:
     )
 
 
-_status_fields_remembered = lru_cache(maxsize=256)(_status_fields)
+_status_fields_cached = lru_cache(maxsize=256)(_status_fields)
 
 
 def status_block(error: WireError) -> bytes:
     """Return the trailers of a failed call."""
     status, message = status_of(error), error.message
-    if len(message) > MESSAGE_REMEMBERED_BYTES_MAX:
+    if len(message) > CACHED_MESSAGE_BYTES_MAX:
         return _status_fields(status, message)
-    return _status_fields_remembered(status, message)
+    return _status_fields_cached(status, message)
 
 
-def refusal_block(error: WireError) -> bytes:
+def trailers_only_block(error: WireError) -> bytes:
     """Return the Trailers-Only block of a call that failed before it sent anything."""
     return _STATUS_200 + literal(*_CONTENT_TYPE) + status_block(error)
 

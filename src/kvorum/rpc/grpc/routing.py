@@ -22,7 +22,7 @@ from kvorum.rpc.grpc.calls import (
 from kvorum.rpc.grpc.counted import counted_stream, counted_unary
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.metadata import CallHead, Metadata, head_of
-from kvorum.rpc.grpc.responses import refusal_block, status_block
+from kvorum.rpc.grpc.responses import status_block, trailers_only_block
 from kvorum.rpc.grpc.tracing import TracedStreamCall, TracedUnaryCall, Tracer, traced_unary
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
@@ -72,7 +72,7 @@ class GrpcApp(CallServer):
             self._stream_call = partial(TracedStreamCall, tracer)
         self._set_methods(unary, streams)
         if guard is not None:
-            guard.on_voter = lambda: self._vote(unary, streams)
+            guard.on_voter = lambda: self._on_promoted(unary, streams)
             self._set_methods(
                 {path: (kind, guard.unary(method)) for path, (kind, method) in unary.items()},
                 {
@@ -84,7 +84,7 @@ class GrpcApp(CallServer):
         self.on_finish: list[Callable[[WireError], None]] = []
         """Callbacks of `finish_all` that fail the unary calls that could block forever."""
 
-    def _vote(self, unary: UnaryMethods, streams: StreamMethods) -> None:
+    def _on_promoted(self, unary: UnaryMethods, streams: StreamMethods) -> None:
         self._guard = None
         self._set_methods(unary, streams)
 
@@ -99,14 +99,14 @@ class GrpcApp(CallServer):
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
         """Start a call, and return the receiver for its request data."""
-        head: CallHead = headers.reading or head_of(headers)
+        head: CallHead = headers.parsed or head_of(headers)
         path = head.path
         unary, tracer = self.unary_methods.get(path), self._tracer
         if unary is not None:
-            kind, answer, figures = unary
+            kind, unary_method, figures = unary
             if tracer is None:
-                return UnaryCall(self, kind, answer, figures, stream, headers)
-            return TracedUnaryCall(tracer, self, kind, answer, figures, stream, headers)
+                return UnaryCall(self, kind, unary_method, figures, stream, headers)
+            return TracedUnaryCall(tracer, self, kind, unary_method, figures, stream, headers)
         streaming = self._streams.get(path)
         if streaming is not None:
             kind, method, figures = streaming
@@ -117,7 +117,7 @@ class GrpcApp(CallServer):
                 method = self.figures.audit.streaming(method, figures.path, client)
             call.open(method)
             return call
-        stream.send_headers(refusal_block(self.unknown(path.decode("latin-1"))), end=True)
+        stream.send_headers(trailers_only_block(self.unknown(path.decode("latin-1"))), end=True)
         return _Ignored()
 
     def authenticate(self, users: AuthState, callers: CallersMethods) -> None:
@@ -198,7 +198,7 @@ class GrpcApp(CallServer):
         return StatusError(Code.UNIMPLEMENTED, text)
 
 
-class CallsFirst:
+class GrpcDispatcher:
     """Dispatches gRPC requests to `grpc`, and all others to `plain`."""
 
     def __init__(self, grpc: GrpcApp, plain: RequestHandler) -> None:
@@ -206,13 +206,13 @@ class CallsFirst:
         self._plain = plain
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        head: CallHead = headers.reading or head_of(headers)
+        head: CallHead = headers.parsed or head_of(headers)
         if head.is_grpc:
             return self._grpc.open(stream, headers)
         return self._plain.open(stream, headers)
 
 
-def refused_plain(stream: Stream, headers: Headers) -> Receiver:
+def reject_non_grpc(stream: Stream, headers: Headers) -> Receiver:
     """Reject a non-gRPC request on a gRPC-only port. Source: grpc-go."""
     kind = next((value for name, value in headers if name == b"content-type"), b"")
     shown = kind.decode("latin-1")

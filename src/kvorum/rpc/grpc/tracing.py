@@ -16,7 +16,7 @@ from kvorum.rpc.grpc.calls import CallServer, SettledMethod, StreamCall, UnaryMe
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.http2.streams import Stream
-from kvorum.rpc.metrics.calls import MethodFigures
+from kvorum.rpc.metrics.calls import MethodMetrics
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
 
@@ -53,7 +53,7 @@ class TracedUnaryCall(UnaryCall):
         server: CallServer,
         kind: Any,
         method: UnaryMethod,
-        figures: MethodFigures,
+        figures: MethodMetrics,
         stream: Stream,
         headers: DecodedHeaders,
     ) -> None:
@@ -68,8 +68,8 @@ class TracedUnaryCall(UnaryCall):
         super()._respond(response)
         self._end(Code.OK)
 
-    def _refuse(self, error: WireError) -> None:
-        super()._refuse(error)
+    def _reject(self, error: WireError) -> None:
+        super()._reject(error)
         self._end(status_of(error), error.message)
 
     def _end(self, status: int, message: str = "") -> None:
@@ -88,7 +88,7 @@ class TracedStreamCall(StreamCall):
         tracer: Tracer,
         server: CallServer,
         kind: Any,
-        figures: MethodFigures,
+        figures: MethodMetrics,
         stream: Stream,
         headers: Headers,
     ) -> None:

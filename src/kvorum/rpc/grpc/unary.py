@@ -19,14 +19,14 @@ from kvorum.errors import (
     status_of,
 )
 from kvorum.proto import strict
-from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, client_of, too_much_held
+from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, buffer_limit_error, client_of
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
 from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
-from kvorum.rpc.grpc.responses import ok_block, refusal_block, send_ok, start_block
+from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
 from kvorum.rpc.http2.headers import DecodedHeaders
 from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
-from kvorum.rpc.metrics.calls import Client, EndedCall, MethodFigures
+from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse
 
@@ -38,7 +38,6 @@ class UnaryCall:
     """A unary call. It uses no timer, and a buffer or a task only when necessary."""
 
     __slots__ = (
-        "_begun_s",
         "_client",
         "_figures",
         "_future",
@@ -48,6 +47,7 @@ class UnaryCall:
         "_method",
         "_reader",
         "_server",
+        "_start_s",
         "_stream",
     )
 
@@ -56,14 +56,14 @@ class UnaryCall:
         server: CallServer,
         kind: Any,
         method: UnaryMethod,
-        figures: MethodFigures,
+        figures: MethodMetrics,
         stream: Stream,
         headers: DecodedHeaders,
     ) -> None:
         self._server = server
         self._kind = kind
         self._figures = figures
-        self._begun_s = 0.0
+        self._start_s = 0.0
         """Start time of the method; 0 before that, and after the call's end is recorded."""
         self._method: UnaryMethod | None = method
         self._stream: Stream | None = stream
@@ -82,7 +82,7 @@ class UnaryCall:
         is_whole = size >= 0 and chunk[:HEAD_BYTES] == size.to_bytes(HEAD_BYTES, "big")
         if is_whole and self._reader is None:
             if size > self._server.size_max:
-                self._refuse(too_large(size, self._server.size_max))
+                self._reject(too_large(size, self._server.size_max))
             else:
                 self._run(method, chunk[HEAD_BYTES:])
         else:
@@ -110,10 +110,10 @@ class UnaryCall:
                 stream = self._stream
                 assert stream is not None
                 if not stream.hold(reader.size):
-                    raise too_much_held()
+                    raise buffer_limit_error()
                 return
         except WireError as error:
-            self._refuse(error)
+            self._reject(error)
             return
         self._reader = None
         if self._stream is not None:
@@ -127,17 +127,17 @@ class UnaryCall:
             self._postpone(stream, method, message)
             return
         server, figures = self._server, self._figures
-        head: CallHead = self._headers.reading
+        head: CallHead = self._headers.parsed
         try:
             if head.is_special:
                 server.check_head(head)
             kind = self._kind
-            read_plain = server.plain.get(kind)
-            request = (read_plain and read_plain(message)) or kind.FromString(message)
+            parse_fast = server.plain.get(kind)
+            request = (parse_fast and parse_fast(message)) or kind.FromString(message)
             self._message = message
             figures.started += 1
             figures.received_bytes += len(message)
-            self._begun_s = begun_s = monotonic_s()
+            self._start_s = start_s = monotonic_s()
             if server.users.enabled:  # checked now: the headers may have arrived long ago
                 method = server.method_of(figures.path, self._headers, self._common_name())
                 if server.figures.audit is not None and stream is not None:
@@ -145,20 +145,20 @@ class UnaryCall:
             response = method(request, message)
         except Exception as error:
             reason = strict.fault(self._kind, message)
-            self._refuse(self._server.as_wire_error(error) if reason is None else malformed(reason))
+            self._reject(self._server.as_wire_error(error) if reason is None else malformed(reason))
             return
         if type(response) is bytes:
             self._respond(response)
             return
         if type(response) is Proposal:
             self._future = response
-            if head.timeout_s is None or begun_s + head.timeout_s > response.deadline_s:
+            if head.timeout_s is None or start_s + head.timeout_s > response.deadline_s:
                 response.waiter = self._applied  # the proposal times out before the client does
             else:
                 response.waiter = self._applied_in_time
-                server.deadlines.add(self, begun_s + head.timeout_s)
+                server.deadlines.add(self, start_s + head.timeout_s)
             return
-        self._wait(response, None if head.timeout_s is None else begun_s + head.timeout_s)
+        self._wait(response, None if head.timeout_s is None else start_s + head.timeout_s)
 
     def _postpone(self, stream: Stream, method: UnaryMethod, message: bytes) -> None:
         """Queue the call, because the connection became congested after its headers arrived."""
@@ -170,7 +170,7 @@ class UnaryCall:
         if stream.hold(HEAD_BYTES + len(message)):
             stream.connection.waiting[stream] = resume
         else:
-            self._refuse(too_much_held())
+            self._reject(buffer_limit_error())
 
     def _common_name(self) -> bytes:
         assert self._stream is not None
@@ -187,7 +187,7 @@ class UnaryCall:
             try:
                 future = response.start(self._stream.connection)
             except WireError as error:
-                self._refuse(error)
+                self._reject(error)
                 return
         else:
             future = asyncio.ensure_future(response)
@@ -208,7 +208,7 @@ class UnaryCall:
         if proposal.error is None:
             self._respond(proposal.response)
         else:
-            self._refuse(self._server.as_wire_error(proposal.error))
+            self._reject(self._server.as_wire_error(proposal.error))
 
     def _resolved(self, future: asyncio.Future[Any]) -> None:
         deadline_s = self._server.deadlines.discard(self, None)
@@ -216,9 +216,9 @@ class UnaryCall:
         if self._stream is None:
             return  # cancelled or expired
         if future.cancelled():
-            self._refuse(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
+            self._reject(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
-            self._refuse(self._server.as_wire_error(error))
+            self._reject(self._server.as_wire_error(error))
         elif isinstance(response := future.result(), LongRead):
             self._wait(response, deadline_s)
         else:
@@ -227,7 +227,7 @@ class UnaryCall:
     def expired(self) -> None:
         """Fail the call with DEADLINE_EXCEEDED, and cancel its work."""
         if self._stream is not None:
-            self._refuse(DeadlineError())
+            self._reject(DeadlineError())
         if self._future is not None:
             self._future.cancel()
 
@@ -236,33 +236,33 @@ class UnaryCall:
         assert stream is not None
         figures.ok += 1
         figures.sent_bytes += len(response)
-        took_s = monotonic_s() - self._begun_s
-        if took_s > figures.notable_s:
-            self._tell(took_s, Code.OK, response)
-        self._begun_s = 0.0
+        took_s = monotonic_s() - self._start_s
+        if took_s > figures.report_above_s:
+            self._report(took_s, Code.OK, response)
+        self._start_s = 0.0
         self._stream = None
         if not isinstance(response, bytes):
             send_long(response, stream, self._server.deadlines)
         elif not send_ok(stream, response):
             _send_in_frames(stream, response)
 
-    def _refuse(self, error: WireError) -> None:
+    def _reject(self, error: WireError) -> None:
         stream = self._stream
         if stream is not None:
             self._ended(status_of(error))
-            stream.send_headers(refusal_block(error), end=True)
+            stream.send_headers(trailers_only_block(error), end=True)
         self._stream = self._method = None
 
     def _ended(self, status: int) -> None:
         """Record the end of a failed call. Idempotent."""
-        if self._begun_s:
+        if self._start_s:
             self._figures.count_failed(status)
-            took_s = monotonic_s() - self._begun_s
-            if took_s > self._figures.notable_s or self._server.figures.audit is not None:
-                self._tell(took_s, status, None)
-            self._begun_s = 0.0
+            took_s = monotonic_s() - self._start_s
+            if took_s > self._figures.report_above_s or self._server.figures.audit is not None:
+                self._report(took_s, status, None)
+            self._start_s = 0.0
 
-    def _tell(self, took_s: float, status: int, response: bytes | LongResponse | None) -> None:
+    def _report(self, took_s: float, status: int, response: bytes | LongResponse | None) -> None:
         """Report a finished call that was slow, or any call if all are timed or audited."""
         stream = self._stream
         assert stream is not None  # the response has not been sent yet
@@ -282,7 +282,7 @@ def _send_in_frames(stream: Stream, response: bytes) -> None:
     # Calls that started before the congestion can no longer wait, so bound their responses.
     is_full = connection.unsent_bytes > 2 * connection.limits.unsent_bytes
     if is_full and len(response) > ALWAYS_SENT_BYTES:
-        stream.send_headers(refusal_block(AnswerDroppedError()), end=True)
+        stream.send_headers(trailers_only_block(AnswerDroppedError()), end=True)
     else:
         stream.send_headers(start_block(stream))
         prefix = b"\0" + len(response).to_bytes(4, "big")

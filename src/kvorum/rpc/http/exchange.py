@@ -86,7 +86,7 @@ class HttpService(Protocol):
     def open(self, request: HttpRequest, exchange: Exchange) -> Receiver: ...
 
 
-class PlainReceiver:
+class AppReceiver:
     """Receives a request for an `HttpApp`: keeps a prefix of the body, and counts the rest."""
 
     __slots__ = ("_app", "_body", "_body_bytes", "_exchange", "_log", "_request", "_task")
@@ -109,13 +109,13 @@ class PlainReceiver:
             return
         self._body += chunk[: BODY_KEPT_BYTES_MAX - len(self._body)]
         if ended:
-            self._task = asyncio.ensure_future(self._answer())
+            self._task = asyncio.ensure_future(self._respond())
 
     def cancelled(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
-    async def _answer(self) -> None:
+    async def _respond(self) -> None:
         try:
             response = await self._app(replace(self._request, body=self._body))
         except Exception as error:

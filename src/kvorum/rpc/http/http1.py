@@ -19,7 +19,7 @@ import h11
 
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
-from kvorum.rpc.http.router import Front
+from kvorum.rpc.http.router import Router
 from kvorum.rpc.http2.streams import Receiver
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 
@@ -50,8 +50,8 @@ def _wants_websocket(request: HttpRequest) -> bool:
 class Http1Connection:
     """One HTTP/1.1 connection, fed by the listener's protocol."""
 
-    def __init__(self, front: Front, transport: asyncio.Transport) -> None:
-        self._front = front
+    def __init__(self, router: Router, transport: asyncio.Transport) -> None:
+        self._router = router
         self._transport = transport
         self._machine = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._request: HttpRequest | None = None
@@ -72,7 +72,7 @@ class Http1Connection:
         """The service has paused reading."""
         self._is_behind = False
         """Received data is waiting to be parsed."""
-        self.stuck = False
+        self.is_write_paused = False
         """Writing is paused: the transport's buffer is full."""
         self.expect_end(IDLE_S_MAX)
 
@@ -121,7 +121,7 @@ class Http1Connection:
 
     def writable(self) -> None:
         """Resume after the transport's buffer has drained."""
-        self.stuck = False
+        self.is_write_paused = False
         self._update_reading()
         exchange = self._websocket or self._exchange
         if exchange is not None and exchange.on_writable is not None:
@@ -165,7 +165,7 @@ class Http1Connection:
     def _update_reading(self) -> None:
         if self._transport.is_closing():
             return
-        if self._is_held or self._is_behind or self.stuck:
+        if self._is_held or self._is_behind or self.is_write_paused:
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()
@@ -234,7 +234,7 @@ class Http1Connection:
                 self._take(event, b"".join(body))
                 body.clear()
         except h11.RemoteProtocolError as error:
-            self._refuse(error)
+            self._reject(error)
 
     def _catch_up(self) -> None:
         if not self._transport.is_closing():
@@ -273,11 +273,11 @@ class Http1Connection:
             is_secure=self._transport.get_extra_info(SSL_OBJECT) is not None,
             common_name=self._transport.get_extra_info(COMMON_NAME, ""),
         )
-        if _wants_websocket(request) and self._front.takes_websocket(request):
+        if _wants_websocket(request) and self._router.takes_websocket(request):
             self._request = request  # upgraded once the request is complete
             return
         exchange = self._exchange = Http1Exchange(self, is_head=request.method == "HEAD")
-        receiver = self._front.open(request, exchange)
+        receiver = self._router.open(request, exchange)
         if self._exchange is exchange:
             self._receiver = receiver
             if self._machine.they_are_waiting_for_100_continue:
@@ -298,7 +298,7 @@ class Http1Connection:
         self.flush()
         rest = self._machine.trailing_data[0]
         websocket = self._websocket = WebSocket(self._transport, self)
-        websocket.open(self._front, request)
+        websocket.open(self._router, request)
         if rest:
             websocket.receive(rest)
 
@@ -307,7 +307,7 @@ class Http1Connection:
 
     # Closing.
 
-    def _refuse(self, error: h11.RemoteProtocolError) -> None:
+    def _reject(self, error: h11.RemoteProtocolError) -> None:
         """Respond to a malformed request as Go's server does, and close."""
         receiver, self._receiver = self._receiver, None
         if self._exchange is not None:
@@ -383,14 +383,14 @@ class Http1Exchange:
         if not self._is_head:
             connection.send_body(data)
             connection.flush()
-        return not connection.stuck
+        return not connection.is_write_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:
         # The listener signals only a nearly empty buffer, however little it held before.
         connection = self._connection
         return (
             connection is None
-            or not connection.stuck
+            or not connection.is_write_paused
             or (connection.unsent_bytes <= unsent_bytes_max)
         )
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.http.router import Front
+from kvorum.rpc.http.router import Router
 from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.hpack import literal
@@ -18,14 +18,14 @@ REQUEST_S_MAX: Final = 60.0
 """Timeout for receiving a non-streaming request."""
 
 
-class PlainRequest:
+class Http2Exchange:
     """One request and its exchange (`exchange.Exchange`)."""
 
     __slots__ = ("_deadline", "_is_head", "_on_writable", "_receiver", "_stream", "common")
 
     def __init__(
         self,
-        front: Front,
+        router: Router,
         stream: Stream,
         headers: Headers,
         *,
@@ -45,7 +45,7 @@ class PlainRequest:
         self._deadline: asyncio.TimerHandle | None = None
         self._receiver: Receiver | None = None
         self._deadline = asyncio.get_running_loop().call_later(REQUEST_S_MAX, self._expired)
-        receiver = front.open(request, self)
+        receiver = router.open(request, self)
         if self._stream is not None:
             self._receiver = receiver
 
@@ -111,7 +111,7 @@ class PlainRequest:
         pending = None if stream is None else stream.pending
         if stream is None or pending is None or pending.size <= unsent_bytes_max:
             return True
-        stream.refused = True
+        stream.is_paused = True
         return False
 
     def finish(self) -> None:
@@ -126,8 +126,8 @@ class PlainRequest:
     def hold_back(self, held: bool) -> None:
         stream = self._stream
         # With unsent data the flag stays set: the sender clears it and calls `on_writable`.
-        if stream is not None and stream.refused is not held and (held or stream.pending is None):
-            stream.refused = held
+        if stream is not None and stream.is_paused is not held and (held or stream.pending is None):
+            stream.is_paused = held
             if not held:
                 stream.connection.renew_window(stream)
 

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from kvorum.logs.logger import Logger
 from kvorum.rpc.http.access import Access, host_name
-from kvorum.rpc.http.exchange import Exchange, FixedReceiver, HttpService, PlainReceiver
+from kvorum.rpc.http.exchange import AppReceiver, Exchange, FixedReceiver, HttpService
 from kvorum.rpc.http.messages import HttpApp, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 
@@ -19,7 +19,7 @@ class PathService(HttpService, Protocol):
         ...
 
 
-class Front:
+class Router:
     """Routes HTTP requests.
 
     Args:
@@ -58,7 +58,7 @@ class Front:
         gateway = self.gateway
         if gateway is not None and gateway.covers(request):
             return gateway.open(request, exchange)
-        return PlainReceiver(self._app, request, exchange, self._log)
+        return AppReceiver(self._app, request, exchange, self._log)
 
     def takes_websocket(self, request: HttpRequest) -> bool:
         """Return whether the request may upgrade to a WebSocket that carries its body."""

@@ -30,7 +30,7 @@ from kvorum.rpc.http2.streams import Receiver
 
 if TYPE_CHECKING:
     from kvorum.rpc.http.http1 import Http1Connection
-    from kvorum.rpc.http.router import Front
+    from kvorum.rpc.http.router import Router
 
 CLOSE_S_MAX: Final = 5.0
 """Timeout for the client's side of the closing handshake."""
@@ -46,10 +46,10 @@ def accept(request: HttpRequest) -> HeaderList | None:
     """Return the headers of the upgrade response, or None if the request is malformed."""
     key = request.header(b"sec-websocket-key")
     try:
-        well = len(base64.b64decode(key, validate=True)) == _KEY_BYTES
+        is_valid = len(base64.b64decode(key, validate=True)) == _KEY_BYTES
     except (binascii.Error, ValueError):
-        well = False
-    if not well or request.method != "GET" or request.header(b"sec-websocket-version") != "13":
+        is_valid = False
+    if not is_valid or request.method != "GET" or request.header(b"sec-websocket-version") != "13":
         return None
     digest = hashlib.sha1((key + _GUID).encode(), usedforsecurity=False).digest()
     headers = [
@@ -95,7 +95,7 @@ class WebSocket:
         self._line = b""
         self._is_held = False
         """The service has paused reading."""
-        self._next_turn: asyncio.Handle | None = None
+        self._scheduled_read: asyncio.Handle | None = None
         """Scheduled callback that continues with the buffered frames."""
         self._deadline: asyncio.TimerHandle | None = None
         self.common: HeaderList = ()
@@ -107,9 +107,9 @@ class WebSocket:
 
     # For the connection.
 
-    def open(self, front: Front, request: HttpRequest) -> None:
+    def open(self, router: Router, request: HttpRequest) -> None:
         """Start the inner request."""
-        receiver = front.open(inner_request(request), self)
+        receiver = router.open(inner_request(request), self)
         if isinstance(receiver, FixedReceiver):
             receiver.data(b"", True)  # it waits for the end of the body, which would come too late
         if not self._over:
@@ -117,11 +117,11 @@ class WebSocket:
 
     def receive(self, data: bytes) -> None:
         self._machine.receive_data(data)
-        if not (self._is_held or self._next_turn):
+        if not (self._is_held or self._scheduled_read):
             self._read_frames()
 
     def _read_frames(self) -> None:
-        self._next_turn = None
+        self._scheduled_read = None
         if self._is_held or self._transport.is_closing():
             return
         until_s = monotonic_s() + TIME_SLICE_S
@@ -133,15 +133,15 @@ class WebSocket:
                 if monotonic_s() > until_s:
                     self._read_frames_later()
                     return
-            self._connection.hold_back(self._next_turn is not None)
+            self._connection.hold_back(self._scheduled_read is not None)
         except RemoteProtocolError as error:
             self._close(error.event_hint or CloseConnection(CloseReason.PROTOCOL_ERROR))
             self._transport.close()
 
     def _read_frames_later(self) -> None:
         self._connection.hold_back(True)
-        if self._next_turn is None:
-            self._next_turn = asyncio.get_running_loop().call_soon(self._read_frames)
+        if self._scheduled_read is None:
+            self._scheduled_read = asyncio.get_running_loop().call_soon(self._read_frames)
 
     def lost(self) -> None:
         self._over = True
@@ -184,10 +184,13 @@ class WebSocket:
         for line in lines:
             if line:
                 self._send(TextMessage(line.decode()))
-        return not self._connection.stuck
+        return not self._connection.is_write_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        return not self._connection.stuck or self._connection.unsent_bytes <= unsent_bytes_max
+        return (
+            not self._connection.is_write_paused
+            or self._connection.unsent_bytes <= unsent_bytes_max
+        )
 
     def finish(self) -> None:
         if self._line and not self._over:

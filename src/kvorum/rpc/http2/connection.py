@@ -5,8 +5,9 @@ until the owner takes them. `wake` notifies the owner of output produced outside
 responses of one event loop iteration leave in one write.
 
 Receive windows are replenished as data is consumed; a stream's only while its own sender is not
-paused (`Stream.refused`). While the connection is congested, new requests wait (`_WaitingRequest`)
-and the connection window is not replenished, which gives the client backpressure.
+paused (`Stream.is_paused`). While the connection is congested, new requests wait
+(`_WaitingRequest`) and the connection window is not replenished, which gives the client
+backpressure.
 
 Abuse: a frame costs at most a few µs. A reset request is no cheaper for the client than one that
 completes, and the work it leaves behind is bounded by the server's limit on proposals, so resets
@@ -183,7 +184,7 @@ class Connection(Sender):
                 self._renew_connection_window()
         stream = self.streams.get(stream_id)
         if stream is None:
-            if not stream_id & 1 or stream_id > self._newest_id:
+            if not stream_id & 1 or stream_id > self._last_stream_id:
                 raise Http2Error(ErrorCode.PROTOCOL_ERROR, "DATA on an idle stream")
             return  # a closed stream; the client may not know yet
         if flags & PADDED:
@@ -208,7 +209,7 @@ class Connection(Sender):
         if stream.unacknowledged > self.limits.stream_window:
             self._cancel(stream, ErrorCode.FLOW_CONTROL_ERROR)
             return False
-        if not stream.refused:
+        if not stream.is_paused:
             self.renew_window(stream)
         return True
 
@@ -231,10 +232,10 @@ class Connection(Sender):
         if headers is None:
             headers = self._decoder.decode(block)
             is_malformed = self._decoder.is_malformed
-        if stream_id <= self._newest_id or not stream_id & 1:
+        if stream_id <= self._last_stream_id or not stream_id & 1:
             self._on_trailers(flags, stream_id)
             return
-        self._newest_id = stream_id
+        self._last_stream_id = stream_id
         if is_malformed:  # 8.1.1
             self._reset(stream_id, ErrorCode.PROTOCOL_ERROR)
             return
@@ -306,7 +307,7 @@ class Connection(Sender):
             if self._withheld + self.window > WINDOW_MAX:
                 raise Http2Error(ErrorCode.FLOW_CONTROL_ERROR, "window too large")
             return  # the owner calls `refill` once the current output is written
-        if stream_id > self._newest_id or not stream_id & 1:
+        if stream_id > self._last_stream_id or not stream_id & 1:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE on an idle stream")
         stream = self.streams.get(stream_id)
         if stream is None:
@@ -364,10 +365,10 @@ class Connection(Sender):
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid PING length")
         if flags & ACK:
             return
-        self.answer_ping()  # keep the ACKs in order
-        self.ping_answer = frame(PING, ACK, 0, payload)
+        self.send_ping_ack()  # keep the ACKs in order
+        self.pending_ping_ack = frame(PING, ACK, 0, payload)
         if not (self.sent_since_ping and self._pings.probes_often()) or self._blocked:
-            self.answer_ping()
+            self.send_ping_ack()
         if self.sent_since_ping:
             self.sent_since_ping = False
             self._pings.note_sent()
@@ -377,7 +378,7 @@ class Connection(Sender):
     def _on_reset(self, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
             raise Http2Error(ErrorCode.FRAME_SIZE_ERROR, "invalid RST_STREAM length")
-        if not stream_id & 1 or stream_id > self._newest_id:
+        if not stream_id & 1 or stream_id > self._last_stream_id:
             raise Http2Error(ErrorCode.PROTOCOL_ERROR, "RST_STREAM on an idle stream")
         stream = self.streams.get(stream_id)
         if stream is not None:
@@ -399,7 +400,7 @@ class _WaitingRequest:
         self._stream = stream
         self._headers = headers
         self._body = bytearray()
-        stream.refused = True  # do not replenish its window
+        stream.is_paused = True  # do not replenish its window
         stream.connection.waiting[stream] = self._begin
         self._hold(WAITING_REQUEST_BYTES + sum([len(name) + len(value) for name, value in headers]))
 
@@ -420,13 +421,13 @@ class _WaitingRequest:
         stream, body = self._stream, self._body
         connection, ended = stream.connection, stream.half_closed
         stream.hold(0)
-        stream.refused = False
+        stream.is_paused = False
         stream.receiver = self._handler.open(stream, self._headers)
         for at in range(0, max(len(body), int(ended)), FRAME_BYTES_MAX):
             if stream.id in connection.streams:
                 end = at + FRAME_BYTES_MAX
                 stream.receiver.data(bytes(body[at:end]), ended and end >= len(body))
-        if stream.id in connection.streams and not (ended or stream.refused):
+        if stream.id in connection.streams and not (ended or stream.is_paused):
             connection.renew_window(stream)
 
 

@@ -76,12 +76,12 @@ def header_frames(stream_id: int, block: bytes, *, end: bool) -> bytes:
     flags = END_STREAM if end else 0
     if len(block) <= FRAME_BYTES_MAX:
         return frame(HEADERS, flags | END_HEADERS, stream_id, block)
-    pieces = [block[at : at + FRAME_BYTES_MAX] for at in range(0, len(block), FRAME_BYTES_MAX)]
+    chunks = [block[at : at + FRAME_BYTES_MAX] for at in range(0, len(block), FRAME_BYTES_MAX)]
     return b"".join(
         (
-            frame(HEADERS, flags, stream_id, pieces[0]),
-            *(frame(CONTINUATION, 0, stream_id, piece) for piece in pieces[1:-1]),
-            frame(CONTINUATION, END_HEADERS, stream_id, pieces[-1]),
+            frame(HEADERS, flags, stream_id, chunks[0]),
+            *(frame(CONTINUATION, 0, stream_id, chunk) for chunk in chunks[1:-1]),
+            frame(CONTINUATION, END_HEADERS, stream_id, chunks[-1]),
         )
     )
 

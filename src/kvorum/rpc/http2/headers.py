@@ -35,9 +35,9 @@ def is_well_formed(headers: Headers) -> bool:
 class DecodedHeaders(list[tuple[bytes, bytes]]):
     """The fields of a header block, in order.
 
-    `reading`, initially None, is where the request handler caches its parse of the fields.
+    `parsed`, initially None, is where the request handler caches its parse of the fields.
     Identical blocks share it for as long as the decoder caches the block.
     """
 
-    __slots__ = ("reading",)
-    reading: Any
+    __slots__ = ("parsed",)
+    parsed: Any

@@ -25,9 +25,9 @@ from kvorum.rpc.http2.huffman import decode_huffman
 TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""
 
-BLOCKS_REMEMBERED_MAX: Final = 64
-BLOCK_REMEMBERED_BYTES_MAX: Final = 1024
-HUFFMAN_REMEMBERED_BYTES_MAX: Final = 128
+CACHED_BLOCKS_MAX: Final = 64
+CACHED_BLOCK_BYTES_MAX: Final = 1024
+CACHED_HUFFMAN_BYTES_MAX: Final = 128
 """Longer blocks and strings are not cached, so that a client cannot fill our memory."""
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 ENTRY_OVERHEAD_BYTES: Final = 32  # 4.1
@@ -42,14 +42,14 @@ _DYNAMIC_FIELD: Final = 0x80 | _STATIC_COUNT + 1
 
 
 @lru_cache(maxsize=4096)
-def _huffman_remembered(data: bytes) -> bytes:
+def _huffman_cached(data: bytes) -> bytes:
     return decode_huffman(data)
 
 
 def _huffman(name: bytes, data: bytes) -> bytes:
     # The timeout differs on every call.
-    if len(data) <= HUFFMAN_REMEMBERED_BYTES_MAX and name != b"grpc-timeout":
-        return _huffman_remembered(data)
+    if len(data) <= CACHED_HUFFMAN_BYTES_MAX and name != b"grpc-timeout":
+        return _huffman_cached(data)
     return decode_huffman(data)
 
 
@@ -106,13 +106,13 @@ class HeaderDecoder:
             self.known.clear()
         elif self.is_malformed:
             pass
-        elif len(self.known) < BLOCKS_REMEMBERED_MAX and len(block) <= BLOCK_REMEMBERED_BYTES_MAX:
+        elif len(self.known) < CACHED_BLOCKS_MAX and len(block) <= CACHED_BLOCK_BYTES_MAX:
             self.known[block] = headers
         return headers
 
     def _decode(self, block: bytes) -> tuple[DecodedHeaders, bool]:
         headers = DecodedHeaders()
-        headers.reading = None
+        headers.parsed = None
         offset, end, changed = 0, len(block), False
         dynamic = self._dynamic
         while offset < end:

@@ -23,7 +23,7 @@ Each needs an ACK and may change every stream's window. Clients that estimate ba
 occasionally.
 """
 SETTINGS_PERIOD_S: Final = 60.0
-PROBE_ANSWER_S: Final = 0.05
+PING_ACK_DELAY_S: Final = 0.05
 """Delay of the ACK for a frequent BDP (bandwidth-delay product) ping.
 
 grpc-go clients send one after each response unless the previous one is outstanding, so an immediate
@@ -81,7 +81,7 @@ class PingPolicy:
     def probes_often(self) -> bool:
         """Record a ping that follows our data, and return whether another came just before."""
         before_s, self._probed_s = self._probed_s, self._clock()
-        return self._probed_s - before_s < 2 * PROBE_ANSWER_S
+        return self._probed_s - before_s < 2 * PING_ACK_DELAY_S
 
     def note_settings(self) -> None:
         """Record a SETTINGS frame.

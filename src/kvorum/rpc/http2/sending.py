@@ -61,20 +61,20 @@ class Sender:
         self.held_bytes = 0
         self.sent_since_ping = False
         """Headers or data were sent; see `PingPolicy.note_sent`."""
-        self.ping_answer = b""
-        """A delayed PING ACK. The owner calls `answer_ping` within `pings.PROBE_ANSWER_S`."""
+        self.pending_ping_ack = b""
+        """A delayed PING ACK. The owner calls `send_ping_ack` within `pings.PING_ACK_DELAY_S`."""
         self.response_state = 0
         """Our entries in the client's dynamic table; see `rpc.grpc.responses`."""
         self.table_allowed = True
         """The client's dynamic table has the default size, so responses may use it."""
-        self.hurry = wake
+        self.flush_now = wake
         """Called instead of `wake` when no other response could join this write."""
         self.waiting: OrderedDict[object, Callable[[], None]] = OrderedDict()
         """Callbacks by waiter, run in order once the connection is no longer congested."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
         self._receiving = False
-        self._newest_id = 0
+        self._last_stream_id = 0
         self._going_away = False
         self._blocked: dict[int, Stream] = {}
         self._late: dict[int, None] = {}
@@ -99,7 +99,7 @@ class Sender:
         del self.streams[stream.id]  # all that `ended` would do here
         self.output.append(frames)
         if not self._receiving and len(self.output) == 1:
-            (self._wake if self.streams else self.hurry)()
+            (self._wake if self.streams else self.flush_now)()
 
     def take_output(self) -> list[bytes | memoryview]:
         """Remove and return the output chunks. Call `refill` when the socket is writable."""
@@ -140,7 +140,7 @@ class Sender:
         self.unsent_bytes += size
         self._blocked[stream.id] = stream
         self._send_pending(stream)
-        self.answer_ping()
+        self.send_ping_ack()
 
     def ended(self, stream: Stream) -> None:
         """Close our side of the stream."""
@@ -155,18 +155,18 @@ class Sender:
     def go_away(self, code: ErrorCode = ErrorCode.NO_ERROR, reason: str = "") -> None:
         """Send GOAWAY and reject new streams. Open streams continue."""
         self._going_away = True
-        payload = U32.pack(self._newest_id) + U32.pack(code) + reason.encode()
+        payload = U32.pack(self._last_stream_id) + U32.pack(code) + reason.encode()
         self.emit(frame(GOAWAY, 0, 0, payload))
 
     def ping(self) -> None:
         """Send a keepalive PING."""
         self.emit(frame(PING, 0, 0, b"kvorum\0\0"))
 
-    def answer_ping(self) -> None:
+    def send_ping_ack(self) -> None:
         """Send the delayed PING ACK, if any."""
-        if self.ping_answer:
-            self.emit(self.ping_answer)
-            self.ping_answer = b""
+        if self.pending_ping_ack:
+            self.emit(self.pending_ping_ack)
+            self.pending_ping_ack = b""
 
     def renew_window(self, stream: Stream) -> None:
         """Send a WINDOW_UPDATE for a stream once half of its window is consumed."""
@@ -208,8 +208,8 @@ class Sender:
             stream.window -= size
             self.sent_since_ping = True
             emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, stream_id))
-            for piece in pending.take(size):
-                emit(piece)
+            for chunk in pending.take(size):
+                emit(chunk)
         if pending.size:
             room = pending.size <= self.limits.stream_buffer_bytes // 2
         else:
@@ -219,8 +219,8 @@ class Sender:
             if stream.trailers is not None:
                 self._send_end(stream, stream.trailers)
                 return
-        if stream.refused and room:
-            stream.refused = False
+        if stream.is_paused and room:
+            stream.is_paused = False
             self.renew_window(stream)
             if stream.on_writable is not None:
                 stream.on_writable()

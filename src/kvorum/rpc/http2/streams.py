@@ -51,10 +51,10 @@ class RequestHandler(Protocol):
 class Pending:
     """Data that waits for a flow-control window, as chunks that are sliced without copying."""
 
-    __slots__ = ("_pieces", "_small", "size")
+    __slots__ = ("_chunks", "_small", "size")
 
     def __init__(self) -> None:
-        self._pieces: deque[memoryview] = deque()
+        self._chunks: deque[memoryview] = deque()
         self._small = bytearray()
         self.size = 0
 
@@ -67,28 +67,28 @@ class Pending:
             data = b""
         self._close_small()
         if data:
-            self._pieces.append(memoryview(data))
+            self._chunks.append(memoryview(data))
 
     def take(self, size: int) -> list[memoryview]:
         """Remove and return the first `size` bytes, which must be available."""
         self.size -= size
-        pieces, taken = self._pieces, []
+        chunks, taken = self._chunks, []
         while size:
-            if not pieces:
+            if not chunks:
                 self._close_small()
-            piece = pieces[0]
-            if len(piece) <= size:
-                size -= len(piece)
-                taken.append(pieces.popleft())
+            chunk = chunks[0]
+            if len(chunk) <= size:
+                size -= len(chunk)
+                taken.append(chunks.popleft())
             else:
-                taken.append(piece[:size])
-                pieces[0] = piece[size:]
+                taken.append(chunk[:size])
+                chunks[0] = chunk[size:]
                 size = 0
         return taken
 
     def _close_small(self) -> None:
         if self._small:
-            self._pieces.append(memoryview(bytes(self._small)))
+            self._chunks.append(memoryview(bytes(self._small)))
             self._small.clear()
 
 
@@ -104,10 +104,10 @@ class Stream:
         "half_closed",
         "held",
         "id",
+        "is_paused",
         "on_writable",
         "pending",
         "receiver",
-        "refused",
         "trailers",
         "unacknowledged",
         "window",
@@ -126,7 +126,7 @@ class Stream:
         """Received bytes not yet returned by a WINDOW_UPDATE."""
         self.pending: Pending | None = None
         self.trailers: bytes | None = None
-        self.refused = False
+        self.is_paused = False
         """The sender is paused.
 
         The receive window is not replenished meanwhile, so a client that keeps sending requests and
@@ -167,7 +167,7 @@ class Stream:
             pending.add(data)
             connection.unsent_bytes += size
         if pending.size > connection.limits.stream_buffer_bytes:
-            self.refused = True
+            self.is_paused = True
             return False
         return True
 

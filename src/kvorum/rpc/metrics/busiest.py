@@ -15,9 +15,9 @@ from typing import Any, Final
 from kvorum.proto import strict
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.rpc.metrics.calls import Client, EndedCall
-from kvorum.rpc.metrics.requests import LOOKED_AT_MAX, Touch, touched
+from kvorum.rpc.metrics.requests import INSPECTED_RANGES_MAX, Touch, touched
 
-ALL_LOOKED_AT: Final = 2_000
+SAMPLING_STEP: Final = 2_000
 """After this many calls one in two is sampled, after twice as many one in three."""
 NAMES_MAX: Final = 20_000
 """Distinct keys, prefixes or clients that are counted. Later ones are ignored."""
@@ -46,16 +46,16 @@ class Busiest:
         self._prefix = prefix
         self._user_of = user_of
         self._calls = 0
-        self._keys, self._folders, self._clients = Counts(), Counts(), Counts()
+        self._keys, self._prefixes, self._clients = Counts(), Counts(), Counts()
 
-    def tell(self, call: EndedCall) -> None:
+    def report(self, call: EndedCall) -> None:
         """Sample a finished call, successful or not."""
         self._calls += 1
-        weight = 1 + self._calls // ALL_LOOKED_AT
+        weight = 1 + self._calls // SAMPLING_STEP
         if weight > 1 and random.random() * weight >= 1:
             return
         request: Any = strict.parse(call.kind, call.message)
-        looked_at = islice(touched(request), LOOKED_AT_MAX)
+        looked_at = islice(touched(request), INSPECTED_RANGES_MAX)
         touches = [one for one in looked_at if one.overlaps(self._prefix)]
         for touch in touches:
             self._count(touch, weight)
@@ -65,7 +65,7 @@ class Busiest:
 
     def _count(self, touch: Touch, weight: int) -> None:
         is_write = touch.is_write
-        self._folders.add(touch.key[: touch.key.rfind(b"/") + 1], weight, is_write=is_write)
+        self._prefixes.add(touch.key[: touch.key.rfind(b"/") + 1], weight, is_write=is_write)
         if not touch.range_end:
             self._keys.add(touch.key, weight, is_write=is_write)
 
@@ -79,6 +79,6 @@ class Busiest:
         return BusiestResponse(
             calls=self._calls,
             keys=self._keys.busiest(limit),
-            folders=self._folders.busiest(limit),
+            folders=self._prefixes.busiest(limit),
             clients=self._clients.busiest(limit),
         )

@@ -34,7 +34,7 @@ HEALTH_METHODS: Final = {
     "/grpc.health.v1.Health/List": UNARY,
     "/grpc.health.v1.Health/Watch": SERVER_STREAM,
 }
-SHOWN_AT_ONCE: Final = frozenset(
+ALWAYS_EXPORTED: Final = frozenset(
     {"grpc.health.v1.Health"}
     | {service.full_name for service in rpc_pb2.DESCRIPTOR.services_by_name.values()}
 )
@@ -48,18 +48,18 @@ NEVER_S: Final = float("inf")
 ALWAYS_S: Final = -1.0
 
 
-class MethodFigures:
+class MethodMetrics:
     """Counters of one gRPC method."""
 
     __slots__ = (
         "failed",
         "is_unary",
         "labels",
-        "notable_s",
         "ok",
         "path",
         "received",
         "received_bytes",
+        "report_above_s",
         "seconds",
         "sent",
         "sent_bytes",
@@ -67,7 +67,7 @@ class MethodFigures:
         "started",
     )
 
-    def __init__(self, path: str, kind: str, *, extensive: bool, notable_s: float) -> None:
+    def __init__(self, path: str, kind: str, *, extensive: bool, report_above_s: float) -> None:
         _, service, method = path.split("/")
         self.path = path
         self.labels = (method, service, kind)
@@ -84,7 +84,7 @@ class MethodFigures:
         self.received_bytes = 0
         self.sent_bytes = 0
         self.seconds = Histogram(HANDLING_SECONDS) if extensive else None
-        self.notable_s = notable_s
+        self.report_above_s = report_above_s
         """Calls that take longer must be reported to `CallFigures.finished`."""
 
     def ended(self, status: int) -> None:
@@ -137,7 +137,7 @@ class Audit(Protocol):
         """Return whether to report this method's successful calls. Failed ones always are."""
         ...
 
-    def tell(self, path: str, call: EndedCall) -> None: ...
+    def report(self, path: str, call: EndedCall) -> None: ...
 
     def streaming(self, method: StreamMethod, path: str, client: Client) -> StreamMethod:
         """Wrap a streaming method so that it is audited."""
@@ -165,88 +165,91 @@ class CallFigures:
         version: Version = DEFAULT_SERVER_VERSION,
     ) -> None:
         self._extensive = extensive
-        self._warning_s = self._told_s = warning_s if slow is not None else NEVER_S
+        self._warning_s = self._log_above_s = warning_s if slow is not None else NEVER_S
         self._slow = slow
         self.audit = audit
         self.user_of: Callable[[Client], bytes] = lambda _: b""
         """Returns a client's user name, while authentication is enabled."""
-        self._watchers: list[Callable[[EndedCall], None]] = []
-        self._methods: dict[str, MethodFigures] = {}
+        self._observers: list[Callable[[EndedCall], None]] = []
+        self._methods: dict[str, MethodMetrics] = {}
         self.unary_versions: dict[bytes, int] = {}
         self.stream_versions: dict[bytes, int] = {}
         """Calls by the client's declared API version."""
         for path in known_methods():
-            if path.split("/")[1] in SHOWN_AT_ONCE and METHODS_SINCE.get(path, version) <= version:
+            if (
+                path.split("/")[1] in ALWAYS_EXPORTED
+                and METHODS_SINCE.get(path, version) <= version
+            ):
                 self.method(path).shown = True
 
     def identified(self, client: Client) -> Client:
         """Record the user for the audit log now: the call may outlive or invalidate its token."""
         return client if self.audit is None else client._replace(user=self.user_of(client))
 
-    def method(self, path: str) -> MethodFigures:
+    def method(self, path: str) -> MethodMetrics:
         """Return the counters of a method, creating them on first use."""
         figures = self._methods.get(path)
         if figures is None:
             kind = known_methods().get(path, UNARY)
-            figures = self._methods[path] = MethodFigures(
-                path, kind, extensive=self._extensive, notable_s=self._notable_s(path)
+            figures = self._methods[path] = MethodMetrics(
+                path, kind, extensive=self._extensive, report_above_s=self._report_threshold_s(path)
             )
         return figures
 
     def tell_all(self, wanted: bool) -> None:
         """Choose whether `slow` gets every unary call, or only the slow ones."""
-        self._told_s = ALWAYS_S if wanted and self._slow is not None else self._warning_s
-        self._note_wishes()
+        self._log_above_s = ALWAYS_S if wanted and self._slow is not None else self._warning_s
+        self._update_thresholds()
 
     @contextmanager
-    def watched(self, told: Callable[[EndedCall], None]) -> Iterator[None]:
-        """Pass every finished unary call to `told` while the context is active.
+    def watched(self, observer: Callable[[EndedCall], None]) -> Iterator[None]:
+        """Pass every finished unary call to `observer` while the context is active.
 
         Raises:
             StatusError: there are too many observers already.
         """
-        if len(self._watchers) >= WATCHERS_MAX:
+        if len(self._observers) >= WATCHERS_MAX:
             raise StatusError(
                 Code.RESOURCE_EXHAUSTED, "kvorum: too many concurrent Busiest requests; retry later"
             )
-        self._watchers.append(told)
-        self._note_wishes()
+        self._observers.append(observer)
+        self._update_thresholds()
         try:
             yield
         finally:
-            self._watchers.remove(told)
-            self._note_wishes()
+            self._observers.remove(observer)
+            self._update_thresholds()
 
-    def _note_wishes(self) -> None:
+    def _update_thresholds(self) -> None:
         for path, figures in self._methods.items():
-            figures.notable_s = self._notable_s(path)
+            figures.report_above_s = self._report_threshold_s(path)
 
-    def _notable_s(self, path: str) -> float:
+    def _report_threshold_s(self, path: str) -> float:
         is_audited = self.audit is not None and self.audit.wants(path)
-        wants_all = self._extensive or is_audited or self._watchers
-        return ALWAYS_S if wants_all else self._told_s
+        wants_all = self._extensive or is_audited or self._observers
+        return ALWAYS_S if wants_all else self._log_above_s
 
-    def finished(self, figures: MethodFigures, took_s: float, call: EndedCall | None) -> None:
-        """Report a call that took longer than `notable_s`. `call` is None for a stream."""
+    def finished(self, figures: MethodMetrics, took_s: float, call: EndedCall | None) -> None:
+        """Report a call that took longer than `report_above_s`. `call` is None for a stream."""
         if figures.seconds is not None:
             figures.seconds.observe(took_s)
         if call is None:
             return
-        if took_s > self._told_s and self._slow is not None:
+        if took_s > self._log_above_s and self._slow is not None:
             self._slow(figures.path, call)
-        self.tell(figures.path, call)
+        self.report(figures.path, call)
 
     @property
-    def is_listened_to(self) -> bool:
+    def has_observers(self) -> bool:
         """Whether there is an audit log or an observer."""
-        return self.audit is not None or bool(self._watchers)
+        return self.audit is not None or bool(self._observers)
 
-    def tell(self, path: str, call: EndedCall) -> None:
+    def report(self, path: str, call: EndedCall) -> None:
         """Pass a finished unary call to the audit log and all observers."""
         if self.audit is not None:
-            self.audit.tell(path, call)
-        for told in self._watchers:
-            told(call)
+            self.audit.report(path, call)
+        for observer in self._observers:
+            observer(call)
 
     @staticmethod
     def count_version(counts: dict[bytes, int], version: bytes) -> None:
@@ -257,29 +260,33 @@ class CallFigures:
     # Export.
 
     def values(self) -> Values:
-        methods = [one for one in self._methods.values() if one.shown or one.started]
+        methods = [method for method in self._methods.values() if method.shown or method.started]
         values: dict[str, Value | Labelled] = {
-            "grpc_server_started_total": {one.labels: one.started for one in methods},
+            "grpc_server_started_total": {method.labels: method.started for method in methods},
             "grpc_server_msg_received_total": {
-                one.labels: one.messages_received for one in methods
+                method.labels: method.messages_received for method in methods
             },
-            "grpc_server_msg_sent_total": {one.labels: one.messages_sent for one in methods},
+            "grpc_server_msg_sent_total": {
+                method.labels: method.messages_sent for method in methods
+            },
             "grpc_server_handled_total": _handled(methods),
             "grpc_server_handling_seconds": {
-                one.labels: one.seconds for one in methods if one.seconds is not None
+                method.labels: method.seconds for method in methods if method.seconds is not None
             },
             "etcd_network_client_grpc_received_bytes_total": sum(
-                one.received_bytes for one in methods
+                method.received_bytes for method in methods
             ),
-            "etcd_network_client_grpc_sent_bytes_total": sum(one.sent_bytes for one in methods),
+            "etcd_network_client_grpc_sent_bytes_total": sum(
+                method.sent_bytes for method in methods
+            ),
             "etcd_server_client_requests_total": self._by_version(methods),
         }
         return values
 
-    def _by_version(self, methods: Iterable[MethodFigures]) -> Labelled:
+    def _by_version(self, methods: Iterable[MethodMetrics]) -> Labelled:
         started = {True: 0, False: 0}
-        for one in methods:
-            started[one.is_unary] += one.started
+        for method in methods:
+            started[method.is_unary] += method.started
         rows: dict[tuple[str, ...], int] = {}
         for is_unary, kind, versions in (
             (True, "unary", self.unary_versions),
@@ -294,12 +301,12 @@ class CallFigures:
         return rows
 
 
-def _handled(methods: Iterable[MethodFigures]) -> Labelled:
+def _handled(methods: Iterable[MethodMetrics]) -> Labelled:
     rows: dict[tuple[str, ...], int] = {}
-    for one in methods:
+    for method in methods:
         for status, code in enumerate(CODES):
-            rows[code, *one.labels] = one.failed.get(status, 0)
-        rows[CODES[0], *one.labels] = one.ok
+            rows[code, *method.labels] = method.failed.get(status, 0)
+        rows[CODES[0], *method.labels] = method.ok
     return rows
 
 

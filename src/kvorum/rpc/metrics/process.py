@@ -33,7 +33,7 @@ class GcPauses:
 
     def __init__(self) -> None:
         self._recent: deque[float] = deque(maxlen=_PAUSES_KEPT)
-        self._begun_s = 0.0
+        self._start_s = 0.0
         self.sum_s = 0.0
         self.count = 0
         self.last_unix_s = 0.0
@@ -48,9 +48,9 @@ class GcPauses:
 
     def _note(self, phase: str, _: Mapping[str, Any]) -> None:
         if phase == "start":
-            self._begun_s = time.perf_counter()
+            self._start_s = time.perf_counter()
             return
-        pause_s = time.perf_counter() - self._begun_s
+        pause_s = time.perf_counter() - self._start_s
         self._recent.append(pause_s)
         self.sum_s += pause_s
         self.count += 1

@@ -35,7 +35,7 @@ READS: Final = frozenset(
 )
 """Read-only methods. Snapshot is left out on purpose, because it exposes all data."""
 
-_TOLD: Final = frozenset(
+_LOGGED_FIELDS: Final = frozenset(
     {
         "ID",
         "TTL",
@@ -60,7 +60,7 @@ _TOLD: Final = frozenset(
 _IDS: Final = frozenset({"ID", "lease", "memberID", "targetID"})
 _PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 KEY_BYTES_MAX: Final = 1024
-LOOKED_AT_MAX: Final = 4096
+INSPECTED_RANGES_MAX: Final = 4096
 """Key ranges inspected in an untrusted request. More would block the event loop."""
 LISTED_MAX: Final = 16
 """Member URLs listed per request. Even an unauthenticated client can send many."""
@@ -126,16 +126,16 @@ def changes_keys(touches: Iterable[Touch]) -> bool:
     return any(touch.is_write for touch in touches)
 
 
-def told_fields(request: Any) -> dict[str, object]:
+def loggable_fields(request: Any) -> dict[str, object]:
     """Return the loggable fields of a non-KV request."""
-    told = {
-        field.name: _told(field.name, value)
+    fields = {
+        field.name: _format_value(field.name, value)
         for field, value in request.ListFields()
-        if field.name in _TOLD
+        if field.name in _LOGGED_FIELDS
     }
     if type(request).__name__ == "AuthRoleGrantPermissionRequest":
-        told["permission"] = _PERMISSIONS.get(request.perm.permType, request.perm.permType)
-    return told
+        fields["permission"] = _PERMISSIONS.get(request.perm.permType, request.perm.permType)
+    return fields
 
 
 def text_of(key: bytes) -> str:
@@ -144,11 +144,15 @@ def text_of(key: bytes) -> str:
     return text if len(key) <= KEY_BYTES_MAX else f"{text}… ({len(key)} bytes)"
 
 
-def _told(name: str, value: Any) -> object:
+def _format_value(name: str, value: Any) -> object:
     if isinstance(value, bytes):
         return text_of(value)
     if isinstance(value, str):
         return text_of(value.encode())
     if name in _IDS:
         return f"{value:x}"  # as etcdctl prints them
-    return value if isinstance(value, int) else [_told(name, one) for one in value[:LISTED_MAX]]
+    return (
+        value
+        if isinstance(value, int)
+        else [_format_value(name, one) for one in value[:LISTED_MAX]]
+    )

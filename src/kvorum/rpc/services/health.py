@@ -35,26 +35,26 @@ def _status(server: ServingStatusSource, service: str) -> bytes:
 class Watching:
     """One Watch call: sends the status initially and on every change."""
 
-    __slots__ = ("_call", "_end", "_server", "_service", "_told")
+    __slots__ = ("_call", "_end", "_last_status", "_server", "_service")
 
     def __init__(self, server: ServingStatusSource, call: Call) -> None:
         self._server = server
         self._call = call
         self._service = SERVICE
-        self._told = b""
+        self._last_status = b""
         self._end: Callable[[], None] | None = None
 
     def message(self, request: HealthCheckRequest) -> None:
         if self._end is not None:
             raise StatusError(Code.INTERNAL, "multiple requests on a server-streaming RPC")
         self._service = request.service
-        self._end = self._server.on_serving_changed(self._tell)
-        self._tell()
+        self._end = self._server.on_serving_changed(self._send_if_changed)
+        self._send_if_changed()
 
-    def _tell(self) -> None:
+    def _send_if_changed(self) -> None:
         status = _status(self._server, self._service)
-        if status != self._told:
-            self._told = status
+        if status != self._last_status:
+            self._last_status = status
             self._call.send(frame(status))
 
     def half_closed(self) -> None:

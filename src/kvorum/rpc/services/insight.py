@@ -30,7 +30,7 @@ def methods(figures: CallFigures) -> UnaryMethods:
 
     async def _look(request: BusiestRequest) -> bytes:
         seen = Busiest(request.prefix, figures.user_of)
-        with figures.watched(seen.tell):
+        with figures.watched(seen.report):
             await asyncio.sleep(request.milliseconds / 1000)
         return seen.response(request.limit).SerializeToString()
 

@@ -57,7 +57,7 @@ def methods(server: LeaseBackend) -> UnaryMethods:
 
     async def leases(_: LeaseLeasesRequest, __: bytes) -> bytes:
         parts = [
-            LeaseLeasesResponse(leases=[LeaseStatus(ID=one) for one in batch]).SerializeToString()
+            LeaseLeasesResponse(leases=[LeaseStatus(ID=id_) for id_ in batch]).SerializeToString()
             async for batch in in_steps(await server.lease_ids())
         ]
         return b"".join((server.header(), *parts))
@@ -70,7 +70,7 @@ def methods(server: LeaseBackend) -> UnaryMethods:
     }
 
 
-class Renewing(Protocol):
+class LeaseRenewer(Protocol):
     """The subset of `LeaseServer` and `StatusSource` that renews leases."""
 
     def header(self) -> bytes: ...
@@ -86,7 +86,7 @@ class KeepAlives:
 
     __slots__ = ("_call", "_response", "_server", "_task", "_waiting")
 
-    def __init__(self, server: Renewing, call: Call) -> None:
+    def __init__(self, server: LeaseRenewer, call: Call) -> None:
         self._server = server
         self._call = call
         self._response = LeaseKeepAliveResponse()
@@ -100,7 +100,7 @@ class KeepAlives:
             lease_id = request.ID
             ttl_s = self._server.lease_renew(lease_id)
             if isinstance(ttl_s, int):
-                self._answer(lease_id, ttl_s)
+                self._respond(lease_id, ttl_s)
             else:
                 self._task = asyncio.ensure_future(self._forward(lease_id, ttl_s))
             return
@@ -118,7 +118,7 @@ class KeepAlives:
         if self._task is not None:
             self._task.cancel()
 
-    def _answer(self, lease_id: int, ttl_s: int) -> None:
+    def _respond(self, lease_id: int, ttl_s: int) -> None:
         response = self._response
         response.ID, response.TTL = lease_id, ttl_s
         self._call.send(frame(self._server.header() + response.SerializeToString()))
@@ -126,14 +126,14 @@ class KeepAlives:
     async def _forward(self, lease_id: int, renewal: Awaitable[int]) -> None:
         """Respond once the leader has, then drain the queued renewals."""
         try:
-            self._answer(lease_id, await renewal)
+            self._respond(lease_id, await renewal)
             while self._waiting:
                 ids = list(islice(self._waiting, FORWARDED_MAX))
-                for one in ids:
-                    del self._waiting[one]
+                for queued_id in ids:
+                    del self._waiting[queued_id]
                 ttls = await asyncio.gather(*map(self._renew, ids))
-                for one, ttl_s in zip(ids, ttls, strict=True):
-                    self._answer(one, ttl_s)
+                for queued_id, ttl_s in zip(ids, ttls, strict=True):
+                    self._respond(queued_id, ttl_s)
         except WireError as error:
             self._task = None
             self._call.finish(error)

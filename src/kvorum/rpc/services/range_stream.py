@@ -25,14 +25,14 @@ def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     """Serve one RangeStream call."""
 
     async def answer(request: RangeRequest, to: StreamedAnswer) -> None:
-        async for piece in server.range_stream(request):
-            await to.send(_frame(piece), UNSENT_BYTES_MAX)
+        async for chunk in server.range_stream(request):
+            await to.send(_frame(chunk), UNSENT_BYTES_MAX)
             await asyncio.sleep(0)
 
     return StreamedAnswer(call, answer, log)
 
 
-def _frame(piece: bytes) -> bytes:
+def _frame(chunk: bytes) -> bytes:
     """Frame a chunk as a RangeStreamResponse."""
-    head = _RANGE_RESPONSE_TAG + varint(len(piece))
-    return b"\0%b%b%b" % ((len(head) + len(piece)).to_bytes(4, "big"), head, piece)
+    head = _RANGE_RESPONSE_TAG + varint(len(chunk))
+    return b"\0%b%b%b" % ((len(head) + len(chunk)).to_bytes(4, "big"), head, chunk)

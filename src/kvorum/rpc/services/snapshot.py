@@ -59,9 +59,9 @@ async def _send_all(server: SnapshotServer, to: StreamedAnswer, log: Logger) -> 
 async def _send(source: SnapshotReading, version: bytes, to: StreamedAnswer) -> None:
     left = source.size_bytes
     end = delimited(_VERSION_TAG, version) if version else b""
-    while piece := await source.read():
-        left -= len(piece)
-        await to.send(_frame(left, piece, end), UNSENT_BYTES_MAX)
+    while chunk := await source.read():
+        left -= len(chunk)
+        await to.send(_frame(left, chunk, end), UNSENT_BYTES_MAX)
     await to.send(_frame(0, source.digest, end), UNSENT_BYTES_MAX)
 
 

@@ -33,7 +33,7 @@ class Lines:
             lambda line: self.lines.append(json.loads(line)), reads=reads, prefixes=prefixes
         )
 
-    def tell(self, path: str, request: Any, status: int = Code.OK) -> None:
+    def report(self, path: str, request: Any, status: int = Code.OK) -> None:
         response = PutResponse(header=ResponseHeader(cluster_id=2**64 - 1, revision=7))
         call = EndedCall(
             took_s=0.0018,
@@ -43,13 +43,13 @@ class Lines:
             response=response.SerializeToString() if status == Code.OK else None,
             status=status,
         )
-        self.log.tell(path, call)
+        self.log.report(path, call)
 
 
 def test_a_write_is_told_with_who_what_and_how_it_ended() -> None:
     told = Lines()
     told.log.user_of = lambda client: b"alice" if client.common_name == b"laptop" else b""
-    told.tell(PUT, PutRequest(key=b"/a", value=b"secret"))
+    told.report(PUT, PutRequest(key=b"/a", value=b"secret"))
     (line,) = told.lines
     assert datetime.now(UTC) - datetime.fromisoformat(line.pop("ts")) < timedelta(minutes=1)
     assert line == {
@@ -66,25 +66,25 @@ def test_a_write_is_told_with_who_what_and_how_it_ended() -> None:
 
 def test_of_reads_a_share_is_told_and_every_refused_one() -> None:
     told = Lines()
-    told.tell(RANGE, RangeRequest(key=b"/a"))
-    told.tell(TXN, TxnRequest(success=[RequestOp(request_range=RangeRequest(key=b"/a"))]))
-    told.tell(RANGE, RangeRequest(key=b"/a"), Code.OUT_OF_RANGE)
+    told.report(RANGE, RangeRequest(key=b"/a"))
+    told.report(TXN, TxnRequest(success=[RequestOp(request_range=RangeRequest(key=b"/a"))]))
+    told.report(RANGE, RangeRequest(key=b"/a"), Code.OUT_OF_RANGE)
     assert told.lines == []
-    told.tell(RANGE, RangeRequest(key=b"/a"), Code.PERMISSION_DENIED)
+    told.report(RANGE, RangeRequest(key=b"/a"), Code.PERMISSION_DENIED)
     assert [line["code"] for line in told.lines] == ["PermissionDenied"]
     assert not told.log.wants(RANGE)
 
     some = Lines(reads=0.25)
     assert some.log.wants(RANGE)
     for _ in range(4000):
-        some.tell(RANGE, RangeRequest(key=b"/a"))
+        some.report(RANGE, RangeRequest(key=b"/a"))
     assert 800 < len(some.lines) < 1200
 
 
 def test_a_list_of_alarms_is_a_read() -> None:
     told = Lines()
     for action in (rpc_pb2.AlarmRequest.GET, rpc_pb2.AlarmRequest.DEACTIVATE):
-        told.tell("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest(action=action))
+        told.report("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest(action=action))
     assert [line["request"] for line in told.lines] == [{"action": 2}]
 
 
@@ -92,17 +92,19 @@ def test_a_list_of_alarms_is_a_read() -> None:
 def test_a_grant_tells_what_it_permits(kind: int, shown: object) -> None:
     told = Lines()
     grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="app", perm={"permType": kind, "key": b"a"})
-    told.tell("/etcdserverpb.Auth/RoleGrantPermission", grant)
+    told.report("/etcdserverpb.Auth/RoleGrantPermission", grant)
     assert told.lines[0]["request"] == {"name": "app", "permission": shown}
 
 
 def test_with_prefixes_only_keys_with_them_are_told_and_what_is_not_about_keys() -> None:
     told = Lines(prefixes=(b"/registry/secrets/", b"/b/"))
-    told.tell(PUT, PutRequest(key=b"/registry/pods/x"))
-    told.tell(PUT, PutRequest(key=b"/registry/secrets/x"))
-    told.tell("/etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"/", range_end=b"\0"))
-    told.tell("/etcdserverpb.Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=31))
-    told.tell("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=5))
+    told.report(PUT, PutRequest(key=b"/registry/pods/x"))
+    told.report(PUT, PutRequest(key=b"/registry/secrets/x"))
+    told.report(
+        "/etcdserverpb.KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"/", range_end=b"\0")
+    )
+    told.report("/etcdserverpb.Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=31))
+    told.report("/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=5))
     assert [line.get("keys") for line in told.lines] == [
         [{"put": "/registry/secrets/x"}],
         [{"delete": "/", "range_end": "\0"}],
@@ -115,7 +117,7 @@ def test_with_prefixes_only_keys_with_them_are_told_and_what_is_not_about_keys()
 def test_a_failed_login_is_told_without_its_password() -> None:
     told = Lines()
     request = raft_auth_pb2.InternalAuthenticateRequest(name=b"alice", password=b"secret")
-    told.tell("/etcdserverpb.Auth/Authenticate", request, Code.INVALID_ARGUMENT)
+    told.report("/etcdserverpb.Auth/Authenticate", request, Code.INVALID_ARGUMENT)
     (line,) = told.lines
     assert (line["request"], line["code"]) == ({"name": "alice"}, "InvalidArgument")
     assert "secret" not in str(line)
@@ -124,7 +126,7 @@ def test_a_failed_login_is_told_without_its_password() -> None:
 def test_a_line_has_a_limit() -> None:
     told = Lines()
     puts = [RequestOp(request_put=PutRequest(key=b"k")) for _ in range(TOUCHES_MAX + 5)]
-    told.tell(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
+    told.report(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
     assert (len(told.lines[0]["keys"]), told.lines[0]["more_keys"]) == (TOUCHES_MAX, 5)
 
 
@@ -132,7 +134,7 @@ def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:
     told, written = Lines(), [f"k{number}" for number in range(TOUCHES_MAX + 5)]
     puts = [{"request_put": {"key": key.encode()}} for key in written]
     compares = [{"key": b"c"}] * (TOUCHES_MAX + 1)
-    told.tell(TXN, TxnRequest(compare=compares, success=[{"request_txn": {"success": puts}}]))
+    told.report(TXN, TxnRequest(compare=compares, success=[{"request_txn": {"success": puts}}]))
     assert [one["put"] for one in told.lines[0]["keys"] if "put" in one] == written
     assert told.lines[0]["more_keys"] == 1
 
@@ -148,7 +150,7 @@ def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:
 )
 def test_locks_and_elections_list_the_key_that_they_write(request_, listed) -> None:
     told = Lines()
-    told.tell("/v3electionpb.Election/Any", request_)
+    told.report("/v3electionpb.Election/Any", request_)
     assert told.lines[0]["keys"] == [listed]
 
 
@@ -156,5 +158,5 @@ def test_locks_and_elections_list_the_key_that_they_write(request_, listed) -> N
 def test_a_response_without_a_header_has_no_revision(response: bytes) -> None:
     told = Lines()
     call = EndedCall(0.1, Client(), PutRequest, b"", response)
-    told.log.tell(PUT, call)
+    told.log.report(PUT, call)
     assert "revision" not in told.lines[0]

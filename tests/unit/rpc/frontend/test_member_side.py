@@ -10,8 +10,8 @@ from typing import Any
 
 from kvorum.errors import Code
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.rpc.frontend.member_side import FrontCalls
-from kvorum.rpc.frontend.records import ANSWER, ASK, CANCEL, DEFINE, EXPIRE, FIRST_KIND, Kind
+from kvorum.rpc.frontend.member_side import FrontendDispatcher
+from kvorum.rpc.frontend.records import CANCEL, DEFINE, EXPIRE, FIRST_KIND, REQUEST, RESPONSE, Kind
 from kvorum.rpc.http2.headers import DecodedHeaders
 from tests.unit.rpc.peer import BUG, ECHO, FAIL, LATER, Methods
 
@@ -22,25 +22,29 @@ DEADLINE_S = 10.0
 class FrontEnd:
     """A front's end of the link."""
 
-    def __init__(self, connection: socket.socket, methods: Methods, side: FrontCalls) -> None:
+    def __init__(
+        self, connection: socket.socket, methods: Methods, side: FrontendDispatcher
+    ) -> None:
         self.connection = connection
         self.methods = methods
         self.side = side
         self._buffer = b""
 
     async def tell(self, *records: tuple[int, int, bytes]) -> None:
-        data = b"".join(ASK.pack(len(data), number, kind) + data for number, kind, data in records)
+        data = b"".join(
+            REQUEST.pack(len(data), number, kind) + data for number, kind, data in records
+        )
         await asyncio.get_running_loop().sock_sendall(self.connection, data)
 
     async def answer(self) -> tuple[int, int, bytes]:
         """Number, status and bytes of the next answer."""
         async with asyncio.timeout(DEADLINE_S):
             while True:
-                if len(self._buffer) >= ANSWER.size:
-                    size, number, status = ANSWER.unpack_from(self._buffer)
-                    end = ANSWER.size + size
+                if len(self._buffer) >= RESPONSE.size:
+                    size, number, status = RESPONSE.unpack_from(self._buffer)
+                    end = RESPONSE.size + size
                     if len(self._buffer) >= end:
-                        data, self._buffer = self._buffer[ANSWER.size : end], self._buffer[end:]
+                        data, self._buffer = self._buffer[RESPONSE.size : end], self._buffer[end:]
                         return number, status, data
                 self._buffer += await asyncio.get_running_loop().sock_recv(self.connection, 65536)
 
@@ -50,7 +54,7 @@ async def front_of(paths: Sequence[str]) -> AsyncIterator[FrontEnd]:
     """A front that has defined a kind for each path, in their order."""
     methods = Methods()
     server: Any = None  # these methods are not the server's
-    side = FrontCalls(methods.app, server)
+    side = FrontendDispatcher(methods.app, server)
     ours, theirs = socket.socketpair()
     with ours:
         ours.setblocking(False)

@@ -53,7 +53,7 @@ async def test_an_answer_may_come_later() -> None:
 
 async def test_only_an_answer_that_no_other_can_join_is_hurried() -> None:
     client, hurried = H2Client(), list[None]()
-    client.server.connection.hurry = lambda: hurried.append(None)
+    client.server.connection.flush_now = lambda: hurried.append(None)
     calls = [await later(client) for _ in range(3)]
     for stream, future in calls:
         assert not hurried

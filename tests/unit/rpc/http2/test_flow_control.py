@@ -184,7 +184,7 @@ def test_a_wide_window_does_not_make_the_output_grow() -> None:
     connection.receive(http2_frame(UPDATE, 0, 0, u32(1000)) * 100)
     assert sum(map(len, connection.output)) < 110_000
     assert data_bytes(client.receive(b"")) > 200_000
-    assert not stream.refused
+    assert not stream.is_paused
 
 
 def congested(limits: Limits) -> RawClient:
@@ -292,7 +292,7 @@ def test_small_pieces_that_wait_are_put_together() -> None:
     pending.add(b"L" * 3000)
     pending.add(b"tail")
     expected += b"L" * 3000 + b"tail"
-    assert len(pending._pieces) < 5
+    assert len(pending._chunks) < 5
     taken = b""
     while pending.size:
         taken += b"".join(pending.take(min(pending.size, 777)))

@@ -118,10 +118,10 @@ def test_long_blocks_and_strings_are_not_remembered() -> None:
     assert decoder.decode(long) is not decoder.decode(long)
     short = literal(b"a", b"x")
     assert decoder.decode(short) is decoder.decode(short)
-    before = ours._huffman_remembered.cache_info().currsize
+    before = ours._huffman_cached.cache_info().currsize
     encoded = hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple("a", "b" * 900)])
     assert list(decoder.decode(encoded)) == [(b"a", b"b" * 900)]
-    assert ours._huffman_remembered.cache_info().currsize <= before + 1  # the name
+    assert ours._huffman_cached.cache_info().currsize <= before + 1  # the name
 
 
 @given(st.lists(st.tuples(NAMES, VALUES, st.booleans()), max_size=20))

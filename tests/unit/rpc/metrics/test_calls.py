@@ -140,7 +140,7 @@ def test_with_extensive_metrics_every_call_is_timed() -> None:
     figures.finished(method, 0.004, None)
     timed = rows(figures, "grpc_server_handling_seconds")["Put", "etcdserverpb.KV", "unary"]
     assert timed.counts[0] == 1
-    assert method.notable_s < 0
+    assert method.report_above_s < 0
     assert rows(CallFigures(), "grpc_server_handling_seconds") == {}
 
 
@@ -176,12 +176,12 @@ def test_at_level_debug_every_call_is_told() -> None:
     log = Logger(events.append)
     figures = CallFigures(warning_s=0.3, slow=SlowCalls(log, 0.3))
     before, took_s = figures.method("/etcdserverpb.KV/Put"), 0.001
-    assert before.notable_s == 0.3
+    assert before.report_above_s == 0.3
     figures.tell_all(True)
     later = figures.method("/etcdserverpb.KV/Range")
     quick = EndedCall(took_s, Client(), PutRequest, b"", None)
     for method in (before, later):
-        assert method.notable_s < 0
+        assert method.report_above_s < 0
         figures.finished(method, took_s, quick)
     assert not events, "the level of the log is info"
     log.set_level(Level.DEBUG)
@@ -190,7 +190,7 @@ def test_at_level_debug_every_call_is_told() -> None:
     figures.finished(later, slow.took_s, slow)
     assert [event.level for event in events] == [Level.DEBUG, Level.WARN]
     figures.tell_all(False)
-    assert [method.notable_s for method in (before, later)] == [0.3, 0.3]
+    assert [method.report_above_s for method in (before, later)] == [0.3, 0.3]
     figures.finished(later, took_s, quick)
     assert len(events) == 2
 

@@ -24,8 +24,8 @@ from kvorum.rpc.metrics.requests import (
     READS,
     Touch,
     changes_keys,
+    loggable_fields,
     text_of,
-    told_fields,
     touched,
 )
 
@@ -100,16 +100,16 @@ def test_values_passwords_and_tokens_are_never_told() -> None:
                 request = filled(kind)
                 for name in public.intersection(kind.DESCRIPTOR.fields_by_name):
                     request.ClearField(name)
-                told = f"{told_fields(request)} {list(touched(request))}"
+                told = f"{loggable_fields(request)} {list(touched(request))}"
                 assert SECRET not in told, method.full_name
 
 
 def test_names_and_numbers_are_told_as_etcdctl_shows_them() -> None:
-    assert told_fields(LeaseGrantRequest(TTL=60, ID=0x1F)) == {"TTL": 60, "ID": "1f"}
-    assert told_fields(rpc_pb2.MemberAddRequest(peerURLs=["http://a"])) == {
+    assert loggable_fields(LeaseGrantRequest(TTL=60, ID=0x1F)) == {"TTL": 60, "ID": "1f"}
+    assert loggable_fields(rpc_pb2.MemberAddRequest(peerURLs=["http://a"])) == {
         "peerURLs": ["http://a"]
     }
-    assert told_fields(lock_pb2.LockRequest(name=b"jobs", lease=31)) == {
+    assert loggable_fields(lock_pb2.LockRequest(name=b"jobs", lease=31)) == {
         "name": "jobs",
         "lease": "1f",
     }

@@ -12,7 +12,7 @@ from kvorum.embed import Member
 from kvorum.errors import StatusError, WireError
 from kvorum.proto.insight_pb2 import BusiestResponse
 from kvorum.proto.rpc_pb2 import PutRequest
-from kvorum.rpc.metrics.busiest import ALL_LOOKED_AT, Busiest
+from kvorum.rpc.metrics.busiest import SAMPLING_STEP, Busiest
 from kvorum.rpc.metrics.calls import Client as Caller
 from kvorum.rpc.metrics.calls import EndedCall
 from tests.unit.embed.together import member_of, new_url
@@ -68,9 +68,9 @@ def test_a_busy_member_looks_at_some_calls_and_estimates_the_rest() -> None:
         for key in (b"a/1", b"a/1", b"a/1", b"b/2")
     ]
     seen = Busiest(b"", lambda _: b"")
-    count = 10 * ALL_LOOKED_AT
+    count = 10 * SAMPLING_STEP
     for number in range(count):
-        seen.tell(calls[number % 4])
+        seen.report(calls[number % 4])
     told = seen.response(limit=1)
     (key,) = told.keys
     assert told.calls == count
