@@ -15,8 +15,8 @@ from kvorum.config.config import Config
 from kvorum.config.gates import GATES
 from kvorum.embed.bootstrap import initial_cluster
 from kvorum.golang.text import duration_text, format_duration
+from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
 from kvorum.proto.versions import Version
-from kvorum.server.options import QUOTA_BYTES_DEFAULT
 from kvorum.wal import exists
 
 GIT_SHA: Final = f"kvorum-{kvorum.__version__}"

@@ -28,13 +28,11 @@ from kvorum.ops.cluster_status import (
 )
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
-from kvorum.proto.alarms import alarm_name
+from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT, alarm_name
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.proto.versions import Version
 from kvorum.rules.defrag import USAGE_DISARMED, Rule, Sizes
 
-QUOTA_BYTES_DEFAULT = 2 * 1024**3
-"""The quota of a member without --quota-backend-bytes."""
 SETTLE_S_MAX = 120.0
 """The timeout for the cluster to become healthy again after each member."""
 COMPACTED_S_MAX = 30.0

@@ -1,8 +1,13 @@
-"""Names of alarm types."""
+"""Alarm types, and the default quota that NOSPACE enforces."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvorum.proto.rpc_pb2 import AlarmType
+
+QUOTA_BYTES_DEFAULT: Final = 2 << 30
+"""The quota of a member without --quota-backend-bytes."""
 
 
 def alarm_name(kind: int) -> str:

@@ -16,6 +16,7 @@ from kvorum.aliases import Alias
 from kvorum.auth.options import AuthOptions
 from kvorum.mvcc.retention import PERIODIC, Retention, parse_retention
 from kvorum.option import Kind, Options, Section, gate, option, part, unsupported
+from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
     EMULATED_MINORS,
@@ -26,7 +27,6 @@ from kvorum.rules.defrag import Rule
 from kvorum.rules.schedule import Schedule
 
 MIB: Final = 1 << 20
-QUOTA_BYTES_DEFAULT: Final = 2 << 30
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024
 """Source: etcd server/embed (grpcOverheadBytes)."""
 LEASE_CHECKPOINT_INTERVAL_S: Final = 300.0

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kvorum.errors import Code, ConfigError, NoLeaderError, StatusError, WireError
 from kvorum.proto import entries
-from kvorum.proto.alarms import alarm_name
+from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT, alarm_name
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
 from kvorum.server.api.authorization import Access
@@ -17,7 +17,6 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE
 from kvorum.server.interfaces.clients import Response
 from kvorum.server.metrics.raft_status import describe_raft
-from kvorum.server.options import QUOTA_BYTES_DEFAULT
 from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 

@@ -132,8 +132,7 @@ class State:
             wake=self._wake_watches,
             refuses_negative_start=rules is V3_6,
         )
-        # The hub reads history from the store, and the store notifies the hub. Bound directly,
-        # because every write passes here.
+        # Bound directly, because every write passes here.
         self.store.on_events, self.store.watched = self.hub.notify, self.hub.index.groups
         self.applier = Applier(self, log)
         if self.auth.enabled:
