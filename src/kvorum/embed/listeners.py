@@ -27,18 +27,18 @@ from kvorum.resolving import is_wildcard
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.app import ServerPort, client_services
 from kvorum.rpc.endpoints.app import Endpoints
-from kvorum.rpc.frontend.setup import Setup, fronts_count
+from kvorum.rpc.frontend.setup import Setup, resolve_worker_count
 from kvorum.rpc.gateway.gateway import Gateway
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.listener import Listener, bind
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.unix_sockets import bind_unix, remove_file
 from kvorum.server.interfaces.clients import CallersPort, ProbePort
 from kvorum.tls.handshakes import Secured
 
 if TYPE_CHECKING:
-    from kvorum.rpc.frontend.supervisor import Fronts
+    from kvorum.rpc.frontend.supervisor import FrontendSupervisor
 
 PEER_USER_TIMEOUT_MS: Final = 5_000
 """TCP_USER_TIMEOUT of peer connections, which inherit it from the listening socket.
@@ -74,7 +74,7 @@ class Sockets:
         self.client_tls = security.client_info
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
-        self._wait_s = REBIND_TIMEOUT_S if fronts_count(config.frontend_workers) else 0.0
+        self._wait_s = REBIND_TIMEOUT_S if resolve_worker_count(config.frontend_workers) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
         """The TLS settings of each TLS listener."""
         try:
@@ -167,20 +167,20 @@ class ClientServices:
         self._log = log
         self._sockets = sockets
         self._auditing = open_auditing(config, log)
-        calls = CallFigures(
+        calls = CallMetrics(
             extensive=config.metrics == METRICS_EXTENSIVE,
             warning_s=config.warning_unary_request_duration_s,
             slow=SlowCalls(log, config.warning_unary_request_duration_s),
             audit=self._auditing.log if self._auditing is not None else None,
             version=config.version,
         )
-        calls.tell_all(log.level <= Level.DEBUG)
+        calls.set_log_all(log.level <= Level.DEBUG)
         self._tracing = open_tracing(config, log)
         self.services = client_services(
             api,
             config,
             log=log,
-            figures=calls,
+            metrics=calls,
             tracer=self._tracing.tracer if self._tracing is not None else None,
             callers=callers,
             by_certificate=config.client_cert_auth,
@@ -192,7 +192,7 @@ class ClientServices:
             log,
             calls.values,
             config=config,
-            on_log_level=lambda level: calls.tell_all(level <= Level.DEBUG),
+            on_log_level=lambda level: calls.set_log_all(level <= Level.DEBUG),
         )
         self.metrics = Listener(
             sockets.metrics,
@@ -205,14 +205,16 @@ class ClientServices:
         )
         self.client = self._client_listeners(config, api)
 
-    def _client_listeners(self, config: Config, api: MemberPort) -> list[Listener | Fronts]:
+    def _client_listeners(
+        self, config: Config, api: MemberPort
+    ) -> list[Listener | FrontendSupervisor]:
         app, log, sockets = self._endpoints.client, self._log, self._sockets
         gateway = self._gateway = Gateway(self.services, config.version)
         enabled = gateway if config.enable_grpc_gateway else None
         access = Access(config.cors, config.host_whitelist)
         has_http_urls = bool(sockets.http)
         acceptor = Acceptor(log, sockets.clients_max)
-        fronts = fronts_count(config.frontend_workers)
+        fronts = resolve_worker_count(config.frontend_workers)
         first = Listener(
             () if fronts else sockets.client,
             None if has_http_urls else app,
@@ -241,9 +243,11 @@ class ClientServices:
             )
         return found
 
-    def _fronts(self, count: int, config: Config, api: MemberPort, listener: Listener) -> Fronts:
+    def _fronts(
+        self, count: int, config: Config, api: MemberPort, listener: Listener
+    ) -> FrontendSupervisor:
         """Create the frontend workers that accept client connections instead of `listener`."""
-        from kvorum.rpc.frontend.supervisor import Fronts  # noqa: PLC0415 - few members have them
+        from kvorum.rpc.frontend.supervisor import FrontendSupervisor  # noqa: PLC0415 - rare
 
         sockets = self._sockets
         secured = list(map(sockets.secured.get, sockets.client))
@@ -256,7 +260,7 @@ class ClientServices:
             # With tracing, calls must reach the member with their original headers.
             unary=frozenset(() if self._tracing else self.services.unary_methods),
         )
-        fronts = Fronts(
+        fronts = FrontendSupervisor(
             count,
             sockets.client,
             setup,
@@ -266,7 +270,7 @@ class ClientServices:
             log=self._log,
             tls=next((how.server for how in secured if how), None),
         )
-        self._endpoints.fronts_usage = fronts.usage
+        self._endpoints.frontend_usage = fronts.usage
         return fronts
 
     async def start_metrics(self) -> None:

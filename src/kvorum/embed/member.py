@@ -144,7 +144,7 @@ class Member:
         server.counters.sources.append(partial(feature_values, config))
         server.counters.sources.append(security.values)
         security.watch_expiry()
-        peer.answer_with(service)
+        peer.set_gateway(service)
         serving = self._serving = ClientServices(config, sockets, server.api, server.callers, log)
         server.membership.leadership.on_leader_lost = serving.services.finish_leaderless
         await serving.start_metrics()

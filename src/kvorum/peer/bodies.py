@@ -118,7 +118,7 @@ class SnapshotBody:
         self._quiet_rounds = 0
         self._round = self._loop.call_later(idle_s_max / IDLE_ROUNDS, self._end_round)
         receiver.on_written = partial(self._loop.call_soon_threadsafe, self._written)
-        exchange.take_time()
+        exchange.disable_timeout()
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._over:
@@ -133,7 +133,7 @@ class SnapshotBody:
         except OSError as error:
             self._refuse(500, f"failed to save KV snapshot ({error})")
         else:
-            self._exchange.hold_back(not ended and not self._receiver.has_room)
+            self._exchange.set_read_paused(not ended and not self._receiver.has_room)
             if ended:
                 self._over = True
                 self._round.cancel()
@@ -147,7 +147,7 @@ class SnapshotBody:
         if file.error is not None:
             self._refuse(500, f"failed to save KV snapshot ({file.error})")
         elif file.has_room:
-            self._exchange.hold_back(False)
+            self._exchange.set_read_paused(False)
 
     def cancelled(self) -> None:
         self._round.cancel()
@@ -168,7 +168,7 @@ class SnapshotBody:
         self._round.cancel()
         self._receiver.discard()
         self._log.warn("rejected a database snapshot", error=text)
-        self._exchange.hold_back(False)
+        self._exchange.set_read_paused(False)
         self._exchange.respond(reject(status, text))
 
     async def _finish(self) -> None:

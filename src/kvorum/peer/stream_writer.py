@@ -55,7 +55,7 @@ class StreamWriter:
         """Buffered until the end of this event loop iteration."""
         self._output_bytes = 0
         self.sent_bytes = 0
-        exchange.take_time()
+        exchange.disable_timeout()
         exchange.on_writable = self._writable
         exchange.start(200, ())
         # Send one at once, so that the peer knows that the stream is up.

@@ -28,7 +28,7 @@ from kvorum.rpc.endpoints.debug import PPROF, Pprof
 from kvorum.rpc.endpoints.metrics import MetricsEndpoint
 from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.server.metrics.family import Values
@@ -44,7 +44,7 @@ class ProxyEndpoints:
         self,
         transport: Transport,
         tls: TlsOptions | None,
-        calls: CallFigures,
+        calls: CallMetrics,
         cache: RangeCache,
         watches: WatchMetrics,
         log: Logger,

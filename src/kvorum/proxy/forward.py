@@ -22,7 +22,7 @@ from kvorum.proxy.connections import Caller
 from kvorum.proxy.namespace import Namespace
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.frames import frame
-from kvorum.rpc.services.streamed import StreamedAnswer
+from kvorum.rpc.services.streamed import ServerStreamingCall
 
 SEARCH_S_MAX: Final = 5.0
 """How long to try members before returning UNAVAILABLE."""
@@ -165,7 +165,7 @@ def forward_stream(
         kind, to_client = namespace.to_client.get(path, (None, None))
 
     def handler(caller: Caller, call: Call) -> CallHandler:
-        async def answer(request: Any, to: StreamedAnswer) -> None:
+        async def answer(request: Any, to: ServerStreamingCall) -> None:
             if to_member is not None:
                 to_member(request)
             raw = Encoded(request.SerializeToString())
@@ -183,6 +183,6 @@ def forward_stream(
             finally:
                 stream.cancel()
 
-        return StreamedAnswer(call, answer, log)
+        return ServerStreamingCall(call, answer, log)
 
     return handler

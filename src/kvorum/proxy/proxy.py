@@ -14,7 +14,7 @@ from kvorum.proxy.namespace import Namespace
 from kvorum.proxy.services import ProxyServices
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import Listener
-from kvorum.rpc.metrics.calls import NEVER_S, CallFigures
+from kvorum.rpc.metrics.calls import NEVER_S, CallMetrics
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.options import RpcConfig
 from kvorum.tls.handshakes import Secured
@@ -62,8 +62,8 @@ class Proxy:
         log: Logger,
     ) -> None:
         self._client = client
-        calls = CallFigures(slow=SlowCalls(log, NEVER_S))
-        calls.tell_all(options.logs_calls and log.level <= Level.DEBUG)
+        calls = CallMetrics(slow=SlowCalls(log, NEVER_S))
+        calls.set_log_all(options.logs_calls and log.level <= Level.DEBUG)
         self._members = Members(
             client,
             options.address,

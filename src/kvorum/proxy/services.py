@@ -19,7 +19,7 @@ from kvorum.proxy.watch_broadcast import Feeds, WatchMetrics
 from kvorum.proxy.watches import Watches
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.routing import GrpcApp
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.services.lease import KeepAlives
 
@@ -42,7 +42,7 @@ class ProxyServices:
         transport: Transport,
         members: Members,
         namespace: Namespace | None,
-        calls: CallFigures,
+        calls: CallMetrics,
         config: RpcConfig,
         log: Logger,
         *,
@@ -74,7 +74,7 @@ class ProxyServices:
             has_leader=lambda: True,  # the member checks it on the forwarded call
             size_max=config.message_bytes_max,
             log=log,
-            figures=calls,
+            metrics=calls,
         )
         self.app.authenticate(AlwaysAuthenticate(), ProxyCallers(transport, unary, streams))
 

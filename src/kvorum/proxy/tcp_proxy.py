@@ -16,7 +16,7 @@ from typing import Final, cast
 from kvorum.cluster.urls import join_host_port
 from kvorum.logs.logger import Logger
 from kvorum.rpc.acceptor import Acceptor
-from kvorum.rpc.listener import OF_CONNECTIONS
+from kvorum.rpc.listener import SOCKET_OPTIONS
 
 DIAL_S_MAX: Final = 5.0
 """The dial timeout."""
@@ -188,7 +188,7 @@ class ProxyConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
         self.transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES_MAX)
-        for option, value in OF_CONNECTIONS:
+        for option, value in SOCKET_OPTIONS:
             transport.get_extra_info("socket").setsockopt(*option, value)
         if self._gateway is not None:
             self._gateway.acceptor.opened()

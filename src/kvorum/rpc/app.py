@@ -13,7 +13,7 @@ from kvorum.rpc.grpc.auth import Callers
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.routing import GrpcApp, StreamMethods, UnaryMethods
 from kvorum.rpc.grpc.tracing import Tracer
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.services import (
     auth,
@@ -71,7 +71,7 @@ def client_services(
     config: RpcConfig,
     *,
     log: Logger,
-    figures: CallFigures | None = None,
+    metrics: CallMetrics | None = None,
     tracer: Tracer | None = None,
     callers: CallersPort[ServerPort] | None = None,
     by_certificate: bool = False,
@@ -82,12 +82,12 @@ def client_services(
         server: the member.
         config: its configuration.
         log: receives internal errors.
-        figures: per-RPC metrics.
+        metrics: per-RPC metrics.
         tracer: gets a span for each call.
         callers: authenticates callers; None disables authorization.
         by_certificate: authenticate a client without a token by its certificate's common name.
     """
-    figures = figures or CallFigures()
+    metrics = metrics or CallMetrics()
     all_sessions: WeakSet[Sessions] = WeakSet()
 
     def unary(server: ServerPort) -> UnaryMethods:
@@ -101,7 +101,7 @@ def client_services(
             **maintenance.methods(server),
             **auth.methods(server),
             **health.methods(server),
-            **insight.methods(figures),
+            **insight.methods(metrics),
             **lock.methods(client, sessions),
             **election.methods(client, sessions),
         }
@@ -119,12 +119,12 @@ def client_services(
         size_max=config.message_bytes_max,
         config=config,
         log=log,
-        figures=figures,
+        metrics=metrics,
         tracer=tracer,
         guard=LearnerGuard(server.is_learner, config.version),
     )
     app.plain = FAST_PARSERS
-    figures.user_of = app.user_of
+    metrics.user_of = app.user_of
     app.on_finish.append(stop)
     if callers is not None:
         known = Callers(callers, unary, streams, by_certificate=by_certificate)

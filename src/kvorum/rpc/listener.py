@@ -50,7 +50,7 @@ JOINED_BYTES_MAX: Final = 256 * 1024
 
 Above it, the copy costs more than a vectored write.
 """
-OF_CONNECTIONS: Final = (
+SOCKET_OPTIONS: Final = (
     ((socket.IPPROTO_TCP, socket.TCP_NODELAY), 1),
     ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), 1),
     ((socket.IPPROTO_TCP, socket.TCP_KEEPIDLE), 30),
@@ -87,7 +87,7 @@ def bind(host: str, port: int, *, reuse_port: bool = False) -> socket.socket:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if reuse_port:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        for option, value in OF_CONNECTIONS:
+        for option, value in SOCKET_OPTIONS:
             listener.setsockopt(*option, value)
         # Only getaddrinfo turns the zone of `fe80::1%eth0` into a scope id.
         listener.bind(socket.getaddrinfo(address, port, listener.family)[0][4])
@@ -151,7 +151,7 @@ class Listener:
         """Create the protocol for a new connection."""
         return ClientConnection(self)
 
-    def answer_with(self, gateway: PathService) -> None:
+    def set_gateway(self, gateway: PathService) -> None:
         """Route the HTTP paths that `gateway` covers to it from now on."""
         assert self.router is not None
         self.router.gateway = gateway

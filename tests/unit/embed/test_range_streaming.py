@@ -12,7 +12,7 @@ from kvorum.embed import Config, Member
 from kvorum.errors import Code, CompactedError, FutureRevisionError, StatusError
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.proto.versions import Version
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from tests.servers import Server, start_server
 
 ANY_PORT = ("http://127.0.0.1:0",)
@@ -73,7 +73,7 @@ async def test_a_member_of_an_older_version_does_not_know_it(tmp_path: Path) -> 
 def test_its_figures_are_shown_by_the_versions_that_have_it() -> None:
     labels = ("RangeStream", "etcdserverpb.KV", "server_stream")
     for version, shown in ((Version(3, 6), False), (Version(3, 7), True)):
-        started = CallFigures(version=version).values()["grpc_server_started_total"]
+        started = CallMetrics(version=version).values()["grpc_server_started_total"]
         assert isinstance(started, dict)
         assert (labels in started) is shown
 

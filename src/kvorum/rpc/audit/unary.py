@@ -13,13 +13,13 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
-from kvorum.rpc.metrics.calls import CallFigures, Client, EndedCall
+from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
 
 def audited_unary(
     method: SettledMethod,
-    figures: CallFigures,
+    metrics: CallMetrics,
     path: str,
     client: Client,
     as_wire_error: AsWireError,
@@ -31,7 +31,7 @@ def audited_unary(
 
         def ended(status: int, response: bytes | LongResponse | None = None) -> None:
             took_s = monotonic_s() - start_s
-            figures.report(path, EndedCall(took_s, client, type(request), raw, response, status))
+            metrics.report(path, EndedCall(took_s, client, type(request), raw, response, status))
 
         try:
             response = method(request, raw)

@@ -71,7 +71,7 @@ class Endpoints:
         changes_level = pprof or version < LOG_LEVEL_BEFORE
         self._log_level = LogLevel(log, on_log_level) if changes_level else None
         self.pauses = GcPauses()
-        self.fronts_usage: Callable[[], dict[str, float]] = dict
+        self.frontend_usage: Callable[[], dict[str, float]] = dict
         """Resource usage of the frontend workers, added to this process's metrics."""
         sources: list[Source] = [server.metrics, calls, self._health.values, self._process]
         if self._checks is not None:
@@ -80,7 +80,7 @@ class Endpoints:
 
     def _process(self) -> Values:
         values = dict(process_values(self.pauses))
-        for name, more in self.fronts_usage().items():
+        for name, more in self.frontend_usage().items():
             if isinstance(own := values.get(name), int | float):
                 values[name] = own + more
         return values

@@ -137,10 +137,10 @@ class FrontendDispatcher(Link):
         proposals = self._server.put_all(messages)
         if not proposals:
             return False
-        figures = self._started(PUT_PATH, puts, messages)
+        metrics = self._started(PUT_PATH, puts, messages)
         applied, waiting = self._applied, self._proposals
         for (number, (_, client), message), proposal in zip(puts, proposals, strict=True):
-            proposal.asked = number, client, PutRequest, figures, message, start_s
+            proposal.asked = number, client, PutRequest, metrics, message, start_s
             proposal.waiter = applied
             waiting[number] = proposal
         return True
@@ -154,14 +154,14 @@ class FrontendDispatcher(Link):
             return False
         if not responses:
             return False
-        figures = self._started(GET_PATH, gets, messages)
-        if monotonic_s() - start_s > figures.report_above_s:
+        metrics = self._started(GET_PATH, gets, messages)
+        if monotonic_s() - start_s > metrics.report_above_s:
             for (number, (_, client), message), response in zip(gets, responses, strict=True):
-                self._respond((number, client, RangeRequest, figures, message, start_s), response)
+                self._respond((number, client, RangeRequest, metrics, message, start_s), response)
             return True
-        figures.ok += len(gets)
+        metrics.ok += len(gets)
         size = sum(map(len, responses))
-        figures.sent_bytes += size
+        metrics.sent_bytes += size
         self.unsent_bytes += size
         send, pack = self.send, RESPONSE.pack
         for (number, _, _), response in zip(gets, responses, strict=True):
@@ -170,13 +170,13 @@ class FrontendDispatcher(Link):
 
     def _started(self, path: bytes, calls: list[_Received], messages: list[bytes]) -> MethodMetrics:
         """Count a batch of started calls."""
-        figures: MethodMetrics = self._app.unary_methods[path][2]
-        figures.started += len(calls)
-        figures.received_bytes += sum(map(len, messages))
+        metrics: MethodMetrics = self._app.unary_methods[path][2]
+        metrics.started += len(calls)
+        metrics.received_bytes += sum(map(len, messages))
         for _, (head, _), _ in calls:
             if head.is_special:
                 self._app.check_head(head)  # the client's version is counted
-        return figures
+        return metrics
 
     def connection_lost(self, exc: Exception | None) -> None:
         for number in (*self._proposals, *self._futures):
@@ -208,26 +208,26 @@ class FrontendDispatcher(Link):
 
     def _dispatch(self, number: int, known: tuple[CallHead, Client], message: bytes) -> None:
         app, (head, client) = self._app, known
-        kind, method, figures = app.unary_methods[head.path]
+        kind, method, metrics = app.unary_methods[head.path]
         start_s = 0.0
         try:
             if head.is_special:
                 app.check_head(head)
             parse_fast = app.plain.get(kind)
             request = (parse_fast and parse_fast(message)) or kind.FromString(message)
-            figures.started += 1
-            figures.received_bytes += len(message)
+            metrics.started += 1
+            metrics.received_bytes += len(message)
             start_s = monotonic_s()
             if app.users.enabled:
-                method = app.method_of(figures.path, client.headers, client.common_name)
-                client = app.figures.identified(client)
+                method = app.method_of(metrics.path, client.headers, client.common_name)
+                client = app.metrics.identified(client)
             response = method(request, message)
         except Exception as error:
             reason = strict.fault(kind, message)
             refusal = app.as_wire_error(error) if reason is None else malformed(reason)
-            self._reject((number, client, kind, figures, message, start_s), refusal)
+            self._reject((number, client, kind, metrics, message, start_s), refusal)
             return
-        asked = (number, client, kind, figures, message, start_s)
+        asked = (number, client, kind, metrics, message, start_s)
         if type(response) is bytes:
             self._respond(asked, response)
         elif type(response) is Proposal:
@@ -246,9 +246,9 @@ class FrontendDispatcher(Link):
 
     def _wait(self, asked: _CallState, response: Any) -> None:
         if isinstance(response, LongRead):
-            figures = asked[3]
-            figures.started -= 1  # the worker resends the call as a stream
-            figures.received_bytes -= len(asked[4])
+            metrics = asked[3]
+            metrics.started -= 1  # the worker resends the call as a stream
+            metrics.received_bytes -= len(asked[4])
             self.send(RESPONSE.pack(0, asked[0], RETRY_AS_STREAM))
             return
         future = asyncio.ensure_future(response)
@@ -269,12 +269,12 @@ class FrontendDispatcher(Link):
             self._wait(asked, response)
 
     def _respond(self, asked: _CallState, response: bytes) -> None:
-        number, client, _, figures, _, start_s = asked
-        figures.ok += 1
+        number, client, _, metrics, _, start_s = asked
+        metrics.ok += 1
         size = len(response)
-        figures.sent_bytes += size
+        metrics.sent_bytes += size
         took_s = monotonic_s() - start_s
-        if took_s > figures.report_above_s:
+        if took_s > metrics.report_above_s:
             self._report(asked, took_s, Code.OK, response)
         if size > ALWAYS_SENT_BYTES:
             if not self._has_room:
@@ -311,19 +311,19 @@ class FrontendDispatcher(Link):
 
     def _ended(self, asked: _CallState, status: int) -> None:
         """Record the end of a failed call."""
-        figures, start_s = asked[3], asked[5]
+        metrics, start_s = asked[3], asked[5]
         if start_s:
-            figures.count_failed(status)
+            metrics.count_failed(status)
             took_s = monotonic_s() - start_s
-            if took_s > figures.report_above_s or self._app.figures.audit is not None:
+            if took_s > metrics.report_above_s or self._app.metrics.audit is not None:
                 self._report(asked, took_s, status, None)
 
     def _report(
         self, asked: _CallState, took_s: float, status: int, response: bytes | None
     ) -> None:
-        _, client, kind, figures, message, _ = asked
+        _, client, kind, metrics, message, _ = asked
         ended = EndedCall(took_s, client, kind, message, response, status)
-        self._app.figures.finished(figures, took_s, ended)
+        self._app.metrics.finished(metrics, took_s, ended)
 
 
 def _nothing() -> None:

@@ -15,7 +15,7 @@ COUNT_MAX: Final = 4
 """More do not help: the member has only one thread (docs/internals/performance.md)."""
 
 
-def fronts_count(wanted: int) -> int:
+def resolve_worker_count(wanted: int) -> int:
     """Resolve `--frontend-workers` to a number of workers for this machine."""
     cores = len(os.sched_getaffinity(0))
     if wanted >= 0:

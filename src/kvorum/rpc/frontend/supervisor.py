@@ -56,7 +56,7 @@ STOP_S_MAX: Final = DRAIN_S_MAX + 2.0
 """Timeout for the workers' graceful stop."""
 
 
-class Fronts:
+class FrontendSupervisor:
     """All frontend workers of a member.
 
     Args:

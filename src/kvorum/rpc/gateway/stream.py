@@ -125,7 +125,7 @@ class StreamRequest:
         self._reservation.set(self._values.size + self._decoding_bytes, is_backlog=is_backlog)
         if is_backlog or self._is_holding_back:
             self._is_holding_back = is_backlog
-            self._exchange.hold_back(is_backlog)
+            self._exchange.set_read_paused(is_backlog)
         if self._ended and not (is_paused or self._is_send_paused or self._half_closed):
             self._half_closed = True
             self._open().half_closed()
@@ -199,13 +199,13 @@ class StreamRequest:
         services.open_calls.add(self)
         if wait_s is not None:
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._expired)
-        self._exchange.take_time()
+        self._exchange.disable_timeout()
         method = found[1]
-        if services.figures.audit is not None:
+        if services.metrics.audit is not None:
             name = self._request.common_name.encode()
             client = Client(self._exchange.remote, self.metadata.headers, name)
-            method = services.figures.audit.streaming(
-                method, path, services.figures.identified(client)
+            method = services.metrics.audit.streaming(
+                method, path, services.metrics.identified(client)
             )
         self._handler = method(self)
         return self._handler
@@ -293,7 +293,7 @@ class StreamRequest:
         if self._paused is not None:
             self._paused.cancel()
         if self._is_holding_back:
-            self._exchange.hold_back(False)
+            self._exchange.set_read_paused(False)
         self._reservation.drop()
         self._values = ValueReader(0)
         if self._timer is not None:

@@ -94,15 +94,15 @@ class UnaryRequest:
         if found is None:
             raise services.unknown(route.grpc_path)
         services.check_leader(metadata)
-        self._exchange.take_time()
+        self._exchange.disable_timeout()
         kind, method = found
-        if services.figures.has_observers:
+        if services.metrics.has_observers:
             name = self._request.common_name.encode()
-            client = services.figures.identified(
+            client = services.metrics.identified(
                 Client(self._exchange.remote, metadata.headers, name)
             )
             method = audited_unary(
-                method, services.figures, route.grpc_path, client, services.as_wire_error
+                method, services.metrics, route.grpc_path, client, services.as_wire_error
             )
         response = method(from_protobuf(kind, raw), raw)
         if isinstance(response, bytes) and len(response) <= INLINE_JSON_BYTES_MAX:

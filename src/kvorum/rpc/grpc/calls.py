@@ -39,7 +39,7 @@ from kvorum.rpc.grpc.metadata import (
 from kvorum.rpc.grpc.responses import ok_block, start_block, status_block, trailers_only_block
 from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.http2.streams import Stream
-from kvorum.rpc.metrics.calls import CallFigures, Client, MethodMetrics
+from kvorum.rpc.metrics.calls import CallMetrics, Client, MethodMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
 from kvorum.server.interfaces.read_scheduler import LongResponse
@@ -84,7 +84,7 @@ class CallServer:
         has_leader: whether the member knows a leader, for requests that require one.
         size_max: maximum message size in bytes.
         log: receives internal errors.
-        figures: per-RPC metrics.
+        metrics: per-RPC metrics.
     """
 
     def __init__(
@@ -94,11 +94,11 @@ class CallServer:
         has_leader: Callable[[], bool],
         size_max: int,
         log: Logger,
-        figures: CallFigures | None = None,
+        metrics: CallMetrics | None = None,
     ) -> None:
         self.config = config
-        self.figures = figures or CallFigures()
-        self.unary_versions = self.figures.unary_versions
+        self.metrics = metrics or CallMetrics()
+        self.unary_versions = self.metrics.unary_versions
         self._has_leader = has_leader
         self._log = log
         self.size_max = size_max
@@ -133,7 +133,7 @@ class CallServer:
             if head.version in versions:
                 versions[head.version] += 1
             else:
-                self.figures.count_version(versions, head.version)
+                self.metrics.count_version(versions, head.version)
         if head.fault is not None:
             raise StatusError(*head.fault)
         if head.wants_leader and not self._has_leader():
@@ -195,9 +195,9 @@ class StreamCall:
 
     __slots__ = (
         "_ended",
-        "_figures",
         "_handler",
         "_kind",
+        "_metrics",
         "_on_writable",
         "_over",
         "_reader",
@@ -213,12 +213,12 @@ class StreamCall:
         self,
         server: CallServer,
         kind: Any,
-        figures: MethodMetrics,
+        metrics: MethodMetrics,
         stream: Stream,
         headers: Headers,
     ) -> None:
         self._server = server
-        self._figures = figures
+        self._metrics = metrics
         self._start_s = 0.0
         """0 until the method is called."""
         self._kind = kind
@@ -243,9 +243,9 @@ class StreamCall:
     def send(self, frames: bytes) -> bool:
         if self._over:
             return True
-        figures = self._figures
-        figures.sent += 1
-        figures.sent_bytes += len(frames) - HEAD_BYTES
+        metrics = self._metrics
+        metrics.sent += 1
+        metrics.sent_bytes += len(frames) - HEAD_BYTES
         if not self._started:
             self.start()
         return self._stream.send(frames)
@@ -281,13 +281,13 @@ class StreamCall:
             check_encoding(self.metadata.raw(b"grpc-encoding"))
             version = self.metadata.raw(CLIENT_API_VERSION)
             if version:
-                self._server.figures.count_version(self._server.figures.stream_versions, version)
+                self._server.metrics.count_version(self._server.metrics.stream_versions, version)
             self._server.check_leader(self.metadata)
             timeout = self.metadata.raw(b"grpc-timeout")
             if timeout:
                 timeout_s = parse_timeout_s(timeout)
                 self._timer = asyncio.get_running_loop().call_later(timeout_s, self._expired)
-            self._figures.started += 1
+            self._metrics.started += 1
             self._start_s = monotonic_s()
             self._handler = method(self)
         except Exception as error:
@@ -307,9 +307,9 @@ class StreamCall:
         self._close(Code.CANCELLED)
 
     def _hand_over(self, message: bytes) -> None:
-        figures = self._figures
-        figures.received += 1
-        figures.received_bytes += len(message)
+        metrics = self._metrics
+        metrics.received += 1
+        metrics.received_bytes += len(message)
         assert self._handler is not None
         try:
             self._handler.message(_parsed(self._kind, message))
@@ -352,10 +352,10 @@ class StreamCall:
             return
         self._over = True
         if self._start_s:
-            self._figures.ended(status)
+            self._metrics.ended(status)
             took_s = monotonic_s() - self._start_s
-            if took_s > self._figures.report_above_s:
-                self._server.figures.finished(self._figures, took_s, None)
+            if took_s > self._metrics.report_above_s:
+                self._server.metrics.finished(self._metrics, took_s, None)
         if self._timer is not None:
             self._timer.cancel()
         self._server.open_calls.discard(self)

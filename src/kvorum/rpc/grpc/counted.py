@@ -21,34 +21,34 @@ AsWireError = Callable[[BaseException], WireError]
 
 
 def counted_unary(
-    method: UnaryMethod, figures: MethodMetrics, as_wire_error: AsWireError
+    method: UnaryMethod, metrics: MethodMetrics, as_wire_error: AsWireError
 ) -> SettledMethod:
     """Wrap a unary method to record metrics. `ReadScheduler` treats its callers as one client."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
-        figures.started += 1
-        figures.received_bytes += len(raw)
+        metrics.started += 1
+        metrics.received_bytes += len(raw)
         start_s = monotonic_s()
         try:
             response = method(request, raw)
         except Exception as error:
-            _ended(figures, start_s, status_of(as_wire_error(error)))
+            _ended(metrics, start_s, status_of(as_wire_error(error)))
             raise
         if isinstance(response, bytes):
-            figures.sent_bytes += len(response)
-            _ended(figures, start_s, Code.OK)
+            metrics.sent_bytes += len(response)
+            _ended(metrics, start_s, Code.OK)
             return response
         future = asyncio.ensure_future(answered(response, counted_unary))
 
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()
             if done.cancelled():
-                _ended(figures, start_s, Code.CANCELLED)
+                _ended(metrics, start_s, Code.CANCELLED)
             elif error is not None:
-                _ended(figures, start_s, status_of(as_wire_error(error)))
+                _ended(metrics, start_s, status_of(as_wire_error(error)))
             else:
-                figures.sent_bytes += len(done.result())
-                _ended(figures, start_s, Code.OK)
+                metrics.sent_bytes += len(done.result())
+                _ended(metrics, start_s, Code.OK)
 
         future.add_done_callback(resolved)
         return future
@@ -56,21 +56,21 @@ def counted_unary(
     return call
 
 
-def counted_stream(method: StreamMethod, figures: MethodMetrics) -> StreamMethod:
+def counted_stream(method: StreamMethod, metrics: MethodMetrics) -> StreamMethod:
     """Wrap a streaming method to record metrics."""
-    return lambda call: CountedStream(method, figures, call)
+    return lambda call: CountedStream(method, metrics, call)
 
 
 class CountedStream:
     """Records metrics between a handler and its call, and implements both interfaces."""
 
-    def __init__(self, method: StreamMethod, figures: MethodMetrics, call: Call) -> None:
-        self._figures = figures
+    def __init__(self, method: StreamMethod, metrics: MethodMetrics, call: Call) -> None:
+        self._metrics = metrics
         self._call = call
         self._status = Code.CANCELLED
         """The final status, unless the method finishes the call."""
         self._start_s = monotonic_s()
-        figures.started += 1
+        metrics.started += 1
         self.metadata = call.metadata
         self.start = call.start
         self.has_room = call.has_room
@@ -79,8 +79,8 @@ class CountedStream:
         self.half_closed = self._handler.half_closed
 
     def send(self, frames: bytes) -> bool:
-        self._figures.sent += 1
-        self._figures.sent_bytes += len(frames) - HEAD_BYTES
+        self._metrics.sent += 1
+        self._metrics.sent_bytes += len(frames) - HEAD_BYTES
         return self._call.send(frames)
 
     def finish(self, error: WireError | None = None) -> None:
@@ -88,8 +88,8 @@ class CountedStream:
         self._call.finish(error)
 
     def message(self, request: Any) -> None:
-        self._figures.received += 1
-        self._figures.received_bytes += request.ByteSize()
+        self._metrics.received += 1
+        self._metrics.received_bytes += request.ByteSize()
         try:
             self._handler.message(request)
         except WireError as error:
@@ -97,11 +97,11 @@ class CountedStream:
             raise
 
     def closed(self) -> None:
-        _ended(self._figures, self._start_s, self._status)
+        _ended(self._metrics, self._start_s, self._status)
         self._handler.closed()
 
 
-def _ended(figures: MethodMetrics, start_s: float, status: int) -> None:
-    figures.ended(status)
-    if figures.seconds is not None:
-        figures.seconds.observe(monotonic_s() - start_s)
+def _ended(metrics: MethodMetrics, start_s: float, status: int) -> None:
+    metrics.ended(status)
+    if metrics.seconds is not None:
+        metrics.seconds.observe(monotonic_s() - start_s)

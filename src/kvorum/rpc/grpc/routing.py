@@ -28,7 +28,7 @@ from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.http2.hpack import literal
 from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
-from kvorum.rpc.metrics.calls import CallFigures, Client
+from kvorum.rpc.metrics.calls import CallMetrics, Client
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState
 
@@ -43,7 +43,7 @@ class GrpcApp(CallServer):
 
     Args:
         unary, streams: the methods.
-        config, has_leader, size_max, log, figures: see `CallServer`.
+        config, has_leader, size_max, log, metrics: see `CallServer`.
         tracer: gets a span for each call.
         guard: rejects the RPCs that a learner does not serve.
     """
@@ -57,12 +57,12 @@ class GrpcApp(CallServer):
         has_leader: Callable[[], bool],
         size_max: int,
         log: Logger,
-        figures: CallFigures | None = None,
+        metrics: CallMetrics | None = None,
         tracer: Tracer | None = None,
         guard: LearnerGuard | None = None,
     ) -> None:
         super().__init__(
-            config=config, has_leader=has_leader, size_max=size_max, log=log, figures=figures
+            config=config, has_leader=has_leader, size_max=size_max, log=log, metrics=metrics
         )
         self._tracer = tracer
         self._callers: CallersMethods
@@ -89,12 +89,12 @@ class GrpcApp(CallServer):
         self._set_methods(unary, streams)
 
     def _set_methods(self, unary: UnaryMethods, streams: StreamMethods) -> None:
-        figures = self.figures
+        metrics = self.metrics
         self.unary_methods = {
-            path.encode(): (*method, figures.method(path)) for path, method in unary.items()
+            path.encode(): (*method, metrics.method(path)) for path, method in unary.items()
         }
         self._streams = {
-            path.encode(): (*method, figures.method(path)) for path, method in streams.items()
+            path.encode(): (*method, metrics.method(path)) for path, method in streams.items()
         }
 
     def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
@@ -103,18 +103,18 @@ class GrpcApp(CallServer):
         path = head.path
         unary, tracer = self.unary_methods.get(path), self._tracer
         if unary is not None:
-            kind, unary_method, figures = unary
+            kind, unary_method, metrics = unary
             if tracer is None:
-                return UnaryCall(self, kind, unary_method, figures, stream, headers)
-            return TracedUnaryCall(tracer, self, kind, unary_method, figures, stream, headers)
+                return UnaryCall(self, kind, unary_method, metrics, stream, headers)
+            return TracedUnaryCall(tracer, self, kind, unary_method, metrics, stream, headers)
         streaming = self._streams.get(path)
         if streaming is not None:
-            kind, method, figures = streaming
-            method = self._stream_of(method, figures.path, headers, stream.connection.common_name)
-            call = self._stream_call(self, kind, figures, stream, headers)
-            if self.figures.audit is not None:
-                client = self.figures.identified(client_of(stream, headers))
-                method = self.figures.audit.streaming(method, figures.path, client)
+            kind, method, metrics = streaming
+            method = self._stream_of(method, metrics.path, headers, stream.connection.common_name)
+            call = self._stream_call(self, kind, metrics, stream, headers)
+            if self.metrics.audit is not None:
+                client = self.metrics.identified(client_of(stream, headers))
+                method = self.metrics.audit.streaming(method, metrics.path, client)
             call.open(method)
             return call
         stream.send_headers(trailers_only_block(self.unknown(path.decode("latin-1"))), end=True)
@@ -159,10 +159,10 @@ class GrpcApp(CallServer):
         found = self.unary_methods.get(path.encode())
         if found is None:
             return None
-        kind, method, figures = found
+        kind, method, metrics = found
         if self.users.enabled:
             method = self.method_of(path, headers, b"")
-        counted = counted_unary(method, figures, self.as_wire_error)
+        counted = counted_unary(method, metrics, self.as_wire_error)
         return kind, traced_unary(counted, self._tracer, path) if self._tracer else counted
 
     def streaming(self, path: str, headers: Headers = ()) -> tuple[Any, StreamMethod] | None:
@@ -170,8 +170,8 @@ class GrpcApp(CallServer):
         found = self._streams.get(path.encode())
         if found is None:
             return None
-        kind, method, figures = found
-        return kind, counted_stream(self._stream_of(method, path, headers), figures)
+        kind, method, metrics = found
+        return kind, counted_stream(self._stream_of(method, path, headers), metrics)
 
     def finish_leaderless(self) -> None:
         """Fail the streaming calls that require a leader, after a long time without one."""

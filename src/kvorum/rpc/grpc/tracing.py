@@ -53,12 +53,12 @@ class TracedUnaryCall(UnaryCall):
         server: CallServer,
         kind: Any,
         method: UnaryMethod,
-        figures: MethodMetrics,
+        metrics: MethodMetrics,
         stream: Stream,
         headers: DecodedHeaders,
     ) -> None:
-        super().__init__(server, kind, method, figures, stream, headers)
-        self._span: Span | None = tracer.start(figures.path, headers, stream.connection.remote)
+        super().__init__(server, kind, method, metrics, stream, headers)
+        self._span: Span | None = tracer.start(metrics.path, headers, stream.connection.remote)
 
     def cancelled(self) -> None:
         self._end(Code.CANCELLED)
@@ -88,12 +88,12 @@ class TracedStreamCall(StreamCall):
         tracer: Tracer,
         server: CallServer,
         kind: Any,
-        figures: MethodMetrics,
+        metrics: MethodMetrics,
         stream: Stream,
         headers: Headers,
     ) -> None:
-        super().__init__(server, kind, figures, stream, headers)
-        self._span: Span | None = tracer.start(figures.path, headers, stream.connection.remote)
+        super().__init__(server, kind, metrics, stream, headers)
+        self._span: Span | None = tracer.start(metrics.path, headers, stream.connection.remote)
 
     def _close(self, status: int) -> None:
         super()._close(status)

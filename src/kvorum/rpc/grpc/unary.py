@@ -39,12 +39,12 @@ class UnaryCall:
 
     __slots__ = (
         "_client",
-        "_figures",
         "_future",
         "_headers",
         "_kind",
         "_message",
         "_method",
+        "_metrics",
         "_reader",
         "_server",
         "_start_s",
@@ -56,13 +56,13 @@ class UnaryCall:
         server: CallServer,
         kind: Any,
         method: UnaryMethod,
-        figures: MethodMetrics,
+        metrics: MethodMetrics,
         stream: Stream,
         headers: DecodedHeaders,
     ) -> None:
         self._server = server
         self._kind = kind
-        self._figures = figures
+        self._metrics = metrics
         self._start_s = 0.0
         """Start time of the method; 0 before that, and after the call's end is recorded."""
         self._method: UnaryMethod | None = method
@@ -126,7 +126,7 @@ class UnaryCall:
         if stream is not None and stream.connection.unsent_bytes and stream.connection.is_congested:
             self._postpone(stream, method, message)
             return
-        server, figures = self._server, self._figures
+        server, metrics = self._server, self._metrics
         head: CallHead = self._headers.parsed
         try:
             if head.is_special:
@@ -135,13 +135,13 @@ class UnaryCall:
             parse_fast = server.plain.get(kind)
             request = (parse_fast and parse_fast(message)) or kind.FromString(message)
             self._message = message
-            figures.started += 1
-            figures.received_bytes += len(message)
+            metrics.started += 1
+            metrics.received_bytes += len(message)
             self._start_s = start_s = monotonic_s()
             if server.users.enabled:  # checked now: the headers may have arrived long ago
-                method = server.method_of(figures.path, self._headers, self._common_name())
-                if server.figures.audit is not None and stream is not None:
-                    self._client = server.figures.identified(client_of(stream, self._headers))
+                method = server.method_of(metrics.path, self._headers, self._common_name())
+                if server.metrics.audit is not None and stream is not None:
+                    self._client = server.metrics.identified(client_of(stream, self._headers))
             response = method(request, message)
         except Exception as error:
             reason = strict.fault(self._kind, message)
@@ -232,12 +232,12 @@ class UnaryCall:
             self._future.cancel()
 
     def _respond(self, response: bytes | LongResponse) -> None:
-        stream, figures = self._stream, self._figures
+        stream, metrics = self._stream, self._metrics
         assert stream is not None
-        figures.ok += 1
-        figures.sent_bytes += len(response)
+        metrics.ok += 1
+        metrics.sent_bytes += len(response)
         took_s = monotonic_s() - self._start_s
-        if took_s > figures.report_above_s:
+        if took_s > metrics.report_above_s:
             self._report(took_s, Code.OK, response)
         self._start_s = 0.0
         self._stream = None
@@ -256,9 +256,9 @@ class UnaryCall:
     def _ended(self, status: int) -> None:
         """Record the end of a failed call. Idempotent."""
         if self._start_s:
-            self._figures.count_failed(status)
+            self._metrics.count_failed(status)
             took_s = monotonic_s() - self._start_s
-            if took_s > self._figures.report_above_s or self._server.figures.audit is not None:
+            if took_s > self._metrics.report_above_s or self._server.metrics.audit is not None:
                 self._report(took_s, status, None)
             self._start_s = 0.0
 
@@ -268,7 +268,7 @@ class UnaryCall:
         assert stream is not None  # the response has not been sent yet
         client = self._client or client_of(stream, self._headers)
         ended = EndedCall(took_s, client, self._kind, self._message, response, status)
-        self._server.figures.finished(self._figures, took_s, ended)
+        self._server.metrics.finished(self._metrics, took_s, ended)
 
 
 def send_response(stream: Stream, response: bytes) -> None:

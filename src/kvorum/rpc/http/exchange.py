@@ -71,11 +71,11 @@ class Exchange(Protocol):
         """Record `size` buffered request bytes. Return False above the connection's limit."""
         ...
 
-    def hold_back(self, held: bool) -> None:
+    def set_read_paused(self, held: bool) -> None:
         """Pause or resume reading the request body."""
         ...
 
-    def take_time(self) -> None:
+    def disable_timeout(self) -> None:
         """Disable the request timeout. From now on, EOF from the client cancels the request."""
         ...
 

@@ -158,7 +158,7 @@ class Http1Connection:
         if output:
             self._transport.write(b"".join(output) if len(output) > 1 else output[0])
 
-    def hold_back(self, held: bool) -> None:
+    def set_read_paused(self, held: bool) -> None:
         self._is_held = held
         self._update_reading()
 
@@ -357,7 +357,7 @@ class Http1Exchange:
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None
         self.is_stream = False
-        """Set by `take_time`."""
+        """Set by `disable_timeout`."""
 
     @property
     def remote(self) -> str:
@@ -408,11 +408,11 @@ class Http1Exchange:
         """Return True: a connection has one request, whose size its service limits."""
         return True
 
-    def hold_back(self, held: bool) -> None:
+    def set_read_paused(self, held: bool) -> None:
         if self._connection is not None:
-            self._connection.hold_back(held)
+            self._connection.set_read_paused(held)
 
-    def take_time(self) -> None:
+    def disable_timeout(self) -> None:
         self.is_stream = True
         if self._connection is not None:
             self._connection.expect_end(None)

@@ -123,7 +123,7 @@ class Http2Exchange:
     def hold(self, size: int) -> bool:
         return self._stream is None or self._stream.hold(size)
 
-    def hold_back(self, held: bool) -> None:
+    def set_read_paused(self, held: bool) -> None:
         stream = self._stream
         # With unsent data the flag stays set: the sender clears it and calls `on_writable`.
         if stream is not None and stream.is_paused is not held and (held or stream.pending is None):
@@ -131,7 +131,7 @@ class Http2Exchange:
             if not held:
                 stream.connection.renew_window(stream)
 
-    def take_time(self) -> None:
+    def disable_timeout(self) -> None:
         self._stop_clock()
 
     def _end(self, data: bytes) -> None:

@@ -133,13 +133,13 @@ class WebSocket:
                 if monotonic_s() > until_s:
                     self._read_frames_later()
                     return
-            self._connection.hold_back(self._scheduled_read is not None)
+            self._connection.set_read_paused(self._scheduled_read is not None)
         except RemoteProtocolError as error:
             self._close(error.event_hint or CloseConnection(CloseReason.PROTOCOL_ERROR))
             self._transport.close()
 
     def _read_frames_later(self) -> None:
-        self._connection.hold_back(True)
+        self._connection.set_read_paused(True)
         if self._scheduled_read is None:
             self._scheduled_read = asyncio.get_running_loop().call_soon(self._read_frames)
 
@@ -204,14 +204,14 @@ class WebSocket:
         """Return True: a connection has one request, whose size its service limits."""
         return True
 
-    def hold_back(self, held: bool) -> None:
+    def set_read_paused(self, held: bool) -> None:
         self._is_held = held
         if held:
-            self._connection.hold_back(True)
+            self._connection.set_read_paused(True)
         else:
             self._read_frames_later()
 
-    def take_time(self) -> None:
+    def disable_timeout(self) -> None:
         """Do nothing: a WebSocket has no request timeout."""
 
     def _close(self, event: Event) -> None:

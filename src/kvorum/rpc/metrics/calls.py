@@ -85,7 +85,7 @@ class MethodMetrics:
         self.sent_bytes = 0
         self.seconds = Histogram(HANDLING_SECONDS) if extensive else None
         self.report_above_s = report_above_s
-        """Calls that take longer must be reported to `CallFigures.finished`."""
+        """Calls that take longer must be reported to `CallMetrics.finished`."""
 
     def ended(self, status: int) -> None:
         if status == 0:
@@ -114,7 +114,7 @@ class Client(NamedTuple):
     common_name: bytes = b""
     """From the client's certificate."""
     user: bytes = b""
-    """The user at the start of the call; see `CallFigures.identified`."""
+    """The user at the start of the call; see `CallMetrics.identified`."""
 
 
 class EndedCall(NamedTuple):
@@ -144,7 +144,7 @@ class Audit(Protocol):
         ...
 
 
-class CallFigures:
+class CallMetrics:
     """Metrics and observers of all gRPC methods.
 
     Args:
@@ -188,15 +188,15 @@ class CallFigures:
 
     def method(self, path: str) -> MethodMetrics:
         """Return the counters of a method, creating them on first use."""
-        figures = self._methods.get(path)
-        if figures is None:
+        metrics = self._methods.get(path)
+        if metrics is None:
             kind = known_methods().get(path, UNARY)
-            figures = self._methods[path] = MethodMetrics(
+            metrics = self._methods[path] = MethodMetrics(
                 path, kind, extensive=self._extensive, report_above_s=self._report_threshold_s(path)
             )
-        return figures
+        return metrics
 
-    def tell_all(self, wanted: bool) -> None:
+    def set_log_all(self, wanted: bool) -> None:
         """Choose whether `slow` gets every unary call, or only the slow ones."""
         self._log_above_s = ALWAYS_S if wanted and self._slow is not None else self._warning_s
         self._update_thresholds()
@@ -221,23 +221,23 @@ class CallFigures:
             self._update_thresholds()
 
     def _update_thresholds(self) -> None:
-        for path, figures in self._methods.items():
-            figures.report_above_s = self._report_threshold_s(path)
+        for path, metrics in self._methods.items():
+            metrics.report_above_s = self._report_threshold_s(path)
 
     def _report_threshold_s(self, path: str) -> float:
         is_audited = self.audit is not None and self.audit.wants(path)
         wants_all = self._extensive or is_audited or self._observers
         return ALWAYS_S if wants_all else self._log_above_s
 
-    def finished(self, figures: MethodMetrics, took_s: float, call: EndedCall | None) -> None:
+    def finished(self, metrics: MethodMetrics, took_s: float, call: EndedCall | None) -> None:
         """Report a call that took longer than `report_above_s`. `call` is None for a stream."""
-        if figures.seconds is not None:
-            figures.seconds.observe(took_s)
+        if metrics.seconds is not None:
+            metrics.seconds.observe(took_s)
         if call is None:
             return
         if took_s > self._log_above_s and self._slow is not None:
-            self._slow(figures.path, call)
-        self.report(figures.path, call)
+            self._slow(metrics.path, call)
+        self.report(metrics.path, call)
 
     @property
     def has_observers(self) -> bool:

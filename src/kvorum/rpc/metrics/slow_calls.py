@@ -39,7 +39,7 @@ _KEY_REQUESTS = (PutRequest, RangeRequest, DeleteRangeRequest, TxnRequest)
 
 
 class SlowCalls:
-    """A `CallFigures.slow` callback that writes to the server log.
+    """A `CallMetrics.slow` callback that writes to the server log.
 
     Args:
         warning_s: slower calls are logged as warnings, the others at debug level.

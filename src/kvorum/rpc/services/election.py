@@ -16,7 +16,7 @@ from kvorum.proto.election_pb2 import (
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import StreamMethods, UnaryMethods
-from kvorum.rpc.services.streamed import StreamedAnswer
+from kvorum.rpc.services.streamed import ServerStreamingCall
 from kvorum.rpc.services.unknown import as_unknown, with_unknown_code
 from kvorum.server.concurrency.election import Elections
 from kvorum.server.concurrency.interface import ConcurrencyClient
@@ -46,7 +46,7 @@ def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
 def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
     """Serve one Observe call. Observation pauses while the client does not read."""
 
-    async def answer(request: LeaderRequest, to: StreamedAnswer) -> None:
+    async def answer(request: LeaderRequest, to: ServerStreamingCall) -> None:
         try:
             async with aclosing(observe(server, request.name)) as responses:
                 async for response in responses:
@@ -54,7 +54,7 @@ def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
         except WireError as error:
             raise as_unknown(error) from error
 
-    return StreamedAnswer(call, answer, log)
+    return ServerStreamingCall(call, answer, log)
 
 
 def streams(server: ConcurrencyClient, log: Logger) -> StreamMethods:

@@ -10,13 +10,13 @@ from kvorum.errors import Code, StatusError
 from kvorum.proto.insight_pb2 import BusiestRequest
 from kvorum.rpc.grpc.routing import UnaryMethods
 from kvorum.rpc.metrics.busiest import Busiest
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 
 MILLISECONDS_MAX: Final = 60_000
 LIMIT_MAX: Final = 1_000
 
 
-def methods(figures: CallFigures) -> UnaryMethods:
+def methods(metrics: CallMetrics) -> UnaryMethods:
     """Return the service's methods by path."""
 
     def busiest(request: BusiestRequest, _: bytes) -> Awaitable[bytes]:
@@ -29,8 +29,8 @@ def methods(figures: CallFigures) -> UnaryMethods:
         return _look(request)
 
     async def _look(request: BusiestRequest) -> bytes:
-        seen = Busiest(request.prefix, figures.user_of)
-        with figures.watched(seen.report):
+        seen = Busiest(request.prefix, metrics.user_of)
+        with metrics.watched(seen.report):
             await asyncio.sleep(request.milliseconds / 1000)
         return seen.response(request.limit).SerializeToString()
 

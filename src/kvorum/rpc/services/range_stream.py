@@ -13,7 +13,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.wire import varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
-from kvorum.rpc.services.streamed import StreamedAnswer
+from kvorum.rpc.services.streamed import ServerStreamingCall
 from kvorum.server.interfaces.clients import KvServer
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
@@ -24,12 +24,12 @@ _RANGE_RESPONSE_TAG: Final = b"\x0a"
 def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     """Serve one RangeStream call."""
 
-    async def answer(request: RangeRequest, to: StreamedAnswer) -> None:
+    async def answer(request: RangeRequest, to: ServerStreamingCall) -> None:
         async for chunk in server.range_stream(request):
             await to.send(_frame(chunk), UNSENT_BYTES_MAX)
             await asyncio.sleep(0)
 
-    return StreamedAnswer(call, answer, log)
+    return ServerStreamingCall(call, answer, log)
 
 
 def _frame(chunk: bytes) -> bytes:

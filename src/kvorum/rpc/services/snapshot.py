@@ -18,7 +18,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.rpc_pb2 import SnapshotRequest
 from kvorum.proto.wire import delimited, varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
-from kvorum.rpc.services.streamed import StreamedAnswer
+from kvorum.rpc.services.streamed import ServerStreamingCall
 from kvorum.server.interfaces.clients import SnapshotReading, SnapshotServer
 
 UNSENT_BYTES_MAX: Final = 128 * 1024
@@ -30,17 +30,17 @@ _VERSION_TAG: Final = b"\x22"
 def stream_snapshot(server: SnapshotServer, call: Call, log: Logger) -> CallHandler:
     """Serve one Snapshot call."""
 
-    async def answer(_: SnapshotRequest, to: StreamedAnswer) -> None:
+    async def answer(_: SnapshotRequest, to: ServerStreamingCall) -> None:
         try:
             await _send_all(server, to, log)
         except WireError as error:
             log.warn("failed to send a database snapshot to client", error=error)
             raise
 
-    return StreamedAnswer(call, answer, log)
+    return ServerStreamingCall(call, answer, log)
 
 
-async def _send_all(server: SnapshotServer, to: StreamedAnswer, log: Logger) -> None:
+async def _send_all(server: SnapshotServer, to: ServerStreamingCall, log: Logger) -> None:
     started_s = monotonic()
     source = await server.snapshot()
     try:
@@ -56,7 +56,7 @@ async def _send_all(server: SnapshotServer, to: StreamedAnswer, log: Logger) -> 
     )
 
 
-async def _send(source: SnapshotReading, version: bytes, to: StreamedAnswer) -> None:
+async def _send(source: SnapshotReading, version: bytes, to: ServerStreamingCall) -> None:
     left = source.size_bytes
     end = delimited(_VERSION_TAG, version) if version else b""
     while chunk := await source.read():

@@ -11,7 +11,7 @@ from kvorum.logs.logger import Logger
 from kvorum.rpc.grpc.routing import Call
 
 
-class StreamedAnswer:
+class ServerStreamingCall:
     """One server-streaming call.
 
     Args:
@@ -23,7 +23,7 @@ class StreamedAnswer:
     __slots__ = ("_answer", "_call", "_log", "_task", "_writable")
 
     def __init__(
-        self, call: Call, answer: Callable[[Any, StreamedAnswer], Awaitable[None]], log: Logger
+        self, call: Call, answer: Callable[[Any, ServerStreamingCall], Awaitable[None]], log: Logger
     ) -> None:
         self._call = call
         self._answer = answer

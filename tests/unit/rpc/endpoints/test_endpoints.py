@@ -17,7 +17,7 @@ from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.versions import Version
 from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.metrics.calls import CallFigures
+from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.server.metrics.family import Values
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
@@ -64,7 +64,7 @@ class Client:
         self.events: list[Event] = []
         self.log = Logger(self.events.append)
         config = Config(emulated_version=version.short, enable_pprof=pprof)
-        self.endpoints = Endpoints(self.port, self.log, CallFigures().values, config=config)
+        self.endpoints = Endpoints(self.port, self.log, CallMetrics().values, config=config)
 
     async def ask(self, target: str, method: str = "GET", body: bytes = b"") -> HttpResponse:
         return await self.endpoints.client(HttpRequest(method, target, (), body))

@@ -95,7 +95,7 @@ def test_a_call_that_nobody_waits_for_is_given_up() -> None:
             number, status, text = await front.answer()
             assert (number, status) == (2, Code.DEADLINE_EXCEEDED), text
             assert [future.cancelled() for future in front.methods.futures] == [True, True]
-            figures = front.methods.app.figures.method(LATER)
+            figures = front.methods.app.metrics.method(LATER)
             assert figures.failed == {Code.CANCELLED: 1, Code.DEADLINE_EXCEEDED: 1}
             await front.tell((3, FIRST_KIND + 1, MESSAGE))
             assert await front.answer() == (3, 0, b"k")

@@ -11,14 +11,14 @@ import pytest
 from kvorum.errors import Code, EmptyKeyError, StatusError
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, TxnRequest, TxnResponse
-from kvorum.rpc.metrics.calls import CallFigures, Client, EndedCall, known_methods
+from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall, known_methods
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from tests.unit.rpc.peer import ECHO, FAIL, LATER, STREAM, H2Client
 
 LABELS = {ECHO: ("Echo", "t.T", "unary"), LATER: ("Later", "t.T", "unary")}
 
 
-def rows(figures: CallFigures, name: str) -> Mapping[tuple[str, ...], Any]:
+def rows(figures: CallMetrics, name: str) -> Mapping[tuple[str, ...], Any]:
     found = figures.values()[name]
     assert isinstance(found, Mapping)
     return found
@@ -26,7 +26,7 @@ def rows(figures: CallFigures, name: str) -> Mapping[tuple[str, ...], Any]:
 
 def handled(client: H2Client, method: str) -> dict[str, int]:
     """Calls of a method that ended, by status."""
-    found = rows(client.server.methods.app.figures, "grpc_server_handled_total")
+    found = rows(client.server.methods.app.metrics, "grpc_server_handled_total")
     return {labels[0]: count for labels, count in found.items() if labels[1] == method and count}
 
 
@@ -38,7 +38,7 @@ def call(client: H2Client, path: str, *more: tuple[str, str]) -> int:
 
 
 def test_methods_of_etcd_are_shown_before_they_are_used() -> None:
-    started = rows(CallFigures(), "grpc_server_started_total")
+    started = rows(CallMetrics(), "grpc_server_started_total")
     assert started["Put", "etcdserverpb.KV", "unary"] == 0
     assert started["Watch", "etcdserverpb.Watch", "bidi_stream"] == 0
     assert started["Snapshot", "etcdserverpb.Maintenance", "server_stream"] == 0
@@ -51,7 +51,7 @@ def test_calls_are_counted_by_their_status() -> None:
     call(client, ECHO)
     call(client, ECHO)
     call(client, FAIL)
-    figures = client.server.methods.app.figures
+    figures = client.server.methods.app.metrics
     assert rows(figures, "grpc_server_started_total")[LABELS[ECHO]] == 2
     assert rows(figures, "grpc_server_msg_received_total")[LABELS[ECHO]] == 2
     assert rows(figures, "grpc_server_msg_sent_total")[LABELS[ECHO]] == 2
@@ -89,7 +89,7 @@ async def test_messages_of_streams_are_counted_in_both_directions() -> None:
     client.send(stream, key=b"a")
     client.send(stream, key=b"b", end=True)
     client.exchange()
-    figures = client.server.methods.app.figures.method(STREAM)
+    figures = client.server.methods.app.metrics.method(STREAM)
     assert figures.started == 1
     assert figures.received == 2
     assert figures.received_bytes > 0
@@ -100,7 +100,7 @@ def test_versions_of_clients_are_told_apart() -> None:
     call(client, ECHO, ("client-api-version", "3.5"))
     call(client, ECHO, ("client-api-version", "3.5"))
     call(client, ECHO)
-    found = rows(client.server.methods.app.figures, "etcd_server_client_requests_total")
+    found = rows(client.server.methods.app.metrics, "etcd_server_client_requests_total")
     assert found == {("3.5", "unary"): 2, ("unknown", "unary"): 1}
 
 
@@ -124,29 +124,29 @@ async def test_calls_of_the_gateway_are_counted_like_others() -> None:
     assert handled(client, "Echo") == {"OK": 1}
     assert handled(client, "Fail") == {"InvalidArgument": 1}
     assert handled(client, "Later") == {"OK": 1}
-    assert app.figures.method(ECHO).sent_bytes == 1
+    assert app.metrics.method(ECHO).sent_bytes == 1
 
 
 def test_a_client_cannot_fill_the_memory_with_versions() -> None:
-    figures = CallFigures()
+    figures = CallMetrics()
     for number in range(1000):
         figures.count_version(figures.unary_versions, b"%d" % number)
     assert len(figures.unary_versions) == 32
 
 
 def test_with_extensive_metrics_every_call_is_timed() -> None:
-    figures = CallFigures(extensive=True)
+    figures = CallMetrics(extensive=True)
     method = figures.method("/etcdserverpb.KV/Put")
     figures.finished(method, 0.004, None)
     timed = rows(figures, "grpc_server_handling_seconds")["Put", "etcdserverpb.KV", "unary"]
     assert timed.counts[0] == 1
     assert method.report_above_s < 0
-    assert rows(CallFigures(), "grpc_server_handling_seconds") == {}
+    assert rows(CallMetrics(), "grpc_server_handling_seconds") == {}
 
 
 def test_a_slow_call_is_told_with_what_it_was_about() -> None:
     events: list[Event] = []
-    figures = CallFigures(warning_s=0.3, slow=SlowCalls(Logger(events.append), 0.3))
+    figures = CallMetrics(warning_s=0.3, slow=SlowCalls(Logger(events.append), 0.3))
     method = figures.method("/etcdserverpb.KV/Put")
     request = PutRequest(key=b"a", value=b"b").SerializeToString()
     response = PutResponse().SerializeToString()
@@ -174,10 +174,10 @@ def test_a_slow_call_is_told_with_what_it_was_about() -> None:
 def test_at_level_debug_every_call_is_told() -> None:
     events: list[Event] = []
     log = Logger(events.append)
-    figures = CallFigures(warning_s=0.3, slow=SlowCalls(log, 0.3))
+    figures = CallMetrics(warning_s=0.3, slow=SlowCalls(log, 0.3))
     before, took_s = figures.method("/etcdserverpb.KV/Put"), 0.001
     assert before.report_above_s == 0.3
-    figures.tell_all(True)
+    figures.set_log_all(True)
     later = figures.method("/etcdserverpb.KV/Range")
     quick = EndedCall(took_s, Client(), PutRequest, b"", None)
     for method in (before, later):
@@ -189,7 +189,7 @@ def test_at_level_debug_every_call_is_told() -> None:
     slow = EndedCall(0.4, Client(), PutRequest, b"", None)
     figures.finished(later, slow.took_s, slow)
     assert [event.level for event in events] == [Level.DEBUG, Level.WARN]
-    figures.tell_all(False)
+    figures.set_log_all(False)
     assert [method.report_above_s for method in (before, later)] == [0.3, 0.3]
     figures.finished(later, took_s, quick)
     assert len(events) == 2
