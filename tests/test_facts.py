@@ -70,7 +70,7 @@ def test_each_advisory_names_a_test_that_exists() -> None:
 
 
 def test_the_rule_catches_what_it_is_for() -> None:
-    assert not wrong_citations('# see docs/facts/disk.md, "Log\n    # records" and "Hashes".')
+    assert not wrong_citations('# see docs/facts/disk.md, "WAL\n    # records" and "Hashes".')
     assert wrong_citations('docs/facts/disk.md, "Hashes" and "Nowhere"')
     assert wrong_citations('docs/facts/nowhere.md, "Hashes"')
     assert wrong_citations("docs/facts/disk.md")

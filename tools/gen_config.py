@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "src"))
 
 from kvorum.config.flag import Flag  # noqa: E402
-from kvorum.config.flags import FLAGS, IGNORED, REFUSED, SUPPORTED  # noqa: E402
+from kvorum.config.flags import FLAGS, IGNORED, UNSUPPORTED, SUPPORTED  # noqa: E402
 from kvorum.config.gates import ALL_OF_STAGE, GATES  # noqa: E402
 from kvorum.config.retired import RETIRED, RETIRED_VALUES  # noqa: E402
 from kvorum.option import Section  # noqa: E402
@@ -27,9 +27,9 @@ BEGIN, END = "<!-- tables: tools/gen_config.py -->", "<!-- end of the tables -->
 
 def tables() -> str:
     """Return the generated text between the two markers."""
-    shown = [*SUPPORTED, *(flag for flag in REFUSED if flag.help)]
+    shown = [*SUPPORTED, *(flag for flag in UNSUPPORTED if flag.help)]
     parts = [_section(section, shown) for section in Section]
-    later = ", ".join(f"`--{flag.name}`" for flag in REFUSED if not flag.help)
+    later = ", ".join(f"`--{flag.name}`" for flag in UNSUPPORTED if not flag.help)
     parts.append(f"## Not supported yet\n\nOnly the default value is accepted: {later}.\n")
     parts.append(_old_names())
     parts.append(_retired())

@@ -15,7 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvorum.datadir.import_etcd import AdoptionOptions, adopt
+from kvorum.datadir.import_etcd import ImportOptions, import_from_etcd
 from kvorum.datadir.migrate import migrate, parse_target_version
 from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
@@ -234,13 +234,13 @@ def test_a_running_stock_member_is_left_alone() -> None:
     stock = stock_binary("3.5")
     with start_server(stock) as server:
         write(server, "stock", 20)
-        options = AdoptionOptions(
+        options = ImportOptions(
             data_dir=server.data_dir,
             wal_dir=server.data_dir / "member" / "wal",
             lock_wait_s=0.2,
         )
         with pytest.raises(ConfigError, match="is in use by another process"):
-            adopt(options, NO_LOG)
+            import_from_etcd(options, NO_LOG)
         with pytest.raises(ConfigError, match="is in use by a running member"):
             migrate(server.data_dir, format="kvorum", log=NO_LOG)
         write(server, "more", 20)

@@ -1,4 +1,4 @@
-"""Founding members that find each other through an etcd: stock's or ours, as the service."""
+"""InitialState members that find each other through an etcd: stock's or ours, as the service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Founding members that find each other by `--discovery`: the service is stock 3.5's old API."""
+"""InitialState members that find each other by `--discovery`: the service is stock 3.5's old API."""
 
 from __future__ import annotations
 

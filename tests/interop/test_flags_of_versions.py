@@ -18,7 +18,7 @@ from kvorum.config.flag import Flag
 from kvorum.config.retired import RETIRED, flags_of
 from kvorum.errors import ConfigError
 from kvorum.option import Kind
-from kvorum.proto.flag_versions import GONE_FLAGS
+from kvorum.proto.flag_versions import REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, parse_version
 from tests.interop.settings import is_documented, of_kvorum, of_stock, own_urls
 from tests.seeds import seeds
@@ -136,7 +136,7 @@ def test_random_values_are_accepted_or_refused_with_a_reason(version: str, tmp_p
 def test_removed_flags_are_those_that_stock_lacks(version: str) -> None:
     emulated = parse_version(version)
     before = EMULATED_MINORS[EMULATED_MINORS.index(version) - 1]
-    for name in GONE_FLAGS.get(emulated, ()):
+    for name in REMOVED_FLAGS.get(emulated, ()):
         assert "not defined" in run_stock(version, f"--{name}=0", "--version").stderr, name
         flag = f"--{name}={defaults_of(before).get(name) or 0}"
         refusal = of_kvorum([f"--emulated-version={version}", flag]).refusal
@@ -144,4 +144,4 @@ def test_removed_flags_are_those_that_stock_lacks(version: str) -> None:
     if version != EMULATED_MINORS[0]:
         for name in defaults_of(before).keys() - defaults_of(version).keys() - BACKPORTED:
             is_gone = "not defined" in run_stock(version, f"--{name}=0", "--version").stderr
-            assert is_gone == (name in GONE_FLAGS.get(emulated, ())), name
+            assert is_gone == (name in REMOVED_FLAGS.get(emulated, ())), name

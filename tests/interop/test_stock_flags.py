@@ -15,7 +15,7 @@ import pytest
 
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
-from kvorum.cli.shared.cobra import Found, Group, find, flags_of
+from kvorum.cli.shared.cobra import Group, ResolvedCommand, find, flags_of
 from kvorum.cli.shared.helptext import help_of
 from tests.stock import BinDir, require_stock_36
 
@@ -91,7 +91,7 @@ def stock() -> BinDir:
     return require_stock_36()
 
 
-def ours(program: str, words: tuple[str, ...]) -> Found:
+def ours(program: str, words: tuple[str, ...]) -> ResolvedCommand:
     found = find(ROOTS[program], words)
     assert found.path == words, f"there is no {program} {' '.join(words)}"
     return found

@@ -312,7 +312,7 @@ def sorts(request: Any) -> bool:
 class BoltFile:
     """Just enough of a reader of bbolt files to see every row.
 
-    Source: docs/facts/disk.md, "Files of bbolt".
+    Source: docs/facts/disk.md, "bbolt files".
     """
 
     def __init__(self, path: Path) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.config.check import check_bounds
 from kvorum.config.config import Config
-from kvorum.config.flags import FLAGS, REFUSED, SUPPORTED
+from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.option import GATE, OPTION, Options, Section, flag_name, option, part
 
@@ -53,5 +53,5 @@ def test_every_field_of_the_configuration_is_declared_as_an_option() -> None:
 
 
 def test_no_flag_is_declared_twice() -> None:
-    names = [flag.name for flag in (*SUPPORTED, *REFUSED)]
+    names = [flag.name for flag in (*SUPPORTED, *UNSUPPORTED)]
     assert len(names) == len(set(names)) <= len(FLAGS)

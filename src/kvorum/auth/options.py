@@ -8,7 +8,7 @@ from kvorum.errors import ConfigError
 from kvorum.option import Kind, Options, Section, option, part
 
 SIMPLE: Final = "simple"
-SIGNED: Final = "jwt,"
+JWT_PREFIX: Final = "jwt,"
 """The prefix of `auth_token` that selects JWTs."""
 BCRYPT_COST_MAX: Final = 31
 
@@ -49,7 +49,7 @@ def check_auth(options: AuthOptions) -> None:
     """
     if options.bcrypt_cost > BCRYPT_COST_MAX:
         raise ConfigError(f"--bcrypt-cost must be at most {BCRYPT_COST_MAX}")
-    if options.auth_token != SIMPLE and not options.auth_token.startswith(SIGNED):
+    if options.auth_token != SIMPLE and not options.auth_token.startswith(JWT_PREFIX):
         raise ConfigError(
             f"--auth-token={options.auth_token} is neither 'simple' nor 'jwt,sign-method=…'"
         )

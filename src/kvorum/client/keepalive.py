@@ -56,7 +56,7 @@ class KeepAlive:
         "_arrived",
         "_error",
         "_first_response_s",
-        "_keeper",
+        "_renewer",
         "_responses",
         "_timer",
         "ends_s",
@@ -67,8 +67,8 @@ class KeepAlive:
         "unanswered",
     )
 
-    def __init__(self, keeper: LeaseKeeper, lease_id: int, first_response_s: float) -> None:
-        self._keeper = keeper
+    def __init__(self, renewer: LeaseRenewer, lease_id: int, first_response_s: float) -> None:
+        self._renewer = renewer
         self._responses: deque[LeaseKeepAliveResponse] = deque(maxlen=UNREAD_RESPONSES_MAX)
         self._arrived = asyncio.Event()
         self._error: WireError | None = None
@@ -155,7 +155,7 @@ class KeepAlive:
         if self._error is not None:
             return
         self._error = error
-        self._keeper.remove(self)
+        self._renewer.remove(self)
         if self._timer is not None:
             self._timer.cancel()
         self._arrived.set()
@@ -179,11 +179,11 @@ class KeepAlive:
             return
         if now_s >= self.next_s:
             self.next_s = now_s + self.interval_s
-            self._keeper.renew(self.lease_id)
+            self._renewer.renew(self.lease_id)
         self.schedule()
 
 
-class LeaseKeeper:
+class LeaseRenewer:
     """Renews the leases of one client. A lease may be added more than once."""
 
     def __init__(self, transport: Transport) -> None:

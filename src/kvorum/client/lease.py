@@ -21,7 +21,7 @@ from kvorum.client.errors import (
     DeadlineExceededError,
     TransportError,
 )
-from kvorum.client.keepalive import KeepAlive, LeaseKeeper
+from kvorum.client.keepalive import KeepAlive, LeaseRenewer
 from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
@@ -40,14 +40,14 @@ from kvorum.proto.rpc_pb2 import (
 class Leases(Service):
     """Lease operations, available as `Client.leases`."""
 
-    __slots__ = ("_keeper",)
+    __slots__ = ("_renewer",)
 
     def __init__(self, transport: Transport) -> None:
         super().__init__(transport)
-        self._keeper = LeaseKeeper(transport)
+        self._renewer = LeaseRenewer(transport)
 
     async def close(self) -> None:
-        await self._keeper.close()
+        await self._renewer.close()
 
     async def grant(
         self, ttl_s: int, *, lease_id: int = 0, timeout_s: Timeout = DEFAULT
@@ -64,7 +64,7 @@ class Leases(Service):
         request = LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
         sent_s = monotonic()
         response = await self._call(LEASE_GRANT, request, timeout_s)
-        self._keeper.record_ttl(response.ID, response.TTL, sent_s)
+        self._renewer.record_ttl(response.ID, response.TTL, sent_s)
         return response
 
     async def revoke(self, lease_id: int, *, timeout_s: Timeout = DEFAULT) -> LeaseRevokeResponse:
@@ -88,7 +88,7 @@ class Leases(Service):
 
     def keep_alive(self, lease_id: int) -> KeepAlive:
         """Renew a lease in the background until the returned `KeepAlive` is cancelled."""
-        return self._keeper.add(lease_id)
+        return self._renewer.add(lease_id)
 
     async def keep_alive_once(
         self, lease_id: int, *, timeout_s: Timeout = DEFAULT

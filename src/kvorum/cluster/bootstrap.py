@@ -3,7 +3,7 @@
 Every initial member writes the same entries independently: one configuration change per member,
 ordered by ID, in term 1 and committed. Elections start at term 2.
 
-Source: docs/facts/disk.md, "Founding entries".
+Source: docs/facts/disk.md, "Bootstrap entries".
 """
 
 from __future__ import annotations

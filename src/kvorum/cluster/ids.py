@@ -3,7 +3,7 @@
 Members that start from the same `--initial-cluster` must compute the same IDs independently, so the
 formulas are part of the peer protocol.
 
-Source: docs/facts/peer.md, "Ids".
+Source: docs/facts/peer.md, "IDs".
 """
 
 from __future__ import annotations

@@ -13,11 +13,11 @@ from kvorum.errors import ConfigError
 Resolve = Callable[[str, int], str]
 """Resolves a host and port to an address. Raises OSError for an unknown name."""
 
-Founders = Mapping[str, tuple[str, ...]]
+InitialMembers = Mapping[str, tuple[str, ...]]
 """A parsed `--initial-cluster`: peer URLs by name."""
 
 
-def check_named(named: Founders, name: str) -> None:
+def check_named(named: InitialMembers, name: str) -> None:
     """Reject a `--name` that is not in `--initial-cluster`."""
     if name not in named:
         raise ConfigError(
@@ -25,7 +25,7 @@ def check_named(named: Founders, name: str) -> None:
         )
 
 
-def check_distinct(named: Founders) -> None:
+def check_distinct(named: InitialMembers) -> None:
     """Reject a duplicate peer URL."""
     urls = [url for given in named.values() for url in given]
     if len(set(urls)) != len(urls):
@@ -33,7 +33,7 @@ def check_distinct(named: Founders) -> None:
 
 
 def check_advertised(
-    named: Founders, name: str, advertised: tuple[str, ...], resolve: Resolve
+    named: InitialMembers, name: str, advertised: tuple[str, ...], resolve: Resolve
 ) -> None:
     """Reject advertised peer URLs that differ from the member's in `--initial-cluster`."""
     theirs = named[name]

@@ -8,7 +8,7 @@ apply, on the membership alone, so that every member decides alike. A rejected c
 through Raft, as a no-op.
 
 Source: etcd server/etcdserver/api/membership; docs/facts/peer.md, "Configuration changes" and
-"Changes of members".
+"Reconfiguration".
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     PUT /0/members/<hex id>/attributes   {"name":…,"clientURLs":[…]}
     PUT /0/version                       3.5.0
 
-Source: docs/facts/peer.md, "Publishing"; docs/facts/disk.md, "Contents of an entry".
+Source: docs/facts/peer.md, "Publishing"; docs/facts/disk.md, "Entry payloads".
 """
 
 from __future__ import annotations

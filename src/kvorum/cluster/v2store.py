@@ -4,7 +4,7 @@ Members up to 3.5 read the membership from it, and 3.6 still writes it for them.
 writes only the members, removed IDs and cluster version. It reads stock's dumps, and reports their
 v2 user keys in `user_keys`.
 
-Source: docs/facts/disk.md, "Version-2 store".
+Source: docs/facts/disk.md, "v2 store".
 """
 
 from __future__ import annotations

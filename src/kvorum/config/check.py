@@ -1,6 +1,6 @@
 """Validation of a `Config`, with etcd's order of checks and error texts.
 
-Source: docs/facts/flags.md, "Refused settings"; order and texts checked against 3.5.1.
+Source: docs/facts/flags.md, "Invalid settings"; order and texts checked against 3.5.1.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Each option is declared by the component that uses it: see `kvorum.option`.
 
-Source: etcd server/embed/config.go; docs/facts/flags.md, "Flags" and "Refused settings".
+Source: etcd server/embed/config.go; docs/facts/flags.md, "Flags" and "Invalid settings".
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from kvorum.peer.options import PeerConfig, TransportOptions
 from kvorum.proto.versions import Version
 from kvorum.rpc.options import CallOptions, ConnectionOptions, RpcConfig
 from kvorum.server.options import (
-    V2_KEEP_ASIDE,
+    V2_SKIP_CHECK,
     V2_WRITE_ONLY,
     ClusterOptions,
     MemberOptions,
@@ -91,7 +91,7 @@ class Config(
         advertised = self.initial_advertise_peer_urls or self.listen_peer_urls
         self._set("initial_advertise_peer_urls", _urls(advertised))
         check(self)
-        if self.v2_deprecation != V2_KEEP_ASIDE:
+        if self.v2_deprecation != V2_SKIP_CHECK:
             self._set("v2_deprecation", V2_WRITE_ONLY)
 
     @property

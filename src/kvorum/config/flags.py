@@ -112,7 +112,7 @@ def _gate_flags() -> Iterator[Flag]:
 
 
 SUPPORTED: Final = (*_supported(), GATES_FLAG)
-REFUSED: Final = tuple(
+UNSUPPORTED: Final = tuple(
     _flag(name, one.option, one.default)
     for name, one in _declared()
     if isinstance(one, Unsupported)
@@ -121,6 +121,6 @@ REFUSED: Final = tuple(
 
 FLAGS: Final[dict[str, Flag]] = {
     flag.name: flag
-    for flag in (*SUPPORTED, *REFUSED, *_old_names((*SUPPORTED, *REFUSED)), *_gate_flags())
+    for flag in (*SUPPORTED, *UNSUPPORTED, *_old_names((*SUPPORTED, *UNSUPPORTED)), *_gate_flags())
 }
 """All flags by name, including old names."""

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvorum.datadir.import_etcd import WORK_PREFIX
+from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.storage.bbolt import write_bolt
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import DatabaseFile, Progress, Row
 
-MIGRATING: Final = f"{WORK_PREFIX}.migrating"
+MIGRATING: Final = f"{TEMP_PREFIX}.migrating"
 _MODE: Final = 0o600
 
 

@@ -3,8 +3,8 @@
 Passwords, password hashes and tokens are replaced by `REDACTED`. The WAL of a running member can be
 dumped, but its latest records may be missing.
 
-Source: docs/facts/disk.md, "Log records", "Contents of an entry" and "Buckets"; docs/facts/peer.md,
-"Requests in the log".
+Source: docs/facts/disk.md, "WAL records", "Entry payloads" and "Buckets"; docs/facts/peer.md,
+"Raft requests".
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class BucketRow:
     """The decoded value, or `{"error": …}` if decoding failed."""
 
 
-def log_directory(path: Path) -> Path:
+def find_wal_directory(path: Path) -> Path:
     """Find the WAL directory, given itself, a member directory or a data directory.
 
     Raises:
@@ -128,7 +128,7 @@ def dump_wal(path: Path, wanted: WalFilter = WalFilter()) -> Iterator[WalRecord]
         ConfigError: There is no WAL.
         CorruptionError: A record is corrupt. All earlier records have been yielded.
     """
-    for segment, offset, kind, data in _records(log_directory(path)):
+    for segment, offset, kind, data in _records(find_wal_directory(path)):
         name = KINDS.get(kind, f"type {kind}")
         if name not in wanted.kinds if wanted.kinds else kind == CRC:
             continue

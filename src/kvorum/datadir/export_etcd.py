@@ -21,8 +21,8 @@ forced. If a downgrade is enabled, the version and the downgrade info are left u
 
 Used by `etcdutl migrate` and `kvorum.embed.export_on_stop`.
 
-Source: docs/facts/disk.md, "Reading the log", "Version-2 store", "Buckets" and "Versions of a
-directory"; stock's startup errors checked with 3.4.23 and 3.5.1.
+Source: docs/facts/disk.md, "WAL replay", "v2 store", "Buckets" and "Storage
+versions"; stock's startup errors checked with 3.4.23 and 3.5.1.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
 from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
-from kvorum.datadir.import_etcd import remove_work_files
+from kvorum.datadir.import_etcd import remove_temp_files
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import (
     check_indexes,
     decode_conf_state,
     index_of,
-    missing_log,
+    missing_wal_error,
     newest_snapshot,
 )
 from kvorum.datadir.v2data import MARKER, check_no_marker
@@ -118,7 +118,7 @@ def export_to_etcd(
     with StoppedMember(data_dir) as member, member.open_database() as source:
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
-        remove_work_files(member.snap_dir)
+        remove_temp_files(member.snap_dir)
         opened = _open(source, member.snap_dir, wal_dir)
         try:
             version = _target(opened.cluster, target)
@@ -155,7 +155,7 @@ def export_to_etcd(
 
 def _open(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> _Opened:
     if not (wal_dir.is_dir() and list_segments(wal_dir)):
-        raise missing_log(wal_dir)
+        raise missing_wal_error(wal_dir)
     files = SnapshotFiles(snap_dir)
     snapshot = newest_snapshot(wal_dir, files)
     start = WalSnapshot()

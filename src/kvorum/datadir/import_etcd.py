@@ -12,10 +12,10 @@ own. Everything that could make Kvorum's startup fail is checked before step 1, 
 Kvorum cannot serve stays in etcd's format.
 
 A stock member that waits for the flock on the old database gets it on an unlinked file. It cannot
-proceed while the caller holds the WAL lock: see `adopt`.
+proceed while the caller holds the WAL lock: see `import_from_etcd`.
 
-Source: docs/facts/disk.md, "Data directory", "Buckets", "Membership on the disk" and "Versions of a
-directory".
+Source: docs/facts/disk.md, "Data directory", "Buckets", "Stored membership" and "Storage
+versions".
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from kvorum.datadir.stored_state import (
     check_indexes,
     encode_conf_state,
     index_of,
-    missing_database,
-    missing_log,
+    missing_database_error,
+    missing_wal_error,
     newest_snapshot,
 )
 from kvorum.durable import fsync_directory
@@ -67,17 +67,17 @@ from kvorum.storage.files import Progress, Row
 from kvorum.wal import SnapshotFiles, WalSnapshot, read_wal
 from kvorum.wal.segments import list_segments
 
-WORK_PREFIX: Final = "db.tmp"
+TEMP_PREFIX: Final = "db.tmp"
 """The prefix of temporary files next to the database.
 
 Both stock etcd and Kvorum delete such files at startup.
 """
-IMPORT_TEMP_NAME: Final = f"{WORK_PREFIX}.adopting"
+IMPORT_TEMP_NAME: Final = f"{TEMP_PREFIX}.adopting"
 LOG_INTERVAL_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AdoptionOptions:
+class ImportOptions:
     """The directory to import, and the checks to apply."""
 
     data_dir: Path
@@ -107,7 +107,9 @@ class _Plan:
     snapshot_index: int
 
 
-def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = None) -> None:
+def import_from_etcd(
+    options: ImportOptions, log: Logger, *, progress: Progress | None = None
+) -> None:
     """Convert a stock etcd data directory. Do nothing if it is new or in Kvorum's format.
 
     The caller must hold the WAL lock if there is a WAL.
@@ -129,27 +131,27 @@ def adopt(options: AdoptionOptions, log: Logger, *, progress: Progress | None = 
     try:
         if lock is not None and not is_bolt(database):
             return  # another process has just imported it
-        remove_work_files(options.snap_dir)
+        remove_temp_files(options.snap_dir)
         _import(options, log, progress)
     finally:
         if lock is not None:
             lock.release()
 
 
-def remove_work_files(snap_dir: Path) -> None:
+def remove_temp_files(snap_dir: Path) -> None:
     """Delete temporary files left by a killed process. The caller holds the database lock."""
-    for path in snap_dir.glob(f"{WORK_PREFIX}*"):
+    for path in snap_dir.glob(f"{TEMP_PREFIX}*"):
         path.unlink(missing_ok=True)
 
 
-def _has_only_received_snapshot(options: AdoptionOptions) -> bool:
+def _has_only_received_snapshot(options: ImportOptions) -> bool:
     """Return whether the only database is a snapshot that a stock member had received."""
     if options.database.exists():
         return False
     return any(is_bolt(path) for path in options.snap_dir.glob("*.snap.db"))
 
 
-def _import(options: AdoptionOptions, log: Logger, progress: Progress | None) -> None:
+def _import(options: ImportOptions, log: Logger, progress: Progress | None) -> None:
     has_wal = options.wal_dir.is_dir() and bool(list_segments(options.wal_dir))
     files = SnapshotFiles(options.snap_dir)
     snapshot = newest_snapshot(options.wal_dir, files) if has_wal else None
@@ -184,7 +186,7 @@ def _import(options: AdoptionOptions, log: Logger, progress: Progress | None) ->
     )
 
 
-def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
+def _database_of(options: ImportOptions, snapshot: Snapshot | None) -> Path:
     """Return the database to import: `db`, or a received snapshot if that is newer.
 
     The latter exists if the member crashed between receiving a snapshot and renaming it.
@@ -204,12 +206,12 @@ def _database_of(options: AdoptionOptions, snapshot: Snapshot | None) -> Path:
     if is_bolt(received):
         return received
     if not database.exists():
-        raise missing_database(database, wanted)
+        raise missing_database_error(database, wanted)
     return database  # `check_indexes` will reject it
 
 
 def _plan(
-    options: AdoptionOptions, source: BoltFile, snapshot: Snapshot | None, *, has_wal: bool
+    options: ImportOptions, source: BoltFile, snapshot: Snapshot | None, *, has_wal: bool
 ) -> _Plan:
     """Validate the whole directory, and compute the rows that must change."""
     known = {bucket.name for bucket in BUCKETS}
@@ -236,7 +238,7 @@ def _plan(
             last_index=contents.last_index,
         )
     elif index:
-        raise missing_log(options.wal_dir)
+        raise missing_wal_error(options.wal_dir)
     try:
         state = read_state(cluster_id, snapshot, entries, index, _authoritative_membership(source))
     except DecodeError as error:
@@ -262,7 +264,7 @@ def _membership_rows(source: BoltFile) -> MemoryBuckets:
     return buckets
 
 
-def _check_servable(options: AdoptionOptions, state: StockState, stored: MemoryBuckets) -> None:
+def _check_servable(options: ImportOptions, state: StockState, stored: MemoryBuckets) -> None:
     if options.version is not None:
         # In every version, the downgrade info is stored only in the database.
         target = MembershipReader(stored).downgrade_target()
@@ -314,10 +316,10 @@ def _copy(source: BoltFile, target: Path, plan: _Plan, progress: Progress) -> No
     meter.end()
 
 
-def _save_v2_data(options: AdoptionOptions, plan: _Plan, log: Logger) -> None:
+def _save_v2_data(options: ImportOptions, plan: _Plan, log: Logger) -> None:
     """Durably save the v2 data to a file next to the database."""
     path = options.snap_dir / f"v2-data-{plan.consistent_index:016x}.json"
-    temporary = path.with_name(f"{WORK_PREFIX}.v2-data")
+    temporary = path.with_name(f"{TEMP_PREFIX}.v2-data")
     with open(temporary, "wb", opener=_private) as file:
         file.write(plan.state.v2.encode(plan.snapshot_index))
         file.flush()
@@ -335,7 +337,7 @@ def _private(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
 
 
-def _log_start(log: Logger, options: AdoptionOptions, source: BoltFile, plan: _Plan) -> None:
+def _log_start(log: Logger, options: ImportOptions, source: BoltFile, plan: _Plan) -> None:
     log.info(
         "found a data directory of stock etcd; importing it: the database is rewritten in "
         "Kvorum's format and replaced atomically; the WAL and the Raft snapshots are unchanged",

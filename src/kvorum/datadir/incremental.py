@@ -112,7 +112,7 @@ def last_contiguous(path: Path, revision: int) -> int:
     return revision
 
 
-class Continued:
+class PointInTimeView:
     """A view of `source` at `revision`: truncated, or extended by incremental changes.
 
     Revisions that were compacted later stay readable. Users, roles and alarms are those of

@@ -8,7 +8,7 @@ A bbolt file is never modified in place. It is rewritten and renamed, so a crash
 old or the new file.
 
 Source: etcd etcdutl/etcdutl/migrate_command.go, server/storage/schema; docs/facts/disk.md,
-"Versions of a directory"; docs/facts/commands.md, "etcdutl".
+"Storage versions"; docs/facts/commands.md, "etcdutl".
 """
 
 from __future__ import annotations
@@ -20,7 +20,12 @@ from typing import Final, Literal
 
 from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
 from kvorum.datadir.export_etcd import export_to_etcd
-from kvorum.datadir.import_etcd import AdoptionOptions, adopt, remove_work_files, storage_version
+from kvorum.datadir.import_etcd import (
+    ImportOptions,
+    import_from_etcd,
+    remove_temp_files,
+    storage_version,
+)
 from kvorum.datadir.ownership import chown_to_member
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import newest_snapshot
@@ -130,7 +135,7 @@ def _kind(data_dir: Path) -> str:
 def _import(
     data_dir: Path, wal_dir: Path, skip_v2_check: bool, log: Logger, progress: Progress | None
 ) -> None:
-    options = AdoptionOptions(
+    options = ImportOptions(
         data_dir=data_dir, wal_dir=wal_dir, skip_v2_check=skip_v2_check, lock_wait_s=LOCK_WAIT_S
     )
     # Even without `db`, there may be a received snapshot to import.
@@ -139,7 +144,7 @@ def _import(
         return
     lock = lock_newest(wal_dir, wait_s=LOCK_WAIT_S)
     try:
-        adopt(options, log, progress=progress)
+        import_from_etcd(options, log, progress=progress)
     finally:
         if lock is not None:
             os.close(lock)
@@ -180,7 +185,7 @@ def _migrate_version(
             rows.pop(STORAGE_VERSION, None)
             if value is not None:
                 rows[STORAGE_VERSION] = value
-            remove_work_files(member.snap_dir)
+            remove_temp_files(member.snap_dir)
             replace_database(
                 write_temp_bolt(file, {META: sorted(rows.items())}, progress), member.database
             )

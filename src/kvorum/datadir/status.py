@@ -1,6 +1,6 @@
 """`snapshot status`: the hash, revision, key count and size of a database file.
 
-Source: etcdutl 3.5.1 and 3.6; docs/facts/disk.md, "Status of a backup" and "Hashes".
+Source: etcdutl 3.5.1 and 3.6; docs/facts/disk.md, "Snapshot status" and "Hashes".
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ From 3.6 on (`storageVersion` exists) it is the database.
 
 Entries after the consistent index are applied later, by normal startup.
 
-Source: docs/facts/disk.md, "Membership on the disk" and "Restored directories".
+Source: docs/facts/disk.md, "Stored membership" and "Restored directories".
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ def newest_snapshot(wal_dir: Path, files: SnapshotFiles) -> Snapshot | None:
     return None
 
 
-def missing_database(database: Path, snapshot_index: int) -> CorruptionError:
+def missing_database_error(database: Path, snapshot_index: int) -> CorruptionError:
     """Return the error for a missing database that a Raft snapshot requires."""
     return CorruptionError(
         database,
@@ -47,7 +47,7 @@ def missing_database(database: Path, snapshot_index: int) -> CorruptionError:
     )
 
 
-def missing_log(wal_dir: Path) -> CorruptionError:
+def missing_wal_error(wal_dir: Path) -> CorruptionError:
     """Return the error for a missing WAL that the database requires."""
     return CorruptionError(
         wal_dir,

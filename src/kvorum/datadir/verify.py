@@ -2,7 +2,7 @@
 
 Read-only. Works on data directories of Kvorum and of stock etcd.
 
-Source: docs/facts/disk.md, "Reading the log" and "Versions of a directory".
+Source: docs/facts/disk.md, "WAL replay" and "Storage versions".
 """
 
 from __future__ import annotations

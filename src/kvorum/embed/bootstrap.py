@@ -6,7 +6,7 @@ cluster ID and member IDs.
 
 As in etcd, a member that has a WAL takes its identity from there and ignores these flags.
 
-Source: docs/facts/peer.md, "Founding and joining"; etcd server/config (VerifyBootstrap),
+Source: docs/facts/peer.md, "Bootstrap and join"; etcd server/config (VerifyBootstrap),
 server/embed; texts checked against 3.5.1.
 """
 
@@ -19,7 +19,7 @@ from typing import Any, Final
 from kvorum.cluster.bootstrap import Bootstrap, Joining, bootstrap
 from kvorum.cluster.ids import bootstrap_member_id, hex_id
 from kvorum.cluster.initial_cluster import (
-    Founders,
+    InitialMembers,
     Resolve,
     check_advertised,
     check_distinct,
@@ -33,10 +33,10 @@ from kvorum.embed.network import peer_requests
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError, DecodeError
 from kvorum.logs.logger import Logger
-from kvorum.peer.api_client import PeerRequests
+from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, parse_version
 from kvorum.resolving import resolve
-from kvorum.server.bootstrap import Founding
+from kvorum.server.bootstrap import InitialState
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.wal import exists
 
@@ -44,7 +44,7 @@ PEER_QUERY_TIMEOUT_S: Final = 2.0
 """Timeout for querying the other initial members. Stock waits one second for each in turn."""
 
 
-async def resolve_initial_cluster(config: Config, security: Security, log: Logger) -> Founding:
+async def resolve_initial_cluster(config: Config, security: Security, log: Logger) -> InitialState:
     """Return a callable that gives the initial cluster, for use if the member has no data.
 
     Raises:
@@ -76,7 +76,11 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
 
 
 def build_new_cluster(
-    config: Config, resolve: Resolve = resolve, *, named: Founders | None = None, token: str = ""
+    config: Config,
+    resolve: Resolve = resolve,
+    *,
+    named: InitialMembers | None = None,
+    token: str = "",
 ) -> tuple[Bootstrap, Member]:
     """Return the cluster to bootstrap and the local member in it.
 
@@ -119,7 +123,7 @@ def _unfinished() -> tuple[Bootstrap, Member]:
     )
 
 
-async def _configured_members(config: Config, log: Logger) -> Founders:
+async def _configured_members(config: Config, log: Logger) -> InitialMembers:
     """Return the members listed in `--initial-cluster` or in DNS SRV records."""
     if config.discovery_srv:
         from kvorum.embed.discovery_srv import srv_cluster  # noqa: PLC0415 - it needs the client
@@ -128,7 +132,9 @@ async def _configured_members(config: Config, log: Logger) -> Founders:
     return initial_cluster(config)
 
 
-async def _check_not_bootstrapped(cluster: Bootstrap, own: Member, queries: PeerRequests) -> None:
+async def _check_not_bootstrapped(
+    cluster: Bootstrap, own: Member, queries: HttpPeerApiClient
+) -> None:
     """Fail if a peer reports this member as already started, meaning that its data was lost.
 
     Peers are queried concurrently, and the first member list decides. A stock member that is
@@ -159,7 +165,7 @@ async def _check_not_bootstrapped(cluster: Bootstrap, own: Member, queries: Peer
 
 
 async def _join(
-    config: Config, named: Founders, queries: PeerRequests, log: Logger
+    config: Config, named: InitialMembers, queries: HttpPeerApiClient, log: Logger
 ) -> tuple[Bootstrap, Member]:
     check_named(named, config.name)
     check_distinct(named)
@@ -178,7 +184,7 @@ async def _join(
 
 
 async def _cluster_of(
-    urls: Sequence[str], queries: PeerRequests
+    urls: Sequence[str], queries: HttpPeerApiClient
 ) -> tuple[int, list[dict[str, Any]]]:
     for url in urls:
         try:
@@ -191,7 +197,7 @@ async def _cluster_of(
     )
 
 
-def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -> None:
+def _match(cluster_id: int, theirs: list[Member], named: InitialMembers, token: str) -> None:
     """Fail if `--initial-cluster` does not match the cluster's actual members."""
     listed = " ".join(map(_printed, theirs))
     problem = ""
@@ -207,7 +213,7 @@ def _match(cluster_id: int, theirs: list[Member], named: Founders, token: str) -
         )
 
 
-def _unmatched(theirs: list[Member], named: Founders, token: str) -> str:
+def _unmatched(theirs: list[Member], named: InitialMembers, token: str) -> str:
     """Describe the first member missing from `named`, in etcd's words, or return ""."""
     ours = {frozenset(_resolved(urls)) for urls in named.values()}
     for member in sorted(theirs, key=lambda one: one.id):
@@ -245,7 +251,7 @@ def _resolved(urls: Sequence[str]) -> list[str]:
 
 
 async def _check_version(
-    config: Config, members: list[Member], queries: PeerRequests, log: Logger
+    config: Config, members: list[Member], queries: HttpPeerApiClient, log: Logger
 ) -> None:
     """Fail if the cluster version is incompatible with this member's version."""
     ours = config.version
@@ -273,7 +279,7 @@ async def _check_version(
         raise ConfigError("incompatible with current running cluster")
 
 
-async def _is_downgraded(members: list[Member], queries: PeerRequests) -> bool:
+async def _is_downgraded(members: list[Member], queries: HttpPeerApiClient) -> bool:
     """Return whether a downgrade is enabled, which lets members of the lower version join."""
     for member in members:
         try:

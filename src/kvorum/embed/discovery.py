@@ -15,7 +15,7 @@ from typing import TypeVar
 from kvorum.client.calls.retry import exponential_delays
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.cluster.ids import hex_id
-from kvorum.cluster.initial_cluster import Founders
+from kvorum.cluster.initial_cluster import InitialMembers
 from kvorum.cluster.urls import format_initial_cluster, parse_initial_cluster
 from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import DiscoveryService, Registered, Registry
@@ -30,7 +30,7 @@ RETRY_S, RETRY_S_MAX = 1.0, 16.0
 """Initial and maximum exponential backoff for reaching the discovery service."""
 
 
-async def discover_cluster(config: Config, token: str, log: Logger) -> Founders:
+async def discover_cluster(config: Config, token: str, log: Logger) -> InitialMembers:
     """Register this member, wait for the others, and return the peer URLs by member name.
 
     There is no timeout, since the others may start much later. A member that is restarted while
@@ -108,7 +108,7 @@ def _check_not_full(registry: Registry, own: Registered, *, before: bool) -> Non
     raise ConfigError("discovery: cluster is full")
 
 
-def _cluster_of(registry: Registry) -> Founders:
+def _cluster_of(registry: Registry) -> InitialMembers:
     texts = [one.urls for one in registry.members[: registry.size]]
     try:
         named = parse_initial_cluster(",".join(texts))

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from itertools import count
 
 from kvorum.client.calls.srv import LookupFailedError, Target, lookup, service_name, url_of
-from kvorum.cluster.initial_cluster import Founders, Resolve
+from kvorum.cluster.initial_cluster import InitialMembers, Resolve
 from kvorum.cluster.urls import parse_initial_cluster, split_url
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
@@ -31,7 +31,7 @@ def srv_cluster(
     *,
     lookup: LookupService = lookup,
     resolve: Resolve = resolve,
-) -> Founders:
+) -> InitialMembers:
     """Return the initial members' peer URLs by name. Blocks on DNS lookups.
 
     Raises:

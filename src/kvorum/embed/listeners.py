@@ -25,7 +25,7 @@ from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
 from kvorum.resolving import is_wildcard
 from kvorum.rpc.acceptor import Acceptor
-from kvorum.rpc.app import ServerPort, client_services
+from kvorum.rpc.app import ClientServer, client_services
 from kvorum.rpc.endpoints.app import Endpoints
 from kvorum.rpc.frontend.setup import Setup, resolve_worker_count
 from kvorum.rpc.gateway.gateway import Gateway
@@ -34,7 +34,7 @@ from kvorum.rpc.listener import Listener, bind
 from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.unix_sockets import bind_unix, remove_file
-from kvorum.server.interfaces.clients import CallersPort, ProbePort
+from kvorum.server.interfaces.clients import CallerResolver, HealthSource
 from kvorum.tls.handshakes import Secured
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
 
-class MemberPort(ServerPort, ProbePort, Protocol):
+class MemberServer(ClientServer, HealthSource, Protocol):
     """The member API that the listeners need."""
 
 
@@ -160,8 +160,8 @@ class ClientServices:
         self,
         config: Config,
         sockets: Sockets,
-        api: MemberPort,
-        callers: CallersPort[ServerPort],
+        api: MemberServer,
+        callers: CallerResolver[ClientServer],
         log: Logger,
     ) -> None:
         self._log = log
@@ -206,7 +206,7 @@ class ClientServices:
         self.client = self._client_listeners(config, api)
 
     def _client_listeners(
-        self, config: Config, api: MemberPort
+        self, config: Config, api: MemberServer
     ) -> list[Listener | FrontendSupervisor]:
         app, log, sockets = self._endpoints.client, self._log, self._sockets
         gateway = self._gateway = Gateway(self.services, config.version)
@@ -244,7 +244,7 @@ class ClientServices:
         return found
 
     def _fronts(
-        self, count: int, config: Config, api: MemberPort, listener: Listener
+        self, count: int, config: Config, api: MemberServer, listener: Listener
     ) -> FrontendSupervisor:
         """Create the frontend workers that accept client connections instead of `listener`."""
         from kvorum.rpc.frontend.supervisor import FrontendSupervisor  # noqa: PLC0415 - rare

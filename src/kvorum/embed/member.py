@@ -30,7 +30,7 @@ from kvorum.peer.metrics import peer_values
 from kvorum.peer.service import PeerService, not_started
 from kvorum.rpc.listener import Listener
 from kvorum.server.apply.quota import log_quota
-from kvorum.server.bootstrap import DIRECTORY_MODE, Founding, open_member
+from kvorum.server.bootstrap import DIRECTORY_MODE, InitialState, open_member
 from kvorum.server.server import EtcdServer
 
 GC_THRESHOLDS: Final = (50_000, 20, 50)
@@ -206,7 +206,7 @@ def warn_of_permissions(directory: Path, log: Logger) -> None:
 def _open_server(
     config: Config,
     security: Security,
-    founding: Founding,
+    founding: InitialState,
     client_urls: tuple[str, ...],
     log: Logger,
 ) -> tuple[EtcdServer, PeerNetwork]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from kvorum.config.config import Config
 from kvorum.embed.tls import Security
 from kvorum.logs.logger import Logger
-from kvorum.peer.api_client import PeerRequests
+from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.transport import PeerTransport
-from kvorum.server.interfaces.peers import RaftPort
+from kvorum.server.interfaces.peers import RaftHandler
 
 
 def peer_options(
@@ -25,10 +25,10 @@ def peer_options(
 
 def peer_requests(
     config: Config, security: Security, member_id: int = 0, cluster_id: int = 0
-) -> PeerRequests:
+) -> HttpPeerApiClient:
     """Build the client for the peers' HTTP API."""
     options = peer_options(config, security, member_id, cluster_id)
-    return PeerRequests(options, timeout_s=config.request_timeout_s)
+    return HttpPeerApiClient(options, timeout_s=config.request_timeout_s)
 
 
 class PeerNetwork:
@@ -42,6 +42,6 @@ class PeerNetwork:
         self.queries = peer_requests(config, security, member_id, cluster_id)
         self.transport: PeerTransport
 
-    def connect(self, port: RaftPort) -> PeerTransport:
+    def connect(self, port: RaftHandler) -> PeerTransport:
         self.transport = PeerTransport(port, self._options, self._log)
         return self.transport

@@ -192,7 +192,7 @@ class Security:
         return replace(info, cert_file=str(cert), key_file=str(key), is_self_signed=True)
 
 
-def tls_refusal(config: Config) -> str:
+def find_tls_error(config: Config) -> str:
     """Return the TLS file error that a member with `config` would fail with at startup, or "".
 
     Read-only: `--auto-tls` certificates are not generated.

@@ -1,6 +1,6 @@
 """The client of the peer HTTP API. Each request tries a member's URLs in turn.
 
-Source: docs/facts/peer.md, "Endpoints" and "Founding and joining".
+Source: docs/facts/peer.md, "Endpoints" and "Bootstrap and join".
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ REQUEST_TIMEOUTS: Final = 5
 """
 
 
-class PeerRequests:
+class HttpPeerApiClient:
     """Implements `PeerApiClient`.
 
     Methods raise `PeerHttpError` if no URL is reachable, and `PeerRefusedError` for an error

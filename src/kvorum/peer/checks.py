@@ -1,6 +1,6 @@
 """Admission checks of peer requests: version and cluster ID.
 
-Source: docs/facts/peer.md, "Who is let in".
+Source: docs/facts/peer.md, "Peer checks".
 """
 
 from __future__ import annotations

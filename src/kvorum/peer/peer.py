@@ -30,7 +30,7 @@ from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
-from kvorum.server.interfaces.peers import RaftPort, RemovedSenderError, WrongTargetError
+from kvorum.server.interfaces.peers import RaftHandler, RemovedSenderError, WrongTargetError
 from kvorum.server.metrics.families import TRANSFER_SECONDS
 
 
@@ -38,7 +38,12 @@ class Remote:
     """A send-only peer, reached by pipeline, that the Raft log has not introduced yet."""
 
     def __init__(
-        self, member_id: int, urls: Sequence[str], port: RaftPort, options: PeerOptions, log: Logger
+        self,
+        member_id: int,
+        urls: Sequence[str],
+        port: RaftHandler,
+        options: PeerOptions,
+        log: Logger,
     ) -> None:
         self.id = member_id
         self.urls = UrlPicker(urls)
@@ -119,7 +124,12 @@ class Peer(Remote):
     """A member of this cluster."""
 
     def __init__(
-        self, member_id: int, urls: Sequence[str], port: RaftPort, options: PeerOptions, log: Logger
+        self,
+        member_id: int,
+        urls: Sequence[str],
+        port: RaftHandler,
+        options: PeerOptions,
+        log: Logger,
     ) -> None:
         super().__init__(member_id, urls, port, options, log)
         # Results are ignored: the main loop detects failures by its own messages.

@@ -1,6 +1,6 @@
 """The pipeline: sends Raft messages by POST while there is no stream.
 
-Source: docs/facts/peer.md, "Who is let in" and "Streams".
+Source: docs/facts/peer.md, "Peer checks" and "Streams".
 """
 
 from __future__ import annotations

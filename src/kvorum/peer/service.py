@@ -1,6 +1,6 @@
 """The HTTP/1.1 server of the peer port: Raft messages, streams and snapshots.
 
-Source: docs/facts/peer.md, "Endpoints" and "Who is let in".
+Source: docs/facts/peer.md, "Endpoints" and "Peer checks".
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from kvorum.rpc.http.messages import JSON, TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.http2.streams import Receiver
 from kvorum.server.interfaces.peers import (
     PeerApiHandler,
-    RaftPort,
+    RaftHandler,
     RemovedSenderError,
     WrongTargetError,
 )
@@ -66,7 +66,7 @@ class PeerService:
     """Serves the peer port; implements `kvorum.rpc.http.router.PathService`."""
 
     def __init__(
-        self, transport: PeerTransport, port: RaftPort, info: PeerApiHandler, log: Logger
+        self, transport: PeerTransport, port: RaftHandler, info: PeerApiHandler, log: Logger
     ) -> None:
         self._transport = transport
         self._options = transport.options

@@ -20,7 +20,7 @@ from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.peer.pipeline import check_response, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.interfaces.peers import RaftPort, SnapshotBytes
+from kvorum.server.interfaces.peers import RaftHandler, SnapshotBytes
 from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
@@ -39,7 +39,7 @@ async def send_snapshot(
     message: Message,
     urls: UrlPicker,
     options: PeerOptions,
-    port: RaftPort,
+    port: RaftHandler,
     removed: Callable[[], None],
 ) -> int:
     """Send a MsgSnap with its database. Returns the database's size.

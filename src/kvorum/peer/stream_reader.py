@@ -2,7 +2,7 @@
 
 It redials at stock's interval for as long as the peer is known.
 
-Source: docs/facts/peer.md, "Headers", "Who is let in" and "Streams".
+Source: docs/facts/peer.md, "Headers", "Peer checks" and "Streams".
 """
 
 from __future__ import annotations

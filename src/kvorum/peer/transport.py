@@ -9,7 +9,7 @@ from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.peer import Peer, Remote
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.interfaces.peers import RaftPort
+from kvorum.server.interfaces.peers import RaftHandler
 
 
 class PeerTransport:
@@ -18,7 +18,7 @@ class PeerTransport:
     It never blocks: a message that cannot be sent is dropped, and reported to Raft.
     """
 
-    def __init__(self, port: RaftPort, options: PeerOptions, log: Logger) -> None:
+    def __init__(self, port: RaftHandler, options: PeerOptions, log: Logger) -> None:
         self.options = options
         self._port = port
         self._log = log

@@ -3,7 +3,7 @@
 If a request is canonically encoded, its bytes are embedded as they are: the field's tag and length,
 the bytes, and a header with the request ID.
 
-Source: docs/facts/peer.md, "Requests in the log"; docs/facts/disk.md, "Contents of an entry".
+Source: docs/facts/peer.md, "Raft requests"; docs/facts/disk.md, "Entry payloads".
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ _GATES = {
     "txn-mode-write-with-shared-buffer": "TxnModeWriteWithSharedBuffer",
 }
 
-GONE_FLAGS: Mapping[Version, Mapping[str, str]] = {
+REMOVED_FLAGS: Mapping[Version, Mapping[str, str]] = {
     Version(3, 4): {
         "ca-file": "use --trusted-ca-file and --client-cert-auth",
         "peer-ca-file": "use --peer-trusted-ca-file and --peer-client-cert-auth",
@@ -86,8 +86,8 @@ FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
 
 
 def removed_in(flag: str) -> Version:
-    """Return the version that removed a flag of `GONE_FLAGS`."""
-    return min(version for version, flags in GONE_FLAGS.items() if flag in flags)
+    """Return the version that removed a flag of `REMOVED_FLAGS`."""
+    return min(version for version, flags in REMOVED_FLAGS.items() if flag in flags)
 
 
 def takes_value(version: Version, flag: str, value: str) -> bool:

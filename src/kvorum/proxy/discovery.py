@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.calls.srv import client_priorities
 from kvorum.cluster.urls import split_url
 from kvorum.logs.logger import Logger
-from kvorum.tls.blocking import shake_hands
+from kvorum.tls.blocking import check_handshake
 from kvorum.tls.info import TlsInfo
 
 if TYPE_CHECKING:
@@ -69,4 +69,4 @@ def _check(url: str, session: Session) -> None:
     if not url.startswith("https://"):
         raise ConnectionError("the endpoint does not use TLS; --insecure-discovery allows that")
     place = split_url(url)
-    shake_hands((place.host, place.port), session, HANDSHAKE_S_MAX)
+    check_handshake((place.host, place.port), session, HANDSHAKE_S_MAX)

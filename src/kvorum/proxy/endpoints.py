@@ -15,7 +15,7 @@ import asyncio
 from http.client import HTTPException
 from typing import Any, Final
 
-from kvorum.client.calls.http import plain_connection
+from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.methods import RANGE
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Transport
@@ -113,7 +113,7 @@ class ProxyEndpoints:
                 problem = "metrics cannot be fetched from Unix socket endpoints"
                 continue
             try:
-                connection = plain_connection(
+                connection = http_connection(
                     endpoint.text,
                     self._tls,
                     verify=self._transport.options.verify_tls,

@@ -24,7 +24,7 @@ from kvorum.tls.handshakes import (
     Handshake,
     Handshakes,
     Secured,
-    refusal_text,
+    describe_rejection,
 )
 
 BACKLOG: Final = 4096
@@ -190,7 +190,9 @@ class Acceptor:
     def _reject(self, handshake: Handshake, error: Exception) -> None:
         handshake.client.close()
         where = address_text(handshake.address)
-        self._log.warn(handshake.secured.refusal, remote_addr=where, error=refusal_text(error))
+        self._log.warn(
+            handshake.secured.refusal, remote_addr=where, error=describe_rejection(error)
+        )
 
     def _abort_oldest_handshake(self) -> None:
         """Abort the oldest handshake, to free a slot for a legitimate client."""

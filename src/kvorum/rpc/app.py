@@ -31,7 +31,7 @@ from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.interfaces.clients import (
     AuthServer,
-    CallersPort,
+    CallerResolver,
     ClusterServer,
     GatedApi,
     KvServer,
@@ -45,7 +45,7 @@ from kvorum.server.interfaces.clients import (
 )
 
 
-class ServerPort(
+class ClientServer(
     KvServer,
     LeaseServer,
     WatchServer,
@@ -67,13 +67,13 @@ class ServerPort(
 
 
 def client_services(
-    server: ServerPort,
+    server: ClientServer,
     config: RpcConfig,
     *,
     log: Logger,
     metrics: CallMetrics | None = None,
     tracer: Tracer | None = None,
-    callers: CallersPort[ServerPort] | None = None,
+    callers: CallerResolver[ClientServer] | None = None,
     by_certificate: bool = False,
 ) -> GrpcApp:
     """Build the gRPC application with all client services.
@@ -90,7 +90,7 @@ def client_services(
     metrics = metrics or CallMetrics()
     all_sessions: WeakSet[Sessions] = WeakSet()
 
-    def unary(server: ServerPort) -> UnaryMethods:
+    def unary(server: ClientServer) -> UnaryMethods:
         client = server.local_client()
         sessions = Sessions(client)
         all_sessions.add(sessions)
@@ -132,7 +132,7 @@ def client_services(
     return app
 
 
-def _streams(config: RpcConfig, log: Logger, server: ServerPort) -> StreamMethods:
+def _streams(config: RpcConfig, log: Logger, server: ClientServer) -> StreamMethods:
     return {
         **kv.streams(server, log, config.version),
         **watch.streams(server),

@@ -9,7 +9,7 @@ depends on the writes since the last backend commit, not on the length of the WA
 
 A data directory of stock etcd is imported first (`datadir.import_etcd`).
 
-Source: docs/facts/disk.md, "Data directory", "Founding entries" and "Versions of a directory".
+Source: docs/facts/disk.md, "Data directory", "Bootstrap entries" and "Storage versions".
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.defrag import defragment_at_start
 from kvorum.datadir.force_new_cluster import force_new_cluster
-from kvorum.datadir.import_etcd import AdoptionOptions, adopt, remove_work_files
+from kvorum.datadir.import_etcd import ImportOptions, import_from_etcd, remove_temp_files
 from kvorum.datadir.stored_state import (
     check_indexes,
     decode_conf_state,
     index_of,
-    missing_database,
-    missing_log,
+    missing_database_error,
+    missing_wal_error,
     newest_snapshot,
 )
 from kvorum.durable import fsync_directory
@@ -42,7 +42,7 @@ from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot
 from kvorum.raft import MemoryStorage
-from kvorum.server.options import MIB, V2_KEEP_ASIDE, ServerOptions
+from kvorum.server.options import MIB, V2_SKIP_CHECK, ServerOptions
 from kvorum.server.snapshots.receiver import (
     received_database,
     remove_unfinished,
@@ -56,7 +56,7 @@ from kvorum.wal.reader import Reading, read_to_end
 
 DIRECTORY_MODE = 0o700
 
-Founding = Callable[[], tuple[Bootstrap, Member]]
+InitialState = Callable[[], tuple[Bootstrap, Member]]
 """Returns the cluster to bootstrap or join, and the local member.
 
 Called only when there is no data yet. Raises ConfigError.
@@ -86,7 +86,7 @@ class OpenedMember:
         self.backend.close()
 
 
-def open_member(options: ServerOptions, initial_state: Founding, log: Logger) -> OpenedMember:
+def open_member(options: ServerOptions, initial_state: InitialState, log: Logger) -> OpenedMember:
     """Open the data directory, or bootstrap a new one.
 
     Raises:
@@ -98,12 +98,12 @@ def open_member(options: ServerOptions, initial_state: Founding, log: Logger) ->
     # Lock before touching anything: the directory may belong to a running member.
     lock = lock_newest(wal_dir)
     try:
-        adopt(
-            AdoptionOptions(
+        import_from_etcd(
+            ImportOptions(
                 data_dir=options.data_path,
                 wal_dir=wal_dir,
                 version=options.version,
-                skip_v2_check=options.v2_deprecation == V2_KEEP_ASIDE,
+                skip_v2_check=options.v2_deprecation == V2_SKIP_CHECK,
             ),
             log,
         )
@@ -114,7 +114,7 @@ def open_member(options: ServerOptions, initial_state: Founding, log: Logger) ->
 
 
 def _open(
-    options: ServerOptions, initial_state: Founding, lock: int | None, log: Logger
+    options: ServerOptions, initial_state: InitialState, lock: int | None, log: Logger
 ) -> OpenedMember:
     """Open the backend and the WAL. `lock` is the WAL's file lock, or None without a WAL."""
     wal_dir, snap_dir = options.wal_path, options.snap_path
@@ -125,7 +125,7 @@ def _open(
     if lock is not None:
         snapshot, reading = _find_start(wal_dir, files)
         if snapshot is not None and not had_database:
-            raise missing_database(database, snapshot.metadata.index)
+            raise missing_database_error(database, snapshot.metadata.index)
     backend = Backend.open(
         database,
         batch_interval_s=options.backend_batch_interval_s,
@@ -135,7 +135,7 @@ def _open(
     try:
         if lock is None and exists(wal_dir):
             raise ConfigError(f"{wal_dir} was just created by another process; restart this member")
-        remove_work_files(snap_dir)
+        remove_temp_files(snap_dir)
         _use_received(backend, snap_dir, snapshot, log)
         remove_unused(snap_dir)
         log.info("opened backend db", path=str(database))
@@ -143,7 +143,7 @@ def _open(
         if lock is not None:
             return _reopen(options, initial_state, backend, files, snapshot, reading, lock, log)
         if index_of(backend.get(META, CONSISTENT_INDEX), database):
-            raise missing_log(wal_dir)
+            raise missing_wal_error(wal_dir)
         return _create(options, initial_state, backend, files, log)
     except BaseException:
         backend.close()
@@ -205,7 +205,7 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
 
 def _create(
     options: ServerOptions,
-    initial_state: Founding,
+    initial_state: InitialState,
     backend: Backend,
     files: SnapshotFiles,
     log: Logger,
@@ -250,7 +250,7 @@ def _cluster(options: ServerOptions, cluster_id: int, backend: Backend) -> Clust
 
 def _reopen(
     options: ServerOptions,
-    initial_state: Founding,
+    initial_state: InitialState,
     backend: Backend,
     files: SnapshotFiles,
     snapshot: Snapshot | None,
@@ -306,7 +306,7 @@ def _reopen(
         raise
 
 
-def _complete(initial_state: Founding, wal: Wal, contents: WalContents) -> HardState:
+def _complete(initial_state: InitialState, wal: Wal, contents: WalContents) -> HardState:
     """Write the bootstrap entries: the first start crashed after creating an empty WAL."""
     plan, _ = initial_state()
     state = plan.hard_state()

@@ -35,8 +35,8 @@ LEASE_CHECKPOINT_INTERVAL_S: Final = 300.0
 CLUSTER_STATES: Final = ("new", "existing")
 
 V2_WRITE_ONLY: Final = "write-only"
-V2_KEEP_ASIDE: Final = "write-only-skip-check"
-V2_PHASES: Final = ("not-yet", V2_WRITE_ONLY, "write-only-drop-data", "gone", V2_KEEP_ASIDE)
+V2_SKIP_CHECK: Final = "write-only-skip-check"
+V2_PHASES: Final = ("not-yet", V2_WRITE_ONLY, "write-only-drop-data", "gone", V2_SKIP_CHECK)
 """The `--v2-deprecation` values of 3.5 and 3.6.
 
 As in 3.6, which logs this at startup, all but the last behave like `write-only`.

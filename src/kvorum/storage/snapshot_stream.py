@@ -3,7 +3,7 @@
 The rows are read twice: to plan the pages, so that the size is known up front, and to write them.
 Only the plan and one chunk of rows are in memory.
 
-Source: docs/facts/disk.md, "Files of bbolt" and "Backup files".
+Source: docs/facts/disk.md, "bbolt files" and "Backup files".
 """
 
 from __future__ import annotations

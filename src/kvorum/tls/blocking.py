@@ -69,7 +69,7 @@ class _Reader(io.RawIOBase):
         super().close()
 
 
-def shake_hands(address: tuple[str, int], session: Session, timeout_s: float) -> None:
+def check_handshake(address: tuple[str, int], session: Session, timeout_s: float) -> None:
     """Connect, complete a handshake and disconnect.
 
     Raises:

@@ -226,6 +226,6 @@ def _first_record_bytes(data: bytes) -> int:
     return RECORD_HEAD_BYTES + min(int.from_bytes(data[3:5]), RECORD_BYTES_MAX)
 
 
-def refusal_text(error: Exception) -> str:
+def describe_rejection(error: Exception) -> str:
     """Return the reason for a rejection, in Go's words for the common ones."""
     return "i/o timeout" if isinstance(error, TimeoutError) else str(error)

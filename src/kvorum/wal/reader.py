@@ -1,6 +1,6 @@
 """Reads and validates the records of a WAL.
 
-Source: docs/facts/disk.md, "Reading the log".
+Source: docs/facts/disk.md, "WAL replay".
 """
 
 from __future__ import annotations

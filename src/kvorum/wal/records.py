@@ -8,7 +8,7 @@ A frame is an 8-byte little-endian length field, a record, and zero padding to a
 `crc` is a running CRC-32C over the data of every record since the WAL was created, so reordered,
 dropped or repeated records are detected. A segment starts with a CRC record that carries it over.
 
-Source: etcd server/storage/wal, walpb/record.proto; docs/facts/disk.md, "Log records".
+Source: etcd server/storage/wal, walpb/record.proto; docs/facts/disk.md, "WAL records".
 """
 
 from __future__ import annotations

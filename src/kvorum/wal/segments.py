@@ -1,6 +1,6 @@
 """WAL segment files: names, locks and preallocation.
 
-Source: docs/facts/disk.md, "Data directory" and "Log segments".
+Source: docs/facts/disk.md, "Data directory" and "WAL segments".
 """
 
 from __future__ import annotations

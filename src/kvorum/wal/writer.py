@@ -6,7 +6,7 @@ and fsync release it. Another thread may call `release_to` and `purge`.
 After a failed write or fsync the disk's state is unknown (the kernel may have dropped the dirty
 pages), so nothing is retried. Every later call raises, and a restart reads what is really there.
 
-Source: etcd server/storage/wal/wal.go; docs/facts/disk.md, "Log segments".
+Source: etcd server/storage/wal/wal.go; docs/facts/disk.md, "WAL segments".
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
 from kvorum.config.file import NO_KEYS
 from kvorum.config.flag import Flag
-from kvorum.config.flags import FLAGS, REFUSED, SUPPORTED
+from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.option import Kind
@@ -126,7 +126,7 @@ def test_a_value_of_the_wrong_type_in_the_file_is_refused(flag: Flag, tmp_path: 
     assert refusal_of(f"--config-file={path}") == expected
 
 
-@pytest.mark.parametrize("flag", REFUSED, ids=name_of)
+@pytest.mark.parametrize("flag", UNSUPPORTED, ids=name_of)
 def test_a_flag_without_effect_takes_what_changes_nothing_and_no_more(flag: Flag) -> None:
     for text in (flag.default, *flag.inert):
         assert (

@@ -14,14 +14,19 @@ from kvorum.cluster import v2store
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, remove_change, update_change
 from kvorum.cluster.versions import DowngradeError
-from kvorum.datadir.import_etcd import IMPORT_TEMP_NAME, AdoptionOptions, adopt, log_progress
+from kvorum.datadir.import_etcd import (
+    IMPORT_TEMP_NAME,
+    ImportOptions,
+    import_from_etcd,
+    log_progress,
+)
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.proto.membership_pb2 import Attributes
 from kvorum.proto.raftpb import ConfState
 from kvorum.proto.versions import Version
 from kvorum.server.bootstrap import OpenedMember, open_member
-from kvorum.server.options import V2_KEEP_ASIDE
+from kvorum.server.options import V2_SKIP_CHECK
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.buckets import (
     ALARM,
@@ -58,8 +63,8 @@ def opened(stock: StockDirectory, log: Logger = NO_LOG, **more: Any) -> OpenedMe
 
 def adopt_quickly(stock: StockDirectory) -> None:
     """Without the wait for another process's lock."""
-    options = AdoptionOptions(data_dir=stock.path, wal_dir=stock.wal_dir, lock_wait_s=LOCK_WAIT_S)
-    adopt(options, NO_LOG)
+    options = ImportOptions(data_dir=stock.path, wal_dir=stock.wal_dir, lock_wait_s=LOCK_WAIT_S)
+    import_from_etcd(options, NO_LOG)
 
 
 def assert_untouched(stock: StockDirectory, before: dict[str, bytes]) -> None:
@@ -412,7 +417,7 @@ def test_U15_version_2_data_is_kept_in_a_file_when_the_check_is_skipped(
     stock.v2("PUT", "/1/a/b", "välue")
     stock.write()
     events: list[Event] = []
-    opened(stock, Logger(events.append, Level.INFO), v2_deprecation=V2_KEEP_ASIDE).close()
+    opened(stock, Logger(events.append, Level.INFO), v2_deprecation=V2_SKIP_CHECK).close()
     kept = stock.snap_dir / f"v2-data-{2:016x}.json"
     value = json.loads(kept.read_bytes())
     assert value["keys"] == ["/a/b"]

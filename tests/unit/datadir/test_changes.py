@@ -10,7 +10,7 @@ from kvorum.datadir.hashkv import hash_at
 from kvorum.datadir.incremental import (
     KEY_KIND,
     LEASE_KIND,
-    Continued,
+    PointInTimeView,
     encode,
     encode_time,
     read_changes,
@@ -60,14 +60,14 @@ def test_a_database_is_continued_to_every_revision(
     changes = folder / "changes"
     changes.write_bytes(b"".join(encode(KEY_KIND, *one) for one in rows))
     for revision, expected in told.items():
-        with Continued(open_database(folder / "snapshot"), changes, revision) as copy:
+        with PointInTimeView(open_database(folder / "snapshot"), changes, revision) as copy:
             assert hash_at(copy, revision, NEVER_COMPACTED) == expected
 
 
 def test_new_leases_stand_beside_those_that_were_there(database: Path, tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(encode(LEASE_KIND, lease_key(5), b"five") + row(1000))
-    with Continued(open_database(database), changes, 1000) as copy:
+    with PointInTimeView(open_database(database), changes, 1000) as copy:
         (rows,) = copy.rows(LEASE.name)
     assert [key for key, _ in rows] == [lease_key(5), lease_key(7)]
 
@@ -79,7 +79,7 @@ def test_what_the_changes_do_not_reach_is_refused(database: Path, tmp_path: Path
         open_database(database) as source,
         pytest.raises(ConfigError, match="1001 is not in the backup, which ends at 1000"),
     ):
-        Continued(source, changes, 1001)
+        PointInTimeView(source, changes, 1001)
 
 
 def test_the_revision_of_a_moment_is_the_last_one_seen_by_then(tmp_path: Path) -> None:

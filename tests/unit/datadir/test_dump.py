@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvorum.cluster.v2requests import publish_version
-from kvorum.datadir.dump import WalFilter, dump_bucket, dump_wal, list_buckets, log_directory
+from kvorum.datadir.dump import WalFilter, dump_bucket, dump_wal, find_wal_directory, list_buckets
 from kvorum.datadir.dump_requests import REDACTED, decoded_entry
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.proto import entries
@@ -143,9 +143,9 @@ def test_a_record_is_found_where_the_line_says(log_dir: Path) -> None:
 
 def test_a_log_is_found_from_its_data_directory(log_dir: Path) -> None:
     for path in (log_dir, log_dir.parent, log_dir.parent.parent):
-        assert log_directory(path) == log_dir
+        assert find_wal_directory(path) == log_dir
     with pytest.raises(ConfigError, match=r"has no WAL: there are no \*\.wal files"):
-        log_directory(log_dir.parent.parent.parent)
+        find_wal_directory(log_dir.parent.parent.parent)
 
 
 def test_what_stands_before_the_damage_is_shown(log_dir: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum.cluster.urls import check_urls
 from kvorum.config.config import Config
-from kvorum.peer.api_client import PeerRequests
+from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pool import IDLE_MAX
@@ -82,11 +82,11 @@ def _answer(path: bytes) -> bytes:
 
 
 @asynccontextmanager
-async def asking(**limits: int) -> AsyncIterator[tuple[Leader, PeerRequests]]:
+async def asking(**limits: int) -> AsyncIterator[tuple[Leader, HttpPeerApiClient]]:
     leader = Leader(**limits)  # type: ignore[arg-type]
     server = await asyncio.start_server(leader.serve, "127.0.0.1", 0)
     leader.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    requests = PeerRequests(OPTIONS, timeout_s=DEADLINE_S)
+    requests = HttpPeerApiClient(OPTIONS, timeout_s=DEADLINE_S)
     try:
         async with asyncio.timeout(DEADLINE_S):
             yield leader, requests
@@ -152,7 +152,7 @@ async def test_an_answer_that_never_ends_is_given_up() -> None:
             await asyncio.sleep(0.01)
 
     async with fake_peer(drips) as url:
-        questions = PeerRequests(OPTIONS, timeout_s=0.1)
+        questions = HttpPeerApiClient(OPTIONS, timeout_s=0.1)
         with pytest.raises(PeerHttpError, match="the request timed out"):
             await asyncio.wait_for(questions.versions([url]), DEADLINE_S)
         questions.close()

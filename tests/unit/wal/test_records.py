@@ -91,7 +91,7 @@ def test_any_record_is_framed_as_an_entry_would_be(kind: int, data: bytes) -> No
 
 
 def test_frames_are_those_of_a_stock_log() -> None:
-    """The first frames of a fresh 3.5.1 log: docs/facts/disk.md, "Log records"."""
+    """The first frames of a fresh 3.5.1 log: docs/facts/disk.md, "WAL records"."""
     assert records.crc_frame(0).hex() == "0400000000000084" + "08041000" + "00" * 4
     encoder = Encoder(0)
     frame = encoder.record(records.SNAPSHOT, WalSnapshot(0, 0).encode())

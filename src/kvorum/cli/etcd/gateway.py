@@ -12,7 +12,7 @@ from typing import Final
 import uvloop
 
 from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING, STRINGS
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.cluster.urls import split_host_port
@@ -50,41 +50,41 @@ FILES_OF_A_CLIENT: Final = 2
     60 * NS_PER_S,
     "time before an unreachable endpoint is retried  [default: 1m0s]",
 )
-def start(call: Call) -> None:
+def start(call: Context) -> None:
     """Run the gateway until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
-    if call.number("retry-delay") <= 0:
+    if call.get_int("retry-delay") <= 0:
         raise cannot_start("--retry-delay must be above 0")
     raise_file_limit()
     try:
         remotes = _remotes(call, log)
-        listener = _listen(call.text("listen-addr"), remotes)
+        listener = _listen(call.get_str("listen-addr"), remotes)
         acceptor = Acceptor(log, client_connections_max() // FILES_OF_A_CLIENT)
     except ConfigError as error:
         raise cannot_start(error) from None
     log.info("Running: ", args=sys.argv)
-    gateway = Gateway(listener, remotes, call.number("retry-delay") / NS_PER_S, log, acceptor)
+    gateway = Gateway(listener, remotes, call.get_int("retry-delay") / NS_PER_S, log, acceptor)
     uvloop.run(_serve(gateway, log))
 
 
-def _remotes(call: Call, log: Logger) -> list[Remote]:
+def _remotes(call: Context, log: Logger) -> list[Remote]:
     """Return the members to forward to.
 
     Raises:
         ConfigError: There are none, or an address is invalid.
     """
-    endpoints = dict.fromkeys(call.strings("endpoints"), 0)
-    domain = call.text("discovery-srv")
+    endpoints = dict.fromkeys(call.get_strings("endpoints"), 0)
+    domain = call.get_str("discovery-srv")
     if domain:
         endpoints = discover(
             domain,
-            call.text("discovery-srv-name"),
-            call.text("trusted-ca-file"),
-            insecure=call.on("insecure-discovery"),
+            call.get_str("discovery-srv-name"),
+            call.get_str("trusted-ca-file"),
+            insecure=call.get_bool("insecure-discovery"),
             log=log,
         )
-    elif call.text("trusted-ca-file"):
+    elif call.get_str("trusted-ca-file"):
         log.warn("--trusted-ca-file applies only to --discovery-srv; --endpoints are not verified")
     if not endpoints:
         raise ConfigError("no endpoints found")

@@ -14,7 +14,7 @@ import uvloop
 from kvorum.cli.etcd.gateway import NS_PER_S
 from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.etcd.proxy_flags import add_flags
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.client import Client
 from kvorum.client.options import ClientOptions
@@ -36,17 +36,17 @@ from kvorum.tls.self_signed import self_signed_pair
 
 
 @command("start", "", "Start the gRPC proxy")
-def start(call: Call) -> None:
+def start(call: Context) -> None:
     """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
-    if call.on("debug"):
+    if call.get_bool("debug"):
         log.set_level(Level.DEBUG)
     raise_file_limit()
     try:
         check_flags(call)
         sockets = Sockets(call, log)
-        log.info("listening for gRPC proxy client requests", address=call.text("listen-addr"))
+        log.info("listening for gRPC proxy client requests", address=call.get_str("listen-addr"))
         try:
             ends_by = uvloop.run(_serve(call, sockets, log))
         finally:
@@ -60,39 +60,39 @@ def start(call: Call) -> None:
 add_flags(start)
 
 
-def check_flags(call: Call) -> None:
+def check_flags(call: Context) -> None:
     """Reject invalid flag combinations.
 
     Raises:
         ConfigError: With stock's text.
     """
-    prefix, ttl_s = call.text("resolver-prefix"), call.number("resolver-ttl")
+    prefix, ttl_s = call.get_str("resolver-prefix"), call.get_int("resolver-ttl")
     if prefix and ttl_s < 1:
         raise ConfigError(f"invalid resolver-ttl {ttl_s}")
     if ttl_s and not prefix:
         raise ConfigError('invalid resolver-prefix ""')
-    if prefix and not call.text("advertise-client-url"):
+    if prefix and not call.get_str("advertise-client-url"):
         raise ConfigError('invalid advertise-client-url ""')
-    if call.text("experimental-leasing-prefix"):
+    if call.get_str("experimental-leasing-prefix"):
         raise ConfigError(
             "--experimental-leasing-prefix is not supported by this version of Kvorum; "
             "without it, serializable reads are cached for a second"
         )
     for name in ("max-send-bytes", "max-recv-bytes"):
-        if call.number(name) < 0:
+        if call.get_int(name) < 0:
             raise ConfigError(f"--{name} must not be negative")
 
 
 class Sockets:
     """The proxy's listening sockets and their TLS settings."""
 
-    def __init__(self, call: Call, log: Logger) -> None:
+    def __init__(self, call: Context, log: Logger) -> None:
         """Bind the sockets.
 
         Raises:
             ConfigError: An address is unavailable, or a TLS file is unusable.
         """
-        address, metrics = call.text("listen-addr"), call.text("metrics-addr")
+        address, metrics = call.get_str("listen-addr"), call.get_str("metrics-addr")
         self.secured: dict[socket.socket, Secured] = {}
         info = _tls_info(call, split_host_port(address)[0], log)
         tls = None
@@ -120,16 +120,16 @@ class Sockets:
             self.metrics.close()
 
 
-def _tls_info(call: Call, host: str, log: Logger) -> TlsInfo | None:
+def _tls_info(call: Context, host: str, log: Logger) -> TlsInfo | None:
     """Return the TLS settings for clients, or None for plaintext."""
     info = TlsInfo(
-        cert_file=call.text("cert-file"),
-        key_file=call.text("key-file"),
-        trusted_ca_file=call.text("trusted-ca-file"),
-        crl_file=call.text("client-crl-file"),
-        cipher_suites=tuple(call.strings("listen-cipher-suites")),
-        min_version=call.text("tls-min-version"),
-        max_version=call.text("tls-max-version"),
+        cert_file=call.get_str("cert-file"),
+        key_file=call.get_str("key-file"),
+        trusted_ca_file=call.get_str("trusted-ca-file"),
+        crl_file=call.get_str("client-crl-file"),
+        cipher_suites=tuple(call.get_strings("listen-cipher-suites")),
+        min_version=call.get_str("tls-min-version"),
+        max_version=call.get_str("tls-max-version"),
     )
     check_tls(
         Config(
@@ -138,28 +138,28 @@ def _tls_info(call: Call, host: str, log: Logger) -> TlsInfo | None:
             cipher_suites=info.cipher_suites,
         )
     )
-    if call.on("auto-tls") and not info.cert_file:
-        folder = Path(call.text("data-dir"), "fixtures", "proxy")
-        years = call.number("self-signed-cert-validity")
+    if call.get_bool("auto-tls") and not info.cert_file:
+        folder = Path(call.get_str("data-dir"), "fixtures", "proxy")
+        years = call.get_int("self-signed-cert-validity")
         cert, key = self_signed_pair(folder, [host], years, log)
         return replace(info, cert_file=str(cert), key_file=str(key), is_self_signed=True)
     return info if info.files or info.crl_file else None
 
 
-def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
+def _client(call: Context, log: Logger) -> tuple[Client, TlsOptions | None]:
     """Create the upstream client, and return it with its TLS options.
 
     Raises:
         ConfigError: There are no endpoints, or a TLS file is unusable.
     """
-    endpoints = call.strings("endpoints")
-    ca_file, domain = call.text("cacert"), call.text("discovery-srv")
+    endpoints = call.get_strings("endpoints")
+    ca_file, domain = call.get_str("cacert"), call.get_str("discovery-srv")
     if domain:
-        insecure = call.on("insecure-discovery")
-        suffix = call.text("discovery-srv-name")
+        insecure = call.get_bool("insecure-discovery")
+        suffix = call.get_str("discovery-srv-name")
         endpoints = list(discover(domain, suffix, ca_file, insecure=insecure, log=log))
-    files = (ca_file or None, call.text("cert") or None, call.text("key") or None)
-    verify = not call.on("insecure-skip-tls-verify")
+    files = (ca_file or None, call.get_str("cert") or None, call.get_str("key") or None)
+    verify = not call.get_bool("insecure-skip-tls-verify")
     tls = None
     if any(files) or not verify:
         tls = TlsOptions(ca_file=files[0], cert_file=files[1], key_file=files[2])
@@ -171,15 +171,15 @@ def _client(call: Call, log: Logger) -> tuple[Client, TlsOptions | None]:
             "can be impersonated"
         )
     ping_s, sync_s = (
-        call.number(name) / NS_PER_S
+        call.get_int(name) / NS_PER_S
         for name in ("dial-keepalive-time", "endpoints-auto-sync-interval")
     )
     options = ClientOptions(
         keepalive_time_s=ping_s or ClientOptions().keepalive_time_s,
-        keepalive_timeout_s=call.number("dial-keepalive-timeout") / NS_PER_S,
-        keepalive_without_calls=call.on("permit-without-stream"),
-        send_bytes_max=call.number("max-send-bytes") or ClientOptions().send_bytes_max,
-        receive_bytes_max=call.number("max-recv-bytes") or ClientOptions().receive_bytes_max,
+        keepalive_timeout_s=call.get_int("dial-keepalive-timeout") / NS_PER_S,
+        keepalive_without_calls=call.get_bool("permit-without-stream"),
+        send_bytes_max=call.get_int("max-send-bytes") or ClientOptions().send_bytes_max,
+        receive_bytes_max=call.get_int("max-recv-bytes") or ClientOptions().receive_bytes_max,
         verify_tls=verify,
         auto_sync_interval_s=sync_s or None,
     )
@@ -198,23 +198,23 @@ def _check_no_common_name(cert: Path) -> None:
         raise ConfigError(f"cert has non empty Common Name ({name}): {cert}")
 
 
-def _options(call: Call) -> ProxyOptions:
+def _options(call: Context) -> ProxyOptions:
     ping_s, silent_s, answer_s = (
-        call.number(f"grpc-keepalive-{name}") / NS_PER_S
+        call.get_int(f"grpc-keepalive-{name}") / NS_PER_S
         for name in ("min-time", "interval", "timeout")
     )
     return ProxyOptions(
-        address=call.text("advertise-client-url"),
-        namespace=call.text("namespace").encode(),
-        resolver_prefix=call.text("resolver-prefix").encode(),
-        resolver_ttl_s=call.number("resolver-ttl"),
-        pprof=call.on("enable-pprof"),
-        logs_calls=call.on("experimental-enable-grpc-logging"),
-        keeps_order=call.on("experimental-serializable-ordering"),
+        address=call.get_str("advertise-client-url"),
+        namespace=call.get_str("namespace").encode(),
+        resolver_prefix=call.get_str("resolver-prefix").encode(),
+        resolver_ttl_s=call.get_int("resolver-ttl"),
+        pprof=call.get_bool("enable-pprof"),
+        logs_calls=call.get_bool("experimental-enable-grpc-logging"),
+        keeps_order=call.get_bool("experimental-serializable-ordering"),
         connections_max=client_connections_max(),
         rpc=Config(
-            max_request_bytes=call.number("max-send-bytes") or ClientOptions().send_bytes_max,
-            max_concurrent_streams=call.number("max-concurrent-streams"),
+            max_request_bytes=call.get_int("max-send-bytes") or ClientOptions().send_bytes_max,
+            max_concurrent_streams=call.get_int("max-concurrent-streams"),
             grpc_keepalive_min_time_s=ping_s,
             grpc_keepalive_interval_s=silent_s,
             grpc_keepalive_timeout_s=answer_s,
@@ -222,7 +222,7 @@ def _options(call: Call) -> ProxyOptions:
     )
 
 
-async def _serve(call: Call, sockets: Sockets, log: Logger) -> signal.Signals:
+async def _serve(call: Context, sockets: Sockets, log: Logger) -> signal.Signals:
     """Serve until a signal arrives, and return the signal."""
     loop = asyncio.get_running_loop()
     signalled: asyncio.Future[signal.Signals] = loop.create_future()
@@ -238,9 +238,9 @@ async def _serve(call: Call, sockets: Sockets, log: Logger) -> signal.Signals:
         _options(call), client, tls, sockets.clients, sockets.metrics, sockets.secured, log
     )
     await proxy.start()
-    log.info("started gRPC proxy", address=call.text("listen-addr"))
+    log.info("started gRPC proxy", address=call.get_str("listen-addr"))
     notify_init_daemon(log)
     ends_by = await signalled
-    log.info("stop listening gRPC proxy client requests", address=call.text("listen-addr"))
+    log.info("stop listening gRPC proxy client requests", address=call.get_str("listen-addr"))
     await proxy.stop()
     return ends_by

@@ -9,7 +9,7 @@ import textwrap
 from collections.abc import Iterable
 
 from kvorum.config.flag import Flag
-from kvorum.config.flags import REFUSED, SUPPORTED
+from kvorum.config.flags import SUPPORTED, UNSUPPORTED
 from kvorum.embed.startup_log import GIT_SHA, GO_VERSION, go_platform
 from kvorum.option import Section
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
@@ -44,9 +44,9 @@ _WIDTH = 100
 
 def help_text() -> str:
     """Return the flags by section, with their defaults."""
-    shown = [*SUPPORTED, *(flag for flag in REFUSED if flag.help)]
+    shown = [*SUPPORTED, *(flag for flag in UNSUPPORTED if flag.help)]
     parts = [_section(section, shown) for section in Section]
-    later = ", ".join(f"--{flag.name}" for flag in REFUSED if not flag.help)
+    later = ", ".join(f"--{flag.name}" for flag in UNSUPPORTED if not flag.help)
     parts.append("Not supported by this version of Kvorum (only the default value is accepted):\n")
     parts.append(_indented(later))
     return "\n" + "\n".join(filter(None, parts))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvorum.cli.shared.cobra import Group
-from kvorum.cli.shared.program import main_of, run_program
+from kvorum.cli.shared.program import run_main, run_program
 
 _HERE = "kvorum.cli.etcd.proxy_commands"
 
@@ -39,4 +39,4 @@ def run(line: Sequence[str]) -> int:
 
 def main() -> None:
     """Run the process's command line."""
-    main_of(run)
+    run_main(run)

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.root import ROOT
 from kvorum.cli.shared.exits import Exit
-from kvorum.cli.shared.program import main_of, run_program
+from kvorum.cli.shared.program import run_main, run_program
 from kvorum.cli.shared.stdio import write_error
 
 
 def main() -> None:
     """Run the process's command line."""
-    main_of(run)
+    run_main(run)
 
 
 def run(line: Sequence[str]) -> int:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from kvorum.cli.etcdctl.connection_errors import describe_attempt
 from kvorum.cli.etcdctl.display import Display, display_of
 from kvorum.cli.etcdctl.display.output_version import is_new
-from kvorum.cli.shared.cobra import Call
+from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
     ask_password,
     new_client,
@@ -55,7 +55,7 @@ class Session:
         return is_new(status.version)
 
 
-def settings_of(call: Call, known_variables: frozenset[str] = frozenset()) -> Settings:
+def settings_of(call: Context, known_variables: frozenset[str] = frozenset()) -> Settings:
     """Load the settings from flags and the environment, and run SRV discovery.
 
     Raises:
@@ -65,7 +65,7 @@ def settings_of(call: Call, known_variables: frozenset[str] = frozenset()) -> Se
 
 
 def run(
-    call: Call,
+    call: Context,
     body: Body,
     *,
     known_variables: frozenset[str] = frozenset(),
@@ -144,9 +144,9 @@ def make_client(
     return client
 
 
-async def endpoints_of(call: Call, session: Session) -> tuple[str, ...]:
+async def endpoints_of(call: Context, session: Session) -> tuple[str, ...]:
     """Return all members' client URLs with --cluster, otherwise --endpoints."""
-    if call.on("cluster"):
+    if call.get_bool("cluster"):
         return await cluster_endpoints(session.client, session.timeout_s)
     return session.settings.endpoints
 

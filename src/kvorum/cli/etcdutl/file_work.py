@@ -10,9 +10,9 @@ from pathlib import Path
 from time import monotonic, sleep
 from typing import Final
 
-from kvorum.cli.shared.cobra import Call
+from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError, Exit
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.progress import ProgressBar
 from kvorum.errors import KvorumError, WireError
 from kvorum.logs.logger import Logger
@@ -39,14 +39,14 @@ def working(title: str) -> Iterator[Work]:
     """
     from kvorum.cli.shared.console import console_logger  # noqa: PLC0415 - only with work to do
 
-    with cleaning_up(), ProgressBar(title) as bar:
+    with cleanup_on_signal(), ProgressBar(title) as bar:
         try:
             yield Work(bar, console_logger(bar.clear))
         except (KvorumError, OSError) as error:
             raise CommandError(Exit.ERROR, describe(error)) from error
 
 
-def wait_until_free(call: Call, database: Path, *, to_read: bool = False) -> None:
+def wait_until_free(call: Context, database: Path, *, to_read: bool = False) -> None:
     """Wait up to `--timeout` for a member to release the database. Does not fail on timeout.
 
     With `to_read`, do not wait for a Kvorum member, whose database allows concurrent readers.
@@ -54,7 +54,7 @@ def wait_until_free(call: Call, database: Path, *, to_read: bool = False) -> Non
     from kvorum.datadir.inputs import is_in_use, is_locked_by_stock  # noqa: PLC0415 - help needs none of it
 
     is_taken = is_locked_by_stock if to_read else is_in_use
-    limit_s = call.number("timeout") / 1e9 or math.inf
+    limit_s = call.get_int("timeout") / 1e9 or math.inf
     begun_s = monotonic()
     with suppress(OSError):  # opening the file will report the error
         while is_taken(database) and monotonic() - begun_s < limit_s:

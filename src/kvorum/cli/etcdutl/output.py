@@ -1,6 +1,6 @@
 """etcdutl's output formats (`--write-out`) and buffered line output.
 
-Source: what etcdutl 3.5.1 and 3.6 print; docs/facts/commands.md, "Forms of output" and "etcdutl".
+Source: what etcdutl 3.5.1 and 3.6 print; docs/facts/commands.md, "Output formats" and "etcdutl".
 """
 
 from __future__ import annotations

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvorum.cli.etcdutl.root import ROOT
-from kvorum.cli.shared.program import main_of, run_program
+from kvorum.cli.shared.program import run_main, run_program
 
 
 def main() -> None:
     """Run the process's command line."""
-    main_of(run)
+    run_main(run)
 
 
 def run(line: Sequence[str]) -> int:

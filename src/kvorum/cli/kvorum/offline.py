@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from kvorum.cli.etcdutl.file_work import describe
 from kvorum.cli.kvorum.runner import Outcome
 from kvorum.cli.shared.exits import CommandError
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.errors import ConfigError, KvorumError
 
 
@@ -19,7 +19,7 @@ def offline() -> Iterator[None]:
     Raises:
         CommandError: the work failed; the code is an `Outcome`.
     """
-    with cleaning_up():
+    with cleanup_on_signal():
         try:
             yield
         except (KvorumError, OSError) as error:

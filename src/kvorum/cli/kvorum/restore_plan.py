@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from kvorum.cli.shared.cobra import Call
+from kvorum.cli.shared.cobra import Context
 from kvorum.clock import unix_ms
 from kvorum.cluster.urls import parse_initial_cluster
 from kvorum.datadir.inputs import open_input
@@ -30,16 +30,16 @@ BUMP_REVISION = 1_000_000_000
 
 
 def stock_version(
-    call: Call, backup: Backup | None, report_progress: ProgressCallback
+    call: Context, backup: Backup | None, report_progress: ProgressCallback
 ) -> Version | None:
     """Return the stock etcd version to write the directories for, or None for Kvorum."""
-    if text := call.text("for-stock"):
+    if text := call.get_str("for-stock"):
         version = parse_target_version(text, lowest=OLDEST_STOCK)
         if version > NEWEST_STOCK:
             raise ConfigError(f"--for-stock supports versions up to {NEWEST_STOCK.short}")
         return version
     if backup is None or not backup.implementation:
-        if call.on("kubernetes"):
+        if call.get_bool("kubernetes"):
             report_progress(
                 "the directories will be in Kvorum's format; if the members run stock etcd, add "
                 "--for-stock"
@@ -51,7 +51,7 @@ def stock_version(
     if backup.implementation != STOCK:
         return None
     version = min(max(source, OLDEST_STOCK), NEWEST_STOCK)
-    if call.on("kubernetes"):  # Kvorum can start from such a directory too
+    if call.get_bool("kubernetes"):  # Kvorum can start from such a directory too
         report_progress(f"the backup is from stock etcd, so --for-stock={version.short} applies")
         return version
     report_progress(
@@ -62,23 +62,23 @@ def stock_version(
 
 
 def members(
-    call: Call, backup: Backup | None, report_progress: ProgressCallback
+    call: Context, backup: Backup | None, report_progress: ProgressCallback
 ) -> list[RestoreOptions]:
     """Return the restore options of each member, without the snapshot and the final bump."""
-    data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
-    given, kubernetes = call.flag_set.changed, call.on("kubernetes")
+    data_dir, wal_dir = call.get_str("data-dir"), call.get_str("wal-dir")
+    given, kubernetes = call.flag_set.changed, call.get_bool("kubernetes")
     options = RestoreOptions(
         snapshot=Path(),
         data_dir=Path(data_dir),
         wal_dir=Path(wal_dir) if wal_dir else None,
-        name=call.text("name"),
-        initial_cluster=call.text("initial-cluster"),
-        initial_cluster_token=call.text("initial-cluster-token"),
-        initial_advertise_peer_urls=call.text("initial-advertise-peer-urls"),
-        bump_revision=call.number("bump-revision") or (BUMP_REVISION if kubernetes else 0),
-        mark_compacted=call.on("mark-compacted") or kubernetes,
+        name=call.get_str("name"),
+        initial_cluster=call.get_str("initial-cluster"),
+        initial_cluster_token=call.get_str("initial-cluster-token"),
+        initial_advertise_peer_urls=call.get_str("initial-advertise-peer-urls"),
+        bump_revision=call.get_int("bump-revision") or (BUMP_REVISION if kubernetes else 0),
+        mark_compacted=call.get_bool("mark-compacted") or kubernetes,
     )
-    all_members = call.on("all-members")
+    all_members = call.get_bool("all-members")
     recorded = backup.initial_cluster if backup else ""
     if recorded and "initial-cluster" not in given and (kubernetes or all_members):
         report_progress(f"the members are those of the backup: --initial-cluster={recorded}")
@@ -119,7 +119,7 @@ def members(
     ]
 
 
-def bump(call: Call, planned: list[RestoreOptions], snapshot: Path, revision: int) -> int:
+def bump(call: Context, planned: list[RestoreOptions], snapshot: Path, revision: int) -> int:
     """Return the `bump_revision` for all members of a restore of `revision`."""
     amount = planned[0].bump_revision
     if not amount:

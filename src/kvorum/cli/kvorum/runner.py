@@ -25,7 +25,7 @@ from http.client import HTTPException
 from typing import Any, NoReturn, TypeVar
 
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
-from kvorum.cli.shared.cobra import Call, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.connection import (
     ask_password,
     http_get,
@@ -101,7 +101,7 @@ dry_run_flag = flag("dry-run", BOOL, False, "print what would be done, and chang
 class Operation:
     """One invocation of a command, with its client."""
 
-    def __init__(self, call: Call, client: Client, settings: Settings) -> None:
+    def __init__(self, call: Context, client: Client, settings: Settings) -> None:
         self.call, self.client, self._settings = call, client, settings
         self.dry_run = bool(call.flag_set.values.get("dry-run"))
 
@@ -157,9 +157,9 @@ def show(text: str) -> None:
     write_text(escape(text))
 
 
-def show_result(call: Call, document: Mapping[str, Any], text: str = "") -> None:
+def show_result(call: Context, document: Mapping[str, Any], text: str = "") -> None:
     """Print a command's result: `text`, or `document` with --output=json."""
-    if call.text("output") == "json":
+    if call.get_str("output") == "json":
         show(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
     elif text:
         show(text if text.endswith("\n") else f"{text}\n")
@@ -168,7 +168,7 @@ def show_result(call: Call, document: Mapping[str, Any], text: str = "") -> None
         show("".join(f"{name:{width}}  {value}\n" for name, value in document.items()))
 
 
-def run_operation(call: Call, work: Work) -> None:
+def run_operation(call: Context, work: Work) -> None:
     """Connect to the cluster, run `work` and close the client.
 
     Raises:
@@ -194,7 +194,7 @@ def run_operation(call: Call, work: Work) -> None:
                 "the request timed out: check the cluster with `kvorum doctor`, or raise "
                 "--command-timeout"
             )
-            if call.text("user"):
+            if call.get_str("user"):
                 text += (
                     ". Authentication needs quorum. If quorum is lost permanently, `kvorum "
                     "recover-quorum --data-dir=DIR` works without it"
@@ -211,12 +211,12 @@ def run_operation(call: Call, work: Work) -> None:
         raise CommandError(Outcome.FAILED, str(reason)) from None
 
 
-async def _run(call: Call, settings: Settings, work: Work) -> None:
+async def _run(call: Context, settings: Settings, work: Work) -> None:
     async with new_client(settings, settings.endpoints) as client:
         await work(Operation(call, client, settings))
 
 
-def _settings(call: Call) -> Settings:
+def _settings(call: Context) -> Settings:
     """Merge the flags with the `ETCDCTL_*` variables; a flag takes precedence over its variable."""
     flag_set = call.flag_set
     for name in CONNECTION_FLAGS:

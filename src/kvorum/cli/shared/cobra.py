@@ -25,7 +25,7 @@ VERSION_FLAG = Flag(name="version", kind=BOOL, default=False, text="print the ve
 """A root that has this flag runs `version` instead of the selected command."""
 
 
-class Call:
+class Context:
     """The context of one invocation: its arguments and its flags, global flags included."""
 
     __slots__ = ("flag_set", "root")
@@ -36,31 +36,31 @@ class Call:
         """The program's root command."""
 
     @property
-    def words(self) -> list[str]:
+    def args(self) -> list[str]:
         """The positional arguments."""
         return self.flag_set.arguments
 
     @property
-    def own_words(self) -> list[str]:
+    def own_args(self) -> list[str]:
         """The arguments before `--`."""
-        return self.words[: self.flag_set.arguments_count_at_dash]
+        return self.args[: self.flag_set.arguments_count_at_dash]
 
     @property
-    def words_to_pass_on(self) -> list[str]:
+    def passthrough_args(self) -> list[str]:
         """The arguments after `--`, which are passed on to another program."""
-        return self.words[len(self.own_words) :]
+        return self.args[len(self.own_args) :]
 
-    def on(self, flag: str) -> bool:
+    def get_bool(self, flag: str) -> bool:
         """Return the value of a bool flag."""
         return bool(self.flag_set.values[flag])
 
-    def text(self, flag: str) -> str:
+    def get_str(self, flag: str) -> str:
         return str(self.flag_set.values[flag])
 
-    def number(self, flag: str) -> int:
+    def get_int(self, flag: str) -> int:
         return int(self.flag_set.values[flag])
 
-    def strings(self, flag: str) -> list[str]:
+    def get_strings(self, flag: str) -> list[str]:
         return [str(value) for value in self.flag_set.values[flag]]
 
 
@@ -109,23 +109,23 @@ class Command:
     def __init__(
         self,
         name: str,
-        run: Callable[[Call], None],
+        run: Callable[[Context], None],
         *,
         usage: str,
         summary: str,
         text: str,
-        words_count: int | None,
+        args_count: int | None,
         hidden: bool,
     ) -> None:
         self.name, self.run = name, run
         self.usage, self.summary, self.text, self.hidden = usage, summary, text, hidden
         self.flags: list[Flag] = vars(run).get("flags", [])
-        self._words_count = words_count
+        self._args_count = args_count
 
-    def check_words(self, words: Sequence[str]) -> None:
+    def check_args(self, words: Sequence[str]) -> None:
         """Raise FlagError if the command declares an argument count and it does not match."""
-        if self._words_count is not None and len(words) != self._words_count:
-            raise FlagError(f"accepts {self._words_count} arg(s), received {len(words)}")
+        if self._args_count is not None and len(words) != self._args_count:
+            raise FlagError(f"accepts {self._args_count} arg(s), received {len(words)}")
 
 
 def command(
@@ -134,9 +134,9 @@ def command(
     summary: str,
     text: str = "",
     *,
-    words_count: int | None = None,
+    args_count: int | None = None,
     hidden: bool = False,
-) -> Callable[[Callable[[Call], None]], Command]:
+) -> Callable[[Callable[[Context], None]], Command]:
     """Return a decorator that turns a function into a command.
 
     Args:
@@ -145,18 +145,18 @@ def command(
             `one|other`.
         summary: one line for command lists.
         text: the long description in its help.
-        words_count: the number of arguments; None if the command checks that itself.
+        args_count: the number of arguments; None if the command checks that itself.
         hidden: omit it from command lists.
     """
 
-    def decorate(run: Callable[[Call], None]) -> Command:
+    def decorate(run: Callable[[Context], None]) -> Command:
         return Command(
             name,
             run,
             usage=usage,
             summary=summary,
             text=text,
-            words_count=words_count,
+            args_count=args_count,
             hidden=hidden,
         )
 
@@ -228,7 +228,7 @@ def distance(one: str, other: str) -> int:
     return row[-1]
 
 
-class Found:
+class ResolvedCommand:
     """A resolved command, its path from the root, and the rest of the command line."""
 
     __slots__ = ("command", "line", "path", "unknown")
@@ -245,7 +245,7 @@ class Found:
         """The argument in a subcommand's position that names none."""
 
 
-def find(root: Group, line: Sequence[str]) -> Found:
+def find(root: Group, line: Sequence[str]) -> ResolvedCommand:
     """Resolve the command that a command line selects."""
     path: list[str] = []
     command: Command | Group = root
@@ -258,12 +258,12 @@ def find(root: Group, line: Sequence[str]) -> Found:
         name = command.named(rest[words[0]])
         if name is None:
             if command is root or root.is_own:
-                return Found(tuple(path), command, rest, unknown=rest[words[0]])
+                return ResolvedCommand(tuple(path), command, rest, unknown=rest[words[0]])
             break  # in etcd's programs a group prints its help, whatever follows
         del rest[words[0]]
         path.append(name)
         command = command.child(name)
-    return Found(tuple(path), command, rest)
+    return ResolvedCommand(tuple(path), command, rest)
 
 
 def _word_positions(line: Sequence[str], flags: Iterable[Flag]) -> list[int]:

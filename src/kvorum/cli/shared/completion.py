@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvorum.cli.shared.cobra import HELP_FLAG, Call, Command, Group, command, find, flags_of
+from kvorum.cli.shared.cobra import HELP_FLAG, Command, Context, Group, command, find, flags_of
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import PATH, Flag
 from kvorum.cli.shared.program import COMPLETE
@@ -173,12 +173,12 @@ def _format_lines(offer: Candidates) -> Iterator[str]:
     "bash: source <(PROGRAM completion bash); zsh: the same with zsh, after compinit; fish:"
     " PROGRAM completion fish | source; PowerShell: PROGRAM completion powershell | Out-String |"
     " Invoke-Expression.",
-    words_count=1,
+    args_count=1,
 )
-def completion(call: Call) -> None:
+def completion(call: Context) -> None:
     from kvorum.cli.shared.shells import SCRIPTS  # noqa: PLC0415 - only this command has them
 
-    shell = call.words[0]
+    shell = call.args[0]
     script = SCRIPTS.get(shell)
     if script is None:
         raise CommandError(

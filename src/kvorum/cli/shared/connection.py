@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
-from kvorum.cli.shared.passwords import ask
+from kvorum.cli.shared.passwords import prompt_password
 from kvorum.cli.shared.settings import Settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, ClientOptions, Failure, TlsOptions
@@ -81,7 +81,7 @@ def tls_options(settings: Settings) -> TlsOptions | None:
 def with_discovered(settings: Settings) -> Settings:
     """Return the settings with the endpoints from DNS SRV discovery, if that is enabled."""
     if settings.discovery_srv and (endpoints := _discovered(settings)):
-        return settings.but(endpoints=endpoints)
+        return settings.replace(endpoints=endpoints)
     return settings
 
 
@@ -105,10 +105,10 @@ def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
     Raises:
         OSError, http.client.HTTPException
     """
-    from kvorum.client.calls.http import plain_connection  # noqa: PLC0415 - rarely needed
+    from kvorum.client.calls.http import http_connection  # noqa: PLC0415 - rarely needed
 
     verify = not settings.insecure_skip_tls_verify
-    connection = plain_connection(
+    connection = http_connection(
         endpoint, tls_options(settings), verify=verify, timeout_s=HTTP_TIMEOUT_S
     )
     try:
@@ -127,8 +127,8 @@ def ask_password(settings: Settings, prompt: str = "Password: ") -> Settings:
         return settings
     user, separator, password = settings.user.partition(":")
     if separator:
-        return settings.but(user=user, password=password)
-    return settings.but(password=ask(prompt))
+        return settings.replace(user=user, password=password)
+    return settings.replace(password=prompt_password(prompt))
 
 
 def start_transport_log(settings: Settings) -> None:

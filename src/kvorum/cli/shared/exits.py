@@ -1,6 +1,6 @@
 """Exit codes, and the error that carries one.
 
-Source: docs/facts/commands.md, "Exit codes of commands".
+Source: docs/facts/commands.md, "Exit codes".
 """
 
 from __future__ import annotations

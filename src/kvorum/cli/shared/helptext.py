@@ -7,7 +7,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from kvorum.cli.shared.cobra import HELP_FLAG, Command, Found, Group
+from kvorum.cli.shared.cobra import HELP_FLAG, Command, Group, ResolvedCommand
 from kvorum.cli.shared.pflag import Flag
 
 COLUMNS_MIN, COLUMNS_MAX = 50, 78
@@ -18,7 +18,7 @@ _INDENT = "  "
 _MORE = "Run '{} {} --help' for more.\n"
 
 
-def help_of(root: Group, found: Found) -> str:
+def help_of(root: Group, found: ResolvedCommand) -> str:
     """Return a command's help, wrapped to the terminal's width."""
     command = found.command
     own = [] if command is root else command.flags

@@ -35,7 +35,7 @@ class _InterruptedError(KeyboardInterrupt):
 
 
 @contextmanager
-def cleaning_up() -> Iterator[None]:
+def cleanup_on_signal() -> Iterator[None]:
     """Unwind the stack on SIGINT, SIGTERM or SIGHUP so that cleanup runs; then die of the signal.
 
     Without this they terminate the process at once. An ignored signal (`nohup`) stays ignored.

@@ -12,7 +12,7 @@ from kvorum.cli.shared.stdio import stdin, write_text
 from kvorum.golang.quote import to_text
 
 
-def ask(prompt: str) -> str:
+def prompt_password(prompt: str) -> str:
     """Prompt for a password, with terminal echo off.
 
     Ctrl-C still kills the process by its signal, but only after the terminal has been restored.
@@ -45,16 +45,16 @@ def _prompt(prompt: str) -> str:
     return password
 
 
-def ask_twice(user: str) -> str:
+def prompt_new_password(user: str) -> str:
     """Prompt for a user's new password and its confirmation.
 
     Raises:
         CommandError: the password is empty, or the two differ.
     """
-    password = ask(f"Password of {user}: ")
+    password = prompt_password(f"Password of {user}: ")
     if not password:
         raise bad_args("empty password")
-    if ask(f"Type password of {user} again for confirmation: ") != password:
+    if prompt_password(f"Type password of {user} again for confirmation: ") != password:
         raise bad_args("given passwords are different")
     return password
 

@@ -33,7 +33,7 @@ class FlagError(Exception):
 class Kind:
     """The type of a flag's value, with its parser and its formatter."""
 
-    __slots__ = ("adds_up", "is_bool", "name", "read", "show")
+    __slots__ = ("is_bool", "is_repeatable", "name", "read", "show")
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Kind:
         adds_up: bool = False,
     ) -> None:
         self.name, self.read, self.show, self.is_bool = name, read, show, is_bool
-        self.adds_up = adds_up
+        self.is_repeatable = adds_up
         """Whether a repeated flag appends to the earlier values."""
 
 
@@ -141,11 +141,11 @@ class FlagSet:
             ) from None
         if self.is_strict:
             # Usually an unset shell variable, in which case the default is not what was meant.
-            if not text or (flag.kind.adds_up and "" in value):
+            if not text or (flag.kind.is_repeatable and "" in value):
                 raise FlagError(f"--{name} must not be empty")
             if flag.choices and text not in flag.choices:
                 raise FlagError(f"--{name} must be one of {', '.join(flag.choices)}")
-        if flag.kind.adds_up and name in self.changed:
+        if flag.kind.is_repeatable and name in self.changed:
             value = self.values[name] + value
         self.values[name] = value
         self.changed.add(name)

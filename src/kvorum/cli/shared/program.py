@@ -10,9 +10,9 @@ from kvorum import ETCD_VERSION, __version__
 from kvorum.cli import die_of_interrupts
 from kvorum.cli.shared.cobra import (
     VERSION_FLAG,
-    Call,
-    Found,
+    Context,
     Group,
+    ResolvedCommand,
     command,
     find,
     flag_set_of,
@@ -24,13 +24,13 @@ from kvorum.cli.shared.stdio import escape, write_error, write_text
 
 COMPLETE = "__complete"
 """The hidden command that the completion scripts call."""
-WRONG_USE = 2
+USAGE_ERROR = 2
 """The exit code for a usage error in Kvorum's own programs; etcd's programs exit with 1."""
 GARBAGE_OBJECTS_MAX = 50_000
 """The GC's generation 0 threshold. Python's default of 700 slows imports down."""
 
 
-def main_of(run: Callable[[Sequence[str]], int]) -> None:
+def run_main(run: Callable[[Sequence[str]], int]) -> None:
     """Run the command in `sys.argv` and exit."""
     die_of_interrupts()
     gc.set_threshold(GARBAGE_OBJECTS_MAX)  # cuts a twelfth off the import time of a put
@@ -46,7 +46,7 @@ def run_program(root: Group, line: Sequence[str]) -> int:
     except CommandError as error:
         if error.text is not None:
             write_error(f"Error: {escape(error.text) if root.is_own else error.text}\n")
-        return WRONG_USE if root.is_own and error.code == Exit.BAD_ARGS else error.code
+        return USAGE_ERROR if root.is_own and error.code == Exit.BAD_ARGS else error.code
 
 
 def _run(root: Group, line: Sequence[str]) -> int:
@@ -63,25 +63,25 @@ def _run(root: Group, line: Sequence[str]) -> int:
     try:
         flag_set.parse(found.line)
         if VERSION_FLAG in root.flags and flag_set.values["version"]:
-            version.run(Call(flag_set, root))
+            version.run(Context(flag_set, root))
             return Exit.SUCCESS
         if flag_set.values["help"] or isinstance(found.command, Group):
             write_text(help_of(root, found))
             return Exit.SUCCESS
-        found.command.check_words(flag_set.arguments)
+        found.command.check_args(flag_set.arguments)
         flag_set.check_required()
     except FlagError as error:
         if root.is_own:
             name = " ".join((root.name, *found.path))
             write_error(escape(f"Error: {error}\nRun '{name} --help' for usage.\n"))
-            return WRONG_USE
+            return USAGE_ERROR
         _show_usage(root, found, error)
         return Exit.ERROR
-    found.command.run(Call(flag_set, root))
+    found.command.run(Context(flag_set, root))
     return Exit.SUCCESS
 
 
-def _show_usage(root: Group, found: Found, error: FlagError) -> None:
+def _show_usage(root: Group, found: ResolvedCommand, error: FlagError) -> None:
     """Print the usage and the flag error; the error twice, as stock etcdctl does."""
     usage = help_of(root, found)
     if root.usage_on_stderr:
@@ -91,14 +91,14 @@ def _show_usage(root: Group, found: Found, error: FlagError) -> None:
     write_error(f"Error: {error}\n\nError: {error}\n")
 
 
-def help_of(root: Group, found: Found) -> str:
+def help_of(root: Group, found: ResolvedCommand) -> str:
     """Return a command's help text."""
     from kvorum.cli.shared import helptext  # noqa: PLC0415 - rarely needed
 
     return helptext.help_of(root, found)
 
 
-def _unknown_command(root: Group, found: Found, word: str) -> int:
+def _unknown_command(root: Group, found: ResolvedCommand, word: str) -> int:
     name = " ".join((root.name, *found.path))
     text = f'Error: unknown command "{word}" for "{name}"\n'
     group = found.command
@@ -108,19 +108,19 @@ def _unknown_command(root: Group, found: Found, word: str) -> int:
     usage = f"Run '{name} --help' for usage.\n"
     if root.is_own:
         write_error(escape(text + usage))
-        return WRONG_USE
+        return USAGE_ERROR
     write_error(f"{text}{usage}{text}")
     return Exit.ERROR
 
 
 @command("help", "[COMMAND]", "Show the help of a command")
-def help_command(call: Call) -> None:
+def help_command(call: Context) -> None:
     root = call.root
-    found = find(root, call.words)
+    found = find(root, call.args)
     if found.unknown is not None:
-        topics = " ".join(f"`{word}`" for word in call.words)
+        topics = " ".join(f"`{word}`" for word in call.args)
         write_error(f"Unknown help topic [{topics}]\n")
-        found = Found((), root, [])
+        found = ResolvedCommand((), root, [])
         if root.usage_on_stderr:
             write_error(help_of(root, found))
             return
@@ -128,7 +128,7 @@ def help_command(call: Call) -> None:
 
 
 @command("version", "", "Print the version of this program and of etcd's API")
-def version(call: Call) -> None:
+def version(call: Context) -> None:
     """Print the emulated etcd version or, for `kvorum`, Kvorum's own."""
     name = call.root.name
     # The others stand in for etcd's programs

@@ -15,7 +15,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 
-from kvorum.cli.shared.cobra import Call, flags_of
+from kvorum.cli.shared.cobra import Context, flags_of
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import FlagError, FlagSet
 from kvorum.cli.shared.stdio import write_error
@@ -64,7 +64,7 @@ class Settings:
         self.insecure_discovery: bool = values["insecure-discovery"]
         self.debug: bool = values["debug"]
 
-    def but(self, **changes: object) -> Settings:
+    def replace(self, **changes: object) -> Settings:
         """Return a copy with the given fields replaced."""
         assert changes.keys() <= vars(self).keys(), changes
         other = Settings.__new__(Settings)
@@ -78,7 +78,7 @@ def variable_of(flag: str) -> str:
 
 
 def load_settings(
-    call: Call,
+    call: Context,
     known_variables: frozenset[str] = frozenset(),
     own_flags: frozenset[str] = frozenset(),
 ) -> Settings:

@@ -8,7 +8,7 @@ from kvorum.client.calls.endpoint import TlsUse, parse_endpoint
 from kvorum.client.calls.tls import TlsOptions, load_context
 
 
-def plain_connection(
+def http_connection(
     endpoint: str, tls: TlsOptions | None, *, verify: bool, timeout_s: float
 ) -> HTTPConnection:
     """Return an HTTP connection that uses TLS whenever a gRPC client with `tls` would.

@@ -19,7 +19,7 @@ Metadata = tuple[tuple[str, str], ...]
 REQUIRE_LEADER: Metadata = (("hasleader", "true"),)
 """Makes a member without a leader reject the request.
 
-Source: docs/facts/client.md, "Metadata of a call".
+Source: docs/facts/client.md, "gRPC metadata".
 """
 
 _INVALID_TOKEN = "auth: invalid auth token"

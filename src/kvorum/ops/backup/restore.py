@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.datadir.hashkv import compact_revision
-from kvorum.datadir.incremental import LEASE_TTL_S, Continued, revision_at, unobserved_since
+from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog import Backup, Catalog, Segment, format_time, sequence_number
@@ -248,7 +248,7 @@ def snapshot_at_revision(
         compacted = compact_revision(source)
         if revision < compacted:
             raise ConfigError(f"revision {revision} was compacted; the oldest is {compacted}")
-        continued = Continued(source, changes, revision)
+        continued = PointInTimeView(source, changes, revision)
         if unknown := continued.add_missing_leases():
             report_progress(
                 f"{unknown} leases expired before their TTL was recorded; they get {LEASE_TTL_S} s"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kvorum.client import Client
 from kvorum.datadir.hashkv import has_keys, hash_at
-from kvorum.datadir.incremental import Continued
+from kvorum.datadir.incremental import PointInTimeView
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
@@ -105,7 +105,7 @@ async def matches_hash(
         return None
 
     def compare() -> bool | None:
-        with open_input(database) as base, Continued(base, changes, revision) as copy:
+        with open_input(database) as base, PointInTimeView(base, changes, revision) as copy:
             if hash_at(copy, revision, response.compact_revision) == response.hash:
                 return True
             # With no live key, the hash depends on what a compaction has not removed yet.

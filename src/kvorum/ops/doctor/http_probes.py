@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 from kvorum.client import TlsOptions, parse_endpoint
-from kvorum.client.calls.http import plain_connection
+from kvorum.client.calls.http import http_connection
 from kvorum.clock import unix_ms
 from kvorum.ops.command_line import command_line_of
 from kvorum.tls.der import Cert
@@ -41,7 +41,7 @@ def probe_member(endpoint: str, tls: TlsOptions | None) -> HttpProbe:
     if parse_endpoint(endpoint).target.startswith("unix:"):
         return HttpProbe(problem="it is reached through a Unix socket")
     # The gRPC requests have already verified the certificate, unless that is disabled.
-    connection = plain_connection(endpoint, tls, verify=False, timeout_s=TIMEOUT_S)
+    connection = http_connection(endpoint, tls, verify=False, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
         until = _certificate_until(connection)
@@ -64,7 +64,7 @@ def probe_member(endpoint: str, tls: TlsOptions | None) -> HttpProbe:
 
 def peer_certificate_until(url: str, tls: TlsOptions | None) -> datetime | str:
     """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
-    connection = plain_connection(url, tls, verify=False, timeout_s=TIMEOUT_S)
+    connection = http_connection(url, tls, verify=False, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
         return _certificate_until(connection) or "it presents none"

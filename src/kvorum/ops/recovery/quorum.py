@@ -28,7 +28,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
-from kvorum.datadir.dump import dump_bucket, log_directory
+from kvorum.datadir.dump import dump_bucket, find_wal_directory
 from kvorum.datadir.dump_requests import decoded_metadata
 from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.datadir.stopped import StoppedMember
@@ -91,7 +91,7 @@ class Survivor:
             database = stopped.database
         if wal_dir is None and not (data_dir / "member" / "wal").exists():
             raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, pass that too")
-        wal_dir = log_directory(wal_dir or data_dir / "member" / "wal").resolve()
+        wal_dir = find_wal_directory(wal_dir or data_dir / "member" / "wal").resolve()
         contents = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
         last = contents.entries[-1] if contents.entries else contents.start
         versions = [

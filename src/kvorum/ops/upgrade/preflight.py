@@ -18,7 +18,7 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.members.plan import add_command, remove_command
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.proto.flag_versions import FLAG_VALUES, GONE_FLAGS
+from kvorum.proto.flag_versions import FLAG_VALUES, REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
 
 PATCH_BEFORE: Mapping[Version, Version] = {
@@ -213,7 +213,7 @@ def _check_member(
     if needed is not None and version < needed and not is_kvorum(args):
         problem = f"it runs {version}, which cannot be safely upgraded to {target.short}"
         yield Finding(label, problem, f"Upgrade all members to {needed} or later first")
-    removed_flags = GONE_FLAGS.get(target.cluster, {})
+    removed_flags = REMOVED_FLAGS.get(target.cluster, {})
     if is_kvorum(args) and target.cluster == Version(3, 7):  # Kvorum still accepts those flags
         removed_flags = {}
     if removed_flags and not args:

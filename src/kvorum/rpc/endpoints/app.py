@@ -25,7 +25,7 @@ from kvorum.rpc.endpoints.responses import NOT_FOUND, as_json, clean_path, not_a
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.rpc.options import RpcConfig
-from kvorum.server.interfaces.clients import ProbePort
+from kvorum.server.interfaces.clients import HealthSource
 from kvorum.server.metrics.family import Values
 
 CHECKS_SINCE: Final = Version(3, 4)
@@ -55,7 +55,7 @@ class Endpoints:
 
     def __init__(
         self,
-        server: ProbePort,
+        server: HealthSource,
         log: Logger,
         calls: Source,
         *,

@@ -18,30 +18,30 @@ from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.responses import NOSNIFF, error, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
-from kvorum.server.interfaces.clients import ProbePort
+from kvorum.server.interfaces.clients import HealthSource
 from kvorum.server.metrics.family import Labelled, Value, Values
 
-Check = Callable[[ProbePort], Awaitable[None]]
+Check = Callable[[HealthSource], Awaitable[None]]
 
 
 class CheckFailedError(KvorumError):
     """A health check failed; the message gives the reason."""
 
 
-async def _data_corruption(server: ProbePort) -> None:
+async def _data_corruption(server: HealthSource) -> None:
     if "CORRUPT" in server.active_alarms():
         raise CheckFailedError("alarm activated: CORRUPT")
 
 
-async def _serializable_read(server: ProbePort) -> None:
+async def _serializable_read(server: HealthSource) -> None:
     await server.check_read(linearizable=False)
 
 
-async def _linearizable_read(server: ProbePort) -> None:
+async def _linearizable_read(server: HealthSource) -> None:
     await server.check_read(linearizable=True)
 
 
-async def _non_learner(server: ProbePort) -> None:
+async def _non_learner(server: HealthSource) -> None:
     if server.is_learner():
         raise CheckFailedError("not supported for learner")
 
@@ -61,7 +61,7 @@ CHECKS: Final[Mapping[str, Mapping[str, Check]]] = {
 class Checks:
     """Serves `/livez`, `/readyz` and their individual checks, and counts the results."""
 
-    def __init__(self, server: ProbePort, log: Logger) -> None:
+    def __init__(self, server: HealthSource, log: Logger) -> None:
         self._server = server
         self._log = log
         self._last: dict[tuple[str, ...], int] = {}

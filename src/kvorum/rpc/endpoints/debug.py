@@ -24,7 +24,7 @@ from typing import Any, Final
 from kvorum.rpc.endpoints.responses import HTML, NOSNIFF, as_json, error, moved, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, descriptor_limit, memory_values
-from kvorum.server.interfaces.clients import ProbePort
+from kvorum.server.interfaces.clients import HealthSource
 
 JSON_UTF8: Final = "application/json; charset=utf-8"
 PPROF: Final = "/debug/pprof"
@@ -49,7 +49,7 @@ _SHOWN: Final = {
 }
 
 
-def debug_vars(request: HttpRequest, server: ProbePort, pauses: GcPauses) -> HttpResponse:
+def debug_vars(request: HttpRequest, server: HealthSource, pauses: GcPauses) -> HttpResponse:
     """Serve `/debug/vars`."""
     if request.method != "GET":
         return not_allowed("GET")

@@ -11,7 +11,7 @@ from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.endpoints.responses import as_json, error, not_allowed
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.server.interfaces.clients import ProbePort
+from kvorum.server.interfaces.clients import HealthSource
 from kvorum.server.metrics.family import Values
 
 KNOWN_ALARMS = frozenset({"NOSPACE", "CORRUPT"})
@@ -26,7 +26,7 @@ class Health:
         log: receives failed checks.
     """
 
-    def __init__(self, server: ProbePort, log: Logger, *, reasons: bool) -> None:
+    def __init__(self, server: HealthSource, log: Logger, *, reasons: bool) -> None:
         self._server = server
         self._log = log
         self._reasons = reasons

@@ -3,7 +3,7 @@
 The caller is authenticated once for a unary call, and on every check for a stream, whose token may
 expire meanwhile. Each user's unary methods are built once and cached.
 
-Source: docs/facts/client.md, "Metadata of a call" and "Users and roles".
+Source: docs/facts/client.md, "gRPC metadata" and "Users and roles".
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
 from kvorum.rpc.http2.headers import Headers
-from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, CallersPort, GatedApi
+from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, CallerResolver, GatedApi
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
@@ -54,7 +54,7 @@ class Callers(Generic[ApiT]):
 
     def __init__(
         self,
-        port: CallersPort[ApiT],
+        port: CallerResolver[ApiT],
         unary: Callable[[ApiT], Mapping[str, tuple[Any, UnaryMethod]]],
         streams: Callable[[ApiT], Mapping[str, tuple[Any, StreamMethod]]],
         *,

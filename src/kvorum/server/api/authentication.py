@@ -15,7 +15,7 @@ UNKNOWN: Final = Caller(b"", is_known=False)
 
 
 class Authenticator:
-    """Implements `CallersPort`."""
+    """Implements `CallerResolver`."""
 
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts

@@ -1,7 +1,6 @@
 """Handlers of the Cluster service, MoveLeader and Downgrade.
 
-Source: etcd server (api/v3rpc/member, maintenance); docs/facts/peer.md, "Leadership" and "Changes
-of members".
+Source: etcd server (api/v3rpc/member, maintenance); docs/facts/peer.md, "Leadership" and "Reconfiguration".
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from kvorum.auth import PASSWORD_BYTES_MAX, hash_password
 from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
-from kvorum.auth.options import SIGNED
+from kvorum.auth.options import JWT_PREFIX
 from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password
 from kvorum.auth.simple_token import new_token_secret
 from kvorum.clock import unix_ms
@@ -69,8 +69,8 @@ class Credentials:
         self._known = PasswordCache()
         self._turns = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
         self.jwt_tokens: JwtTokens | None = None
-        if options.auth_token.startswith(SIGNED):
-            self.jwt_tokens = load_jwt_tokens(options.auth_token.removeprefix(SIGNED), unix_ms)
+        if options.auth_token.startswith(JWT_PREFIX):
+            self.jwt_tokens = load_jwt_tokens(options.auth_token.removeprefix(JWT_PREFIX), unix_ms)
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
         """Verify the password and issue a token.

@@ -13,7 +13,7 @@ from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.server.apply.state import State
 from kvorum.server.bootstrap import OpenedMember
-from kvorum.server.maintenance.lease_expiry import LeaseKeeper
+from kvorum.server.maintenance.lease_expiry import LeaseManager
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import ABSENT
 from kvorum.server.metrics.family import Labelled, Value, Values
@@ -34,7 +34,7 @@ class MetricsCollector:
         node: Node,
         proposals: Proposals,
         reads: Reads,
-        leases: LeaseKeeper,
+        leases: LeaseManager,
         counters: MemberCounters,
     ) -> None:
         self._options = options

@@ -1,6 +1,6 @@
 """Handlers of incoming Raft messages and of snapshot transfers.
 
-Source: docs/facts/peer.md, "Who is let in" and "Sending a snapshot".
+Source: docs/facts/peer.md, "Peer checks" and "Sending a snapshot".
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class OutgoingSnapshot:
 
 
 class RaftApi:
-    """Implements `RaftPort`.
+    """Implements `RaftHandler`.
 
     Args:
         sources: provides database snapshots for slow followers.

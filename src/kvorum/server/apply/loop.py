@@ -1,6 +1,6 @@
 """The apply loop: applies committed entries in order and completes their proposals.
 
-Source: docs/facts/peer.md, "Requests in the log"; docs/facts/disk.md, "Buckets".
+Source: docs/facts/peer.md, "Raft requests"; docs/facts/disk.md, "Buckets".
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from kvorum.datadir.v2data import MARKER, SKIP_CHECK_ADVICE, V2Data, check_no_ma
 from kvorum.durable import replace_file
 from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Request
-from kvorum.server.options import V2_KEEP_ASIDE, ServerOptions
+from kvorum.server.options import V2_SKIP_CHECK, ServerOptions
 
 
 class V2Guard:
@@ -21,7 +21,7 @@ class V2Guard:
 
     def __init__(self, options: ServerOptions, log: Logger) -> None:
         self._snap_dir = options.snap_path
-        self._may_drop = options.v2_deprecation == V2_KEEP_ASIDE
+        self._may_drop = options.v2_deprecation == V2_SKIP_CHECK
         self._log = log
         self._data = V2Data(None, keeps_requests=False)
         self._has_data = False

@@ -167,7 +167,7 @@ class AuthState(Protocol):
     """Whether authentication is enabled."""
 
 
-class CallersPort(Protocol[ApiT_co]):
+class CallerResolver(Protocol[ApiT_co]):
     """Authenticates callers and creates their API objects."""
 
     @property
@@ -328,7 +328,7 @@ class LeadershipServer(Protocol):
         ...
 
 
-class ProbePort(Protocol):
+class HealthSource(Protocol):
     """The sources of health checks and metrics."""
 
     def has_leader(self) -> bool: ...

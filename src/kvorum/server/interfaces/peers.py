@@ -73,7 +73,7 @@ class SnapshotBytes(Protocol):
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
 
-class RaftPort(Protocol):
+class RaftHandler(Protocol):
     """Receives Raft messages and delivery reports from the transport."""
 
     def process(self, message: Message) -> None:
@@ -238,6 +238,6 @@ class Network(Protocol):
     @property
     def queries(self) -> PeerApiClient: ...
 
-    def connect(self, port: RaftPort) -> RaftTransport:
+    def connect(self, port: RaftHandler) -> RaftTransport:
         """Return a transport that delivers received messages to `port`."""
         ...

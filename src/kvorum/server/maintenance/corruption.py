@@ -9,7 +9,7 @@ A mismatch raises the CORRUPT alarm, and all members reject KV requests until it
 An unsettled hash (`HashKV.is_settled`) raises no alarm: without live keys it changes while a
 compaction deletes rows, at a different time on each member. Stock reports false positives then.
 
-Source: etcd server/etcdserver/corrupt.go; docs/facts/peer.md, "Comparing data".
+Source: etcd server/etcdserver/corrupt.go; docs/facts/peer.md, "Corruption checks".
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.datadir.import_etcd import WORK_PREFIX
+from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
@@ -135,7 +135,7 @@ class IndexSaver:
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()
         saving = Saving(store, mark)
-        work = self._path.with_name(f"{WORK_PREFIX}.keys.{mark.hex()}")
+        work = self._path.with_name(f"{TEMP_PREFIX}.keys.{mark.hex()}")
         try:
             await self._write(saving, work)
             saving.close()

@@ -47,7 +47,7 @@ Done = Callable[["asyncio.Future[bytes]"], None]
 ProposeOwn = Callable[[bytes, Any], "asyncio.Future[bytes]"]
 
 
-class LeaseKeeper:
+class LeaseManager:
     """Expires and renews leases on the leader. Call `round` every `ROUND_S`.
 
     Args:
@@ -253,4 +253,4 @@ async def _after(proposed: asyncio.Future[bytes], ttl_s: int) -> int:
     return ttl_s
 
 
-__all__ = ["ROUND_S", "LeaseKeeper"]
+__all__ = ["ROUND_S", "LeaseManager"]

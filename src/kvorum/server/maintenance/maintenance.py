@@ -24,7 +24,7 @@ from kvorum.server.maintenance.defrag_scheduler import POLL_INTERVAL_S as DEFRAG
 from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.index_saver import IndexSaver
 from kvorum.server.maintenance.key_hashes import KeyHashes
-from kvorum.server.maintenance.lease_expiry import LeaseKeeper
+from kvorum.server.maintenance.lease_expiry import LeaseManager
 from kvorum.server.maintenance.nospace import POLL_INTERVAL_S as RECOVERY_POLL_INTERVAL_S
 from kvorum.server.maintenance.nospace import NospaceRecovery
 from kvorum.server.maintenance.quota_forecast import POLL_INTERVAL_S as FORECAST_POLL_INTERVAL_S
@@ -73,7 +73,7 @@ class Maintenance:
         self._failed = failed
         self._counters = counters
         self._log = log
-        self.leases = LeaseKeeper(
+        self.leases = LeaseManager(
             state.lessor,
             state.propose,
             options,

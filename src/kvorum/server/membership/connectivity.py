@@ -1,6 +1,6 @@
 """Peer connectivity, from which a member infers the health of the others.
 
-Source: etcd server (cluster_util, isConnected…Since); docs/facts/peer.md, "Changes of members".
+Source: etcd server (cluster_util, isConnected…Since); docs/facts/peer.md, "Reconfiguration".
 """
 
 from __future__ import annotations

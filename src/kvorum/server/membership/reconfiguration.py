@@ -3,7 +3,7 @@
 Checks of local knowledge (connectivity, a learner's progress) run here, before the proposal. Checks
 that all members must decide alike run at apply (`Cluster.validate`).
 
-Source: docs/facts/peer.md, "Changes of members".
+Source: docs/facts/peer.md, "Reconfiguration".
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ The committer does step 1 in its normal round: the snapshot's metadata is captur
 sealed (`sealing`) and used once that batch is durable (`advance`). Steps 2 to 4 run on the WAL
 thread and delay appends, which is why the backend's fsync must not happen there.
 
-Source: docs/facts/disk.md, "Reading the log" and "Raft snapshots".
+Source: docs/facts/disk.md, "WAL replay" and "Raft snapshots".
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ Crash safety needs this order:
 After a crash between 2 and 3, the next start finds a snapshot newer than the database and does step
 3 (`server.bootstrap`). It deletes files of step 1 that never reached step 2.
 
-Source: docs/facts/peer.md, "Sending a snapshot"; docs/facts/disk.md, "Versions of a directory".
+Source: docs/facts/peer.md, "Sending a snapshot"; docs/facts/disk.md, "Storage versions".
 """
 
 from __future__ import annotations

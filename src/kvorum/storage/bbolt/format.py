@@ -12,7 +12,7 @@ pages (a *run*).
 
 `pos` is relative to its own element.
 
-Source: docs/facts/disk.md, "Files of bbolt"; checked against files of 3.4.23 and 3.5.1.
+Source: docs/facts/disk.md, "bbolt files"; checked against files of 3.4.23 and 3.5.1.
 """
 
 from __future__ import annotations

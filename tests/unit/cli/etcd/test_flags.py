@@ -17,7 +17,7 @@ from kvorum.cli.etcd.flags import (
 )
 from kvorum.cli.etcd.help import USAGE, help_text, version_text
 from kvorum.config.config import Config
-from kvorum.config.flags import REFUSED, SUPPORTED
+from kvorum.config.flags import SUPPORTED, UNSUPPORTED
 from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
@@ -322,7 +322,7 @@ def test_help_shows_every_supported_flag_with_its_default_and_names_the_others()
     for flag in SUPPORTED:
         assert f"  --{flag.name} '{flag.default}'\n    {flag.help[:30]}" in text
     later = text[text.index("Not supported by this version") :]
-    assert all(f"--{flag.name}" in later for flag in REFUSED if not flag.help)
+    assert all(f"--{flag.name}" in later for flag in UNSUPPORTED if not flag.help)
 
 
 def test_the_version_has_stocks_four_labels() -> None:

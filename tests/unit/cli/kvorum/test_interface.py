@@ -15,7 +15,7 @@ from kvorum.cli.kvorum.commands.doctor import format_report
 from kvorum.cli.kvorum.commands.pki.flags import certificate_document
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import ROOT
-from kvorum.cli.shared.cobra import Call, Group, find, flag_set_of
+from kvorum.cli.shared.cobra import Context, Group, find, flag_set_of
 from kvorum.cli.shared.completion import candidates
 from kvorum.cli.shared.pflag import STRING, Flag, FlagSet
 from kvorum.cli.shared.settings import load_settings
@@ -78,7 +78,7 @@ def test_flag_alias_has_a_variable_that_the_current_one_overrides(
         root = Group("etcdctl", "", {})
         root.flags = [*ETCDCTL.flags, Flag(name="new", kind=STRING, default="", aliases=("old",))]
         flag_set = FlagSet(root.flags)
-        load_settings(Call(flag_set, root))
+        load_settings(Context(flag_set, root))
         return str(flag_set.values["new"])
 
     monkeypatch.setenv("ETCDCTL_OLD", "former")

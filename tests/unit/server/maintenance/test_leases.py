@@ -12,7 +12,7 @@ import pytest
 from kvorum.errors import LeaseNotFoundError, NotLeaderError, RequestTimeoutError
 from kvorum.lease import Lessor
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest
-from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseKeeper
+from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseManager
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend
 from tests.unit.server.members import Clock, eventually, options_of, put, rows, running
@@ -159,7 +159,7 @@ class Log:
 @pytest.fixture
 def kept(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[tuple[LeaseKeeper, Lessor, Log]]:
+) -> Iterator[tuple[LeaseManager, Lessor, Log]]:
     """The keeper of a member that leads, one of several, with lease 1."""
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
@@ -168,7 +168,7 @@ def kept(
         lessor = Lessor(backend, clock, 1, checkpoint_interval_s=CHECKPOINT_S)
         lessor.promote(0)
         lessor.grant(1, TTL_S)
-        keeper = LeaseKeeper(
+        keeper = LeaseManager(
             lessor,
             log.propose,
             options_of(tmp_path, lease_checkpoint=True),
@@ -186,7 +186,7 @@ async def turns() -> None:
 
 
 async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_revokes(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """Etcd issue 15247: its clients have gone on with another leader."""
     keeper, lessor, log = kept
@@ -204,7 +204,7 @@ async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_revokes
 
 
 async def test_a_leader_that_is_confirmed_revokes(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     keeper, _, log = kept
     clock.now_s += TTL_S + 1
@@ -221,7 +221,7 @@ async def test_a_leader_that_is_confirmed_revokes(
 
 
 async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_renews(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     keeper, lessor, log = kept
     assert keeper.renew(1) == TTL_S
@@ -237,7 +237,7 @@ async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_renews(
 
 
 async def test_a_member_that_was_held_up_asks_until_the_others_have_said_that_it_leads(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """The round runs first when the member goes on, and must not hide that it was held up."""
     keeper, _, log = kept
@@ -260,7 +260,7 @@ async def test_a_member_that_was_held_up_asks_until_the_others_have_said_that_it
 
 @pytest.mark.parametrize("is_granted", [True, False])
 async def test_a_lease_that_the_leader_does_not_know_is_looked_for_again(
-    kept: tuple[LeaseKeeper, Lessor, Log], is_granted: bool
+    kept: tuple[LeaseManager, Lessor, Log], is_granted: bool
 ) -> None:
     """A quorum without the leader may have granted it: the leader's disk can be the slowest."""
     keeper, lessor, log = kept
@@ -281,7 +281,7 @@ async def test_a_lease_that_the_leader_does_not_know_is_looked_for_again(
 
 @pytest.mark.parametrize("is_revoked", [True, False])
 async def test_a_lease_that_has_run_out_is_not_called_gone_before_it_is(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock, is_revoked: bool
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock, is_revoked: bool
 ) -> None:
     """Another leader may keep it: the client would give up what is still its own."""
     keeper, lessor, log = kept
@@ -303,7 +303,7 @@ async def test_a_lease_that_has_run_out_is_not_called_gone_before_it_is(
 
 
 async def test_a_renewal_is_told_when_the_log_has_taken_the_checkpoint_back(
-    kept: tuple[LeaseKeeper, Lessor, Log], clock: Clock
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """Else a leader that comes now goes by the checkpoint, and ends the lease too early."""
     keeper, lessor, log = kept

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import bad_args
 
 
 @command("list", "", "List the active alarms")
-def list_alarms(call: Call) -> None:
-    if call.words:
+def list_alarms(call: Context) -> None:
+    if call.args:
         raise bad_args("alarm list command accepts no arguments")
 
     async def body(session: Session) -> None:
@@ -19,8 +19,8 @@ def list_alarms(call: Call) -> None:
 
 
 @command("disarm", "", "Disarm all active alarms, such as NOSPACE")
-def disarm(call: Call) -> None:
-    if call.words:
+def disarm(call: Context) -> None:
+    if call.args:
         raise bad_args("alarm disarm command accepts no arguments")
 
     async def body(session: Session) -> None:

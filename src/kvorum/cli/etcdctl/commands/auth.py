@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.stdio import write_text
 from kvorum.errors import RoleExistsError, RootRoleNotGrantedError
@@ -20,7 +20,7 @@ ROOT = "root"
     "Enable authentication",
     "The user `root` must exist. It is granted the role `root` if it does not have it yet.",
 )
-def enable(call: Call) -> None:
+def enable(call: Context) -> None:
     _reject_args(call, "enable")
 
     async def body(session: Session) -> None:
@@ -38,7 +38,7 @@ def enable(call: Call) -> None:
 
 
 @command("disable", "", "Disable authentication; users and roles are kept")
-def disable(call: Call) -> None:
+def disable(call: Context) -> None:
     _reject_args(call, "disable")
 
     async def body(session: Session) -> None:
@@ -49,7 +49,7 @@ def disable(call: Call) -> None:
 
 
 @command("status", "", "Show whether authentication is enabled")
-def status(call: Call) -> None:
+def status(call: Context) -> None:
     _reject_args(call, "status")
 
     async def body(session: Session) -> None:
@@ -59,6 +59,6 @@ def status(call: Call) -> None:
     run(call, body)
 
 
-def _reject_args(call: Call, action: str) -> None:
-    if call.words:
+def _reject_args(call: Context, action: str) -> None:
+    if call.args:
         raise bad_args(f"auth {action} command does not accept any arguments")

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from kvorum.cli.etcdctl.commands.check_load import VALUE, Bar, Results, clients, put_all
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.connection import http_get
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING
@@ -60,8 +60,8 @@ _DEFRAG = "defragment every endpoint after the check"
 @flag("prefix", STRING, "/etcdctl-check-perf/", "prefix of the keys that are written")
 @flag("auto-compact", BOOL, False, _COMPACT)
 @flag("auto-defrag", BOOL, False, _DEFRAG)
-def perf(call: Call) -> None:
-    load, prefix = _load(call, PERF), to_bytes(call.text("prefix"))
+def perf(call: Context) -> None:
+    load, prefix = _load(call, PERF), to_bytes(call.get_str("prefix"))
 
     async def body(session: Session) -> None:
         await _check_prefix_empty(session.client, prefix, quotes="'")
@@ -85,8 +85,8 @@ def perf(call: Call) -> None:
 @flag("prefix", STRING, "/etcdctl-check-datascale/", "prefix of the keys that are written")
 @flag("auto-compact", BOOL, False, _COMPACT)
 @flag("auto-defrag", BOOL, False, _DEFRAG)
-def datascale(call: Call) -> None:
-    load, prefix = _load(call, DATASCALE), to_bytes(call.text("prefix"))
+def datascale(call: Context) -> None:
+    load, prefix = _load(call, DATASCALE), to_bytes(call.get_str("prefix"))
 
     async def body(session: Session) -> None:
         await _check_prefix_empty(session.client, prefix)
@@ -118,8 +118,8 @@ def datascale(call: Call) -> None:
     run(call, body)
 
 
-def _load(call: Call, known: dict[str, Load]) -> Load:
-    name = call.text("load")
+def _load(call: Context, known: dict[str, Load]) -> Load:
+    name = call.get_str("load")
     load = known.get(NAMES.get(name, name))
     if load is None:
         raise CommandError(Exit.BAD_FEATURE, f"unknown load option {name}")
@@ -192,16 +192,16 @@ def _print_errors(results: Results) -> None:
         write_text(f"FAIL: ERROR({text}) -> {count}\n")
 
 
-async def _clean_up(call: Call, session: Session, prefix: bytes) -> None:
+async def _clean_up(call: Context, session: Session, prefix: bytes) -> None:
     client = session.client
     try:
         response = await client.kv.delete(*prefix_range(prefix), timeout_s=None)
-        if call.on("auto-compact"):
+        if call.get_bool("auto-compact"):
             revision = response.header.revision
             write_text(f"Compacting with revision {revision}\n")
             await client.kv.compact(revision, physical=True, timeout_s=None)
             write_text(f"Compacted with revision {revision}\n")
-        if call.on("auto-defrag"):
+        if call.get_bool("auto-defrag"):
             for endpoint in session.settings.endpoints:
                 write_text(f'Defragmenting "{endpoint}"\n')
                 await client.maintenance.defragment(endpoint, timeout_s=None)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.session import Session, endpoints_of, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import write_error, write_text
@@ -19,9 +19,9 @@ from kvorum.errors import KvorumError, WireError
 )
 @flag("cluster", BOOL, False, "use all members of the cluster instead of --endpoints")
 @flag("data-dir", STRING, "", "data directory of a stopped member")
-def defrag(call: Call) -> None:
-    if call.text("data-dir"):
-        _defrag_stopped(call.text("data-dir"))
+def defrag(call: Context) -> None:
+    if call.get_str("data-dir"):
+        _defrag_stopped(call.get_str("data-dir"))
         return
 
     async def body(session: Session) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL
 from kvorum.cli.shared.stdio import write_error
@@ -29,10 +29,10 @@ PAUSE_S = 2
 @flag("prefix", BOOL, False, "delete all keys with the prefix KEY")
 @flag("prev-kv", BOOL, False, "print the deleted key-value pairs")
 @flag("range", BOOL, False, "delete a range without the warning and pause on a terminal")
-def delete(call: Call) -> None:
-    request = delete_request(call.words, call.flag_set.values)
-    if len(call.words) == KEY_WORDS_MAX and not call.on("range"):
-        _warn(call.words)
+def delete(call: Context) -> None:
+    request = delete_request(call.args, call.flag_set.values)
+    if len(call.args) == KEY_WORDS_MAX and not call.get_bool("range"):
+        _warn(call.args)
 
     async def body(session: Session) -> None:
         response = await session.client.kv.delete_range(request, timeout_s=session.timeout_s)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import bad_args
 
 
 @command("validate", "VERSION", "Check whether the cluster can be downgraded to VERSION (X.Y)")
-def validate(call: Call) -> None:
+def validate(call: Context) -> None:
     target = _target(call)
 
     async def body(session: Session) -> None:
@@ -26,7 +26,7 @@ def validate(call: Call) -> None:
     "Start a downgrade to VERSION (X.Y)",
     "Then restart the members with that version, one at a time.",
 )
-def enable(call: Call) -> None:
+def enable(call: Context) -> None:
     target = _target(call)
 
     async def body(session: Session) -> None:
@@ -39,7 +39,7 @@ def enable(call: Call) -> None:
 
 
 @command("cancel", "", "Cancel the downgrade in progress")
-def cancel(call: Call) -> None:
+def cancel(call: Context) -> None:
     async def body(session: Session) -> None:
         response = await session.client.maintenance.downgrade_cancel(timeout_s=session.timeout_s)
         session.display.downgrade("cancel", response)
@@ -47,11 +47,11 @@ def cancel(call: Call) -> None:
     run(call, body)
 
 
-def _target(call: Call) -> str:
-    if not call.words:
+def _target(call: Context) -> str:
+    if not call.args:
         raise bad_args("TARGET_VERSION not provided")
-    if len(call.words) > 1:
+    if len(call.args) > 1:
         raise bad_args("too many arguments")
-    if not call.words[0]:
+    if not call.args[0]:
         raise bad_args("target version not provided")
-    return call.words[0]
+    return call.args[0]

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import aclosing
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.interrupts import interrupt_event, unless_interrupted
 from kvorum.cli.shared.pflag import BOOL
@@ -26,15 +26,15 @@ _ARGUMENTS = "elect takes one election name argument and an optional proposal ar
 @flag(
     "listen", BOOL, False, "observe the election: print the leader and every change", shorthand="l"
 )
-def elect(call: Call) -> None:
-    if len(call.words) not in {1, 2}:
+def elect(call: Context) -> None:
+    if len(call.args) not in {1, 2}:
         raise bad_args(_ARGUMENTS)
-    listens = call.on("listen")
-    if len(call.words) == 1 and not listens:
+    listens = call.get_bool("listen")
+    if len(call.args) == 1 and not listens:
         raise bad_args("no proposal argument but -l not set")
-    if len(call.words) == 2 and listens:
+    if len(call.args) == 2 and listens:
         raise bad_args("proposal given but -l is set")
-    name = to_bytes(call.words[0])
+    name = to_bytes(call.args[0])
 
     async def body(session: Session) -> None:
         async with interrupt_event() as interrupted, session.client.session() as opened:
@@ -42,7 +42,7 @@ def elect(call: Call) -> None:
             if listens:
                 await unless_interrupted(interrupted, _observe(session, election))
                 return
-            value = to_bytes(call.words[1])
+            value = to_bytes(call.args[1])
             if await unless_interrupted(interrupted, _campaigned(election, value)) is None:
                 raise CommandError(Exit.ERROR, "context canceled")
             await _lead(session, election, interrupted, opened)

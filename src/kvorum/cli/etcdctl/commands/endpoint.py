@@ -14,7 +14,7 @@ from kvorum.cli.etcdctl.session import (
     run,
     settings_of,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.connection import ask_password, start_transport_log
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import Stamp
@@ -35,7 +35,7 @@ HEALTH_KEY = b"health"
 
 @command("status", "", "Show the status of each endpoint")
 @flag("cluster", BOOL, False, _CLUSTER_TEXT)
-def status(call: Call) -> None:
+def status(call: Context) -> None:
     async def body(session: Session) -> None:
         statuses, failed = [], False
         for endpoint in await endpoints_of(call, session):
@@ -60,13 +60,13 @@ def status(call: Call) -> None:
 @command("hashkv", "", "Show the KV history hash of each endpoint")
 @flag("cluster", BOOL, False, _CLUSTER_TEXT)
 @flag("rev", INT64, 0, "hash up to this revision (0 means the current revision)")
-def hash_kv(call: Call) -> None:
+def hash_kv(call: Context) -> None:
     async def body(session: Session) -> None:
         hashes, failure = [], None
         for endpoint in await endpoints_of(call, session):
             try:
                 response = await session.client.maintenance.hash_kv(
-                    endpoint, revision=call.number("rev"), timeout_s=session.timeout_s
+                    endpoint, revision=call.get_int("rev"), timeout_s=session.timeout_s
                 )
             except WireError as error:
                 failure = error
@@ -82,7 +82,7 @@ def hash_kv(call: Call) -> None:
 
 @command("health", "", "Check the health of each endpoint")
 @flag("cluster", BOOL, False, _CLUSTER_TEXT)
-def health(call: Call) -> None:
+def health(call: Context) -> None:
     settings = settings_of(call)
     display = display_of(settings)
     settings = ask_password(settings)
@@ -93,10 +93,10 @@ def health(call: Call) -> None:
         raise CommandError(Exit.ERROR, "unhealthy cluster")
 
 
-async def _healths(call: Call, settings: Settings) -> list[EndpointHealth]:
+async def _healths(call: Context, settings: Settings) -> list[EndpointHealth]:
     """Check all endpoints concurrently, and return the results in order of completion."""
     endpoints = settings.endpoints
-    if call.on("cluster"):
+    if call.get_bool("cluster"):
         async with make_client(settings, endpoints) as client:
             endpoints = await cluster_endpoints(client, settings.command_timeout_s)
     checks = [_health(settings, endpoint) for endpoint in endpoints]

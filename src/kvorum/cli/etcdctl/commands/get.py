@@ -10,7 +10,7 @@ from kvorum.cli.etcdctl.commands.get_wire import encode_request, keys_and_values
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
 from kvorum.cli.etcdctl.keylines import key_lines
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.cli.shared.settings import Settings, load_settings
@@ -45,8 +45,8 @@ _TARGETS = {"": 0, "KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 @flag("rev", INT64, 0, "read at this revision")
 @flag("stream", BOOL, False, "stream the keys in chunks (requires etcd 3.7 or later)")
 @flag("sort-by", STRING, "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION")
-def get(call: Call) -> None:
-    fields = range_fields(call.words, call.flag_set.values)
+def get(call: Context) -> None:
+    fields = range_fields(call.args, call.flag_set.values)
     settings = load_settings(call)
     started_s = monotonic()
     if _get_directly(call, settings, fields):
@@ -55,17 +55,17 @@ def get(call: Call) -> None:
     # Importing the client library does not count against the command timeout.
     from kvorum.cli.etcdctl.commands.get_client import read  # noqa: PLC0415
 
-    read(call, settings.but(command_timeout_s=left_s), fields)
+    read(call, settings.replace(command_timeout_s=left_s), fields)
 
 
-def _get_directly(call: Call, settings: Settings, fields: Mapping[str, int | bytes]) -> bool:
+def _get_directly(call: Context, settings: Settings, fields: Mapping[str, int | bytes]) -> bool:
     """Try the fast path without the client library. Return False if nothing was printed."""
-    if settings.write_out != "simple" or call.on("stream") or call.on("count-only"):
+    if settings.write_out != "simple" or call.get_bool("stream") or call.get_bool("count-only"):
         return False
     response = try_call(settings, b"/etcdserverpb.KV/Range", encode_request(fields))
     if response is None:
         return False
-    value_only = call.on("print-value-only")
+    value_only = call.get_bool("print-value-only")
     write(
         b"".join(
             key_lines(key, value, is_hex=settings.hex, value_only=value_only)

@@ -6,25 +6,25 @@ from collections.abc import Mapping
 from contextlib import aclosing
 
 from kvorum.cli.etcdctl.session import Session, run_with
-from kvorum.cli.shared.cobra import Call
+from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.settings import Settings
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 
 
-def read(call: Call, settings: Settings, fields: Mapping[str, int | bytes]) -> None:
+def read(call: Context, settings: Settings, fields: Mapping[str, int | bytes]) -> None:
     """Run the RangeRequest with `fields` and print the response."""
     request = request_of(fields)
 
     async def body(session: Session) -> None:
-        if call.on("stream"):
+        if call.get_bool("stream"):
             response = await _streamed(session, request)
         else:
             response = await session.client.kv.range(request, timeout_s=session.timeout_s)
         write_out = session.display.name
-        if call.on("count-only") and write_out != "fields":
+        if call.get_bool("count-only") and write_out != "fields":
             raise bad_args("--count-only is only for `--write-out=fields`")
-        value_only = call.on("print-value-only")
+        value_only = call.get_bool("print-value-only")
         if value_only and write_out != "simple":
             raise bad_args("print-value-only is only for `--write-out=simple`")
         session.display.get(response, value_only=value_only)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import bad_args
 from kvorum.golang.values import GoParseError, parse_uint
 
@@ -14,11 +14,11 @@ from kvorum.golang.values import GoParseError, parse_uint
     "Transfer leadership to another member",
     "The current leader must be among --endpoints.",
 )
-def move_leader(call: Call) -> None:
-    if len(call.words) != 1:
+def move_leader(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("move-leader command needs 1 argument")
     try:
-        target_id = parse_uint(call.words[0], 16)
+        target_id = parse_uint(call.args[0], 16)
     except GoParseError as error:
         raise bad_args(str(error)) from None
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kvorum.cli.etcdctl.session import Body, Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL
 from kvorum.cli.shared.stdio import write_text
@@ -16,11 +16,11 @@ from kvorum.golang.values import GoParseError, parse_int
 
 
 @command("grant", "TTL", "Grant a lease with a TTL in seconds")
-def grant(call: Call) -> None:
-    if len(call.words) != 1:
+def grant(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("lease grant command needs TTL argument")
     try:
-        ttl_s = parse_int(call.words[0], 10)
+        ttl_s = parse_int(call.args[0], 10)
     except GoParseError as error:
         raise bad_args(f"bad TTL ({error})") from None
 
@@ -35,8 +35,8 @@ def grant(call: Call) -> None:
 
 
 @command("revoke", "ID", "Revoke a lease and delete its keys")
-def revoke(call: Call) -> None:
-    if len(call.words) != 1:
+def revoke(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("lease revoke command needs 1 argument")
     lease_id = _lease_id(call)
 
@@ -52,13 +52,13 @@ def revoke(call: Call) -> None:
 
 @command("timetolive", "ID", "Show the remaining TTL of a lease")
 @flag("keys", BOOL, False, "also list the keys attached to the lease")
-def time_to_live(call: Call) -> None:
-    if len(call.words) != 1:
+def time_to_live(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("lease timetolive command needs lease ID as argument")
     lease_id = _lease_id(call)
 
     async def body(session: Session) -> None:
-        with_keys = call.on("keys")
+        with_keys = call.get_bool("keys")
         with _connected():
             response = await session.client.leases.time_to_live(
                 lease_id, keys=with_keys, timeout_s=None
@@ -69,7 +69,7 @@ def time_to_live(call: Call) -> None:
 
 
 @command("list", "", "List all leases")
-def list_leases(call: Call) -> None:
+def list_leases(call: Context) -> None:
     async def body(session: Session) -> None:
         with _connected():
             response = await session.client.leases.list(timeout_s=None)
@@ -80,11 +80,11 @@ def list_leases(call: Call) -> None:
 
 @command("keep-alive", "ID", "Renew a lease until it is lost or etcdctl exits")
 @flag("once", BOOL, False, "renew the lease once and exit")
-def keep_alive(call: Call) -> None:
-    if len(call.words) != 1:
+def keep_alive(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("lease keep-alive command needs lease ID as argument")
     lease_id = _lease_id(call)
-    run(call, _keep_alive_once(lease_id) if call.on("once") else _keep_alive(lease_id))
+    run(call, _keep_alive_once(lease_id) if call.get_bool("once") else _keep_alive(lease_id))
 
 
 def _keep_alive_once(lease_id: int) -> Body:
@@ -118,8 +118,8 @@ def _connected() -> Iterator[None]:
         raise CommandError(Exit.BAD_CONNECTION, describe(error)) from error
 
 
-def _lease_id(call: Call) -> int:
+def _lease_id(call: Context) -> int:
     try:
-        return parse_int(call.words[0], 16)
+        return parse_int(call.args[0], 16)
     except GoParseError as error:
         raise bad_args(f"bad lease ID arg ({error}), expecting ID in Hex") from None

@@ -11,7 +11,7 @@ import signal
 import subprocess
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.interrupts import interrupt_event, unless_interrupted
 from kvorum.cli.shared.pflag import INT64
@@ -43,14 +43,14 @@ SIGNAL_NAMES = {
     "holds it while the command runs, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment.",
 )
 @flag("ttl", INT64, TTL_S, "session TTL: seconds until the lock expires if etcdctl dies")
-def lock(call: Call) -> None:
-    if not call.words:
+def lock(call: Context) -> None:
+    if not call.args:
         raise bad_args("lock takes a lock name argument and an optional command to execute")
-    name, words = to_bytes(call.words[0]), call.words[1:]
+    name, words = to_bytes(call.args[0]), call.args[1:]
 
     async def body(session: Session) -> None:
         async with interrupt_event() as interrupted:
-            opened = session.client.session(ttl_s=call.number("ttl"))
+            opened = session.client.session(ttl_s=call.get_int("ttl"))
             async with opened:
                 mutex = opened.lock(name)
                 if await unless_interrupted(interrupted, _acquired(mutex)) is None:

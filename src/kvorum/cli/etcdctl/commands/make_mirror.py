@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from kvorum.cli.etcdctl.session import Session, log_in, make_client, run_with
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.connection import ask_password
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRING, UINT64
@@ -66,15 +66,15 @@ _DESTINATION_FLAGS: Final = frozenset(
     "username[:password] for the destination; prompts if the password is omitted",
 )
 @flag("dest-password", STRING, "", "password for --dest-user")
-def make_mirror(call: Call) -> None:
-    if len(call.words) != 1:
+def make_mirror(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("make-mirror takes one destination argument")
-    prefix, their_prefix = to_bytes(call.text("prefix")), to_bytes(call.text("dest-prefix"))
-    if call.on("no-dest-prefix") and their_prefix:
+    prefix, their_prefix = to_bytes(call.get_str("prefix")), to_bytes(call.get_str("dest-prefix"))
+    if call.get_bool("no-dest-prefix") and their_prefix:
         raise bad_args(
             "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one"
         )
-    keeps = not their_prefix and not call.on("no-dest-prefix")
+    keeps = not their_prefix and not call.get_bool("no-dest-prefix")
     settings = load_settings(call, own_flags=_DESTINATION_FLAGS)
     theirs = ask_password(_destination(call, settings), "Destination Password: ")
 
@@ -85,11 +85,11 @@ def make_mirror(call: Call) -> None:
                 destination,
                 prefix,
                 prefix if keeps else their_prefix,
-                call.number("max-txn-ops"),
+                call.get_int("max-txn-ops"),
             )
             reporter = asyncio.ensure_future(copying.report_progress())
             try:
-                await copying.run(Mirror(session.client, prefix), call.number("rev"))
+                await copying.run(Mirror(session.client, prefix), call.get_int("rev"))
             except WireError as error:
                 raise CommandError(Exit.ERROR, describe(error)) from error
             finally:
@@ -98,16 +98,16 @@ def make_mirror(call: Call) -> None:
     run_with(settings, body)
 
 
-def _destination(call: Call, settings: Settings) -> Settings:
+def _destination(call: Context, settings: Settings) -> Settings:
     """Return the settings for the destination cluster, which has its own credentials."""
-    return settings.but(
-        endpoints=(call.words[0],),
-        cert=call.text("dest-cert"),
-        key=call.text("dest-key"),
-        cacert=call.text("dest-cacert"),
-        insecure_transport=call.on("dest-insecure-transport"),
-        user=call.text("dest-user"),
-        password=call.text("dest-password"),
+    return settings.replace(
+        endpoints=(call.args[0],),
+        cert=call.get_str("dest-cert"),
+        key=call.get_str("dest-key"),
+        cacert=call.get_str("dest-cacert"),
+        insecure_transport=call.get_bool("dest-insecure-transport"),
+        user=call.get_str("dest-user"),
+        password=call.get_str("dest-password"),
         auth_jwt_token="",
         insecure_skip_tls_verify=False,  # that flag applies only to the source
     )

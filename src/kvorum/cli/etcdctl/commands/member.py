@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cluster.urls import check_urls
@@ -22,8 +22,8 @@ from kvorum.golang.values import GoParseError, parse_uint
     "member is a learner.",
 )
 @flag("consistency", STRING, "l", CONSISTENCY_TEXT, choices=CONSISTENCIES)
-def member_list(call: Call) -> None:
-    linearizable = not is_serializable(call.text("consistency"))
+def member_list(call: Context) -> None:
+    linearizable = not is_serializable(call.get_str("consistency"))
 
     async def body(session: Session) -> None:
         response = await session.client.cluster.member_list(
@@ -43,18 +43,18 @@ def member_list(call: Call) -> None:
 )
 @flag("peer-urls", STRING, "", "comma-separated peer URLs of the new member")
 @flag("learner", BOOL, False, "add the member as a learner, which does not vote until promoted")
-def member_add(call: Call) -> None:
-    if not call.words:
+def member_add(call: Context) -> None:
+    if not call.args:
         raise bad_args("member name not provided")
-    if len(call.words) > 1:
-        raise bad_args(_too_many(call.words))
-    name, given = call.words[0], call.text("peer-urls")
+    if len(call.args) > 1:
+        raise bad_args(_too_many(call.args))
+    name, given = call.args[0], call.get_str("peer-urls")
     if not given:
         raise bad_args("member peer urls not provided")
 
     async def body(session: Session) -> None:
         response = await session.client.cluster.member_add(
-            _checked(given), learner=call.on("learner"), timeout_s=session.timeout_s
+            _checked(given), learner=call.get_bool("learner"), timeout_s=session.timeout_s
         )
         as_learner = response.member.isLearner and await session.is_new()
         session.display.member_add(name, given, response, as_learner=as_learner)
@@ -63,7 +63,7 @@ def member_add(call: Call) -> None:
 
 
 @command("remove", "ID", "Remove a member from the cluster")
-def member_remove(call: Call) -> None:
+def member_remove(call: Context) -> None:
     member_id = _member_id(call)
 
     async def body(session: Session) -> None:
@@ -77,9 +77,9 @@ def member_remove(call: Call) -> None:
 
 @command("update", "ID", "Update the peer URLs of a member")
 @flag("peer-urls", STRING, "", "comma-separated new peer URLs")
-def member_update(call: Call) -> None:
+def member_update(call: Context) -> None:
     member_id = _member_id(call)
-    given = call.text("peer-urls")
+    given = call.get_str("peer-urls")
     if not given:
         raise bad_args("member peer urls not provided")
 
@@ -93,7 +93,7 @@ def member_update(call: Call) -> None:
 
 
 @command("promote", "ID", "Promote a learner to a voting member")
-def member_promote(call: Call) -> None:
+def member_promote(call: Context) -> None:
     member_id = _member_id(call)
 
     async def body(session: Session) -> None:
@@ -105,11 +105,11 @@ def member_promote(call: Call) -> None:
     run(call, body)
 
 
-def _member_id(call: Call) -> int:
-    if len(call.words) != 1:
+def _member_id(call: Context) -> int:
+    if len(call.args) != 1:
         raise bad_args("member ID is not provided")
     try:
-        return parse_uint(call.words[0], 16)
+        return parse_uint(call.args[0], 16)
     except GoParseError as error:
         raise bad_args(f"bad member ID arg ({error}), expecting ID in Hex") from None
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import stdin
@@ -29,8 +29,8 @@ _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 @flag("prev-kv", BOOL, False, "print the previous key-value pair")
 @flag("ignore-value", BOOL, False, "keep the key's current value")
 @flag("ignore-lease", BOOL, False, "keep the key's current lease")
-def put(call: Call) -> None:
-    request = put_request(call.words, call.flag_set.values, may_read_stdin=True)
+def put(call: Context) -> None:
+    request = put_request(call.args, call.flag_set.values, may_read_stdin=True)
 
     async def body(session: Session) -> None:
         response = await session.client.kv.put_request(request, timeout_s=session.timeout_s)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.display.roles import range_text
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL
 from kvorum.golang.quote import to_bytes, to_text
@@ -23,7 +23,7 @@ _FROM_KEY = "apply to all keys greater than or equal to KEY"
 
 
 @command("add", "ROLE", "Add a role without permissions")
-def add(call: Call) -> None:
+def add(call: Context) -> None:
     name = _name(call, "add")
 
     async def body(session: Session) -> None:
@@ -34,7 +34,7 @@ def add(call: Call) -> None:
 
 
 @command("delete", "ROLE", "Delete a role and revoke it from all users")
-def delete(call: Call) -> None:
+def delete(call: Context) -> None:
     name = _name(call, "delete")
 
     async def body(session: Session) -> None:
@@ -45,7 +45,7 @@ def delete(call: Call) -> None:
 
 
 @command("get", "ROLE", "Show the permissions of a role")
-def get(call: Call) -> None:
+def get(call: Context) -> None:
     name = _name(call, "get")
 
     async def body(session: Session) -> None:
@@ -56,8 +56,8 @@ def get(call: Call) -> None:
 
 
 @command("list", "", "List all roles")
-def list_roles(call: Call) -> None:
-    if call.words:
+def list_roles(call: Context) -> None:
+    if call.args:
         raise bad_args("role list command requires no arguments")
 
     async def body(session: Session) -> None:
@@ -73,13 +73,13 @@ def list_roles(call: Call) -> None:
 )
 @flag("prefix", BOOL, False, _PREFIX)
 @flag("from-key", BOOL, False, _FROM_KEY)
-def grant_permission(call: Call) -> None:
-    if len(call.words) < 3:
+def grant_permission(call: Context) -> None:
+    if len(call.args) < 3:
         raise bad_args(
             "role grant command requires role name, permission type, and key [endkey] as its "
             "argument"
         )
-    name, kind, *words = call.words
+    name, kind, *words = call.args
     permitted = _KINDS.get(kind.upper())
     if permitted is None:
         raise bad_args(f"invalid permission type: {kind}")
@@ -102,12 +102,12 @@ def grant_permission(call: Call) -> None:
 )
 @flag("prefix", BOOL, False, _PREFIX)
 @flag("from-key", BOOL, False, _FROM_KEY)
-def revoke_permission(call: Call) -> None:
-    if len(call.words) < 2:
+def revoke_permission(call: Context) -> None:
+    if len(call.args) < 2:
         raise bad_args(
             "role revoke-permission command requires role name and key [endkey] as its argument"
         )
-    name, *words = call.words
+    name, *words = call.args
     key, range_end = _key_range(call, words)
     shown = range_text(to_bytes(words[0]), range_end)
 
@@ -121,19 +121,19 @@ def revoke_permission(call: Call) -> None:
     run(call, body)
 
 
-def _name(call: Call, action: str) -> str:
-    if len(call.words) != 1:
+def _name(call: Context, action: str) -> str:
+    if len(call.args) != 1:
         raise bad_args(f"role {action} command requires role name as its argument")
-    return call.words[0]
+    return call.args[0]
 
 
-def _key_range(call: Call, words: Sequence[str]) -> tuple[bytes, bytes]:
+def _key_range(call: Context, words: Sequence[str]) -> tuple[bytes, bytes]:
     """Return the range for `KEY [RANGE_END]`, --prefix and --from-key.
 
     Unlike `key_range`, this has stock's error texts for roles, and ignores RANGE_END if KEY is
     empty.
     """
-    key, prefix, from_key = to_bytes(words[0]), call.on("prefix"), call.on("from-key")
+    key, prefix, from_key = to_bytes(words[0]), call.get_bool("prefix"), call.get_bool("from-key")
     if key and len(words) > 1 and (prefix or from_key):
         given = "prefix" if prefix else "from-key"
         raise bad_args(f"unexpected endkey argument with --{given} flag")

@@ -12,9 +12,9 @@ from typing import Final
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.log import LogLine, Stamp
 from kvorum.cli.shared.progress import ProgressBar
 from kvorum.cli.shared.stdio import write_error, write_text
@@ -27,8 +27,8 @@ _UNITS: Final = ((3600, "hour"), (60, "minute"), (1, "second"))
 
 
 @command("save", "FILE", "Save a snapshot (backup) of one member's database to a file")
-def save(call: Call) -> None:
-    if len(call.words) != 1:
+def save(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("snapshot save expects one argument")
 
     async def body(session: Session) -> None:
@@ -41,13 +41,13 @@ def save(call: Call) -> None:
             )
         has_limit = "command-timeout" in call.flag_set.changed
         timeout_s = session.timeout_s if has_limit else None
-        with SnapshotFile(call.words[0]) as file:
+        with SnapshotFile(call.args[0]) as file:
             version = await _save(session, file, timeout_s)
         write_text(f"Snapshot saved at {file.name}\n")
         if version:
             write_text(f"Server version {version}\n")
 
-    with cleaning_up():
+    with cleanup_on_signal():
         run(call, body)
 
 

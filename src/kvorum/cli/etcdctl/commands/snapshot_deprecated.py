@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdutl.commands.snapshot import restore_flags, run_restore, show_status
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.stdio import write_error
 
 
@@ -12,7 +12,7 @@ from kvorum.cli.shared.stdio import write_error
     "FILE",
     "Show the status of a snapshot file (deprecated: use etcdutl)",
 )
-def status(call: Call) -> None:
+def status(call: Context) -> None:
     _warn_deprecated("status")
     show_status(call)
 
@@ -23,7 +23,7 @@ def status(call: Call) -> None:
     "Restore a snapshot to a new data directory (deprecated: use etcdutl)",
 )
 @restore_flags(data_dir_required=False)
-def restore(call: Call) -> None:
+def restore(call: Context) -> None:
     _warn_deprecated("restore")
     run_restore(call)
 

@@ -16,7 +16,7 @@ from kvorum.cli.etcdctl.commands.put import put, put_request
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
 from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, Command, command, flag, flag_set_of
+from kvorum.cli.shared.cobra import Command, Context, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.helptext import usage_of
 from kvorum.cli.shared.pflag import BOOL, FlagError, FlagSet
@@ -39,12 +39,12 @@ _OPERATIONS: dict[str, Command] = {"del": delete, "get": get, "put": put}
     "lease, and one of = != < >. An operation is a get, put or del command.",
 )
 @flag("interactive", BOOL, False, "prompt for each section", shorthand="i")
-def txn(call: Call) -> None:
-    if call.words:
+def txn(call: Context) -> None:
+    if call.args:
         raise bad_args("txn command does not accept argument")
 
     async def body(session: Session) -> None:
-        request = _read_transaction(interactive=call.on("interactive"))
+        request = _read_transaction(interactive=call.get_bool("interactive"))
         # No timeout, as in stock.
         response = await session.client.kv.commit(request, timeout_s=None)
         session.display.txn(response)

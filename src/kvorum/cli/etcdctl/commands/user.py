@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
-from kvorum.cli.shared.passwords import ask_twice, read_piped
+from kvorum.cli.shared.passwords import prompt_new_password, read_piped
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import write_text
 
@@ -22,8 +22,8 @@ _INTERACTIVE = "prompt for the password; if false, read it from standard input  
 @flag("interactive", BOOL, True, _INTERACTIVE)
 @flag("new-user-password", STRING, "", "password of the new user; NAME may then contain a colon")
 @flag("no-password", BOOL, False, "create a user who authenticates only by TLS certificate CN")
-def add(call: Call) -> None:
-    if len(call.words) != 1:
+def add(call: Context) -> None:
+    if len(call.args) != 1:
         raise bad_args("user add command requires user name as its argument")
     name, password = _new_user(call)
 
@@ -34,12 +34,12 @@ def add(call: Call) -> None:
     run(call, body)
 
 
-def _new_user(call: Call) -> tuple[str, str | None]:
+def _new_user(call: Context) -> tuple[str, str | None]:
     """Return the new user's name and password (None with --no-password)."""
-    word = call.words[0]
-    if call.on("no-password"):
+    word = call.args[0]
+    if call.get_bool("no-password"):
         return word, None
-    if given := call.text("new-user-password"):
+    if given := call.get_str("new-user-password"):
         return word, given
     name, colon, password = word.partition(":")
     if not colon:
@@ -49,9 +49,9 @@ def _new_user(call: Call) -> tuple[str, str | None]:
     return name, password
 
 
-def _new_password(call: Call, hint: str = "") -> str:
-    if call.on("interactive"):
-        return ask_twice(call.words[0])
+def _new_password(call: Context, hint: str = "") -> str:
+    if call.get_bool("interactive"):
+        return prompt_new_password(call.args[0])
     if password := read_piped():
         return password
     # Stock would silently set an empty password.
@@ -59,7 +59,7 @@ def _new_password(call: Call, hint: str = "") -> str:
 
 
 @command("delete", "NAME", "Delete a user")
-def delete(call: Call) -> None:
+def delete(call: Context) -> None:
     name = _name(call, "delete")
 
     async def body(session: Session) -> None:
@@ -71,13 +71,13 @@ def delete(call: Call) -> None:
 
 @command("get", "NAME", "Show the roles of a user")
 @flag("detail", BOOL, False, "also show the permissions of each role")
-def get(call: Call) -> None:
+def get(call: Context) -> None:
     name = _name(call, "get")
 
     async def body(session: Session) -> None:
         auth, timeout_s = session.client.auth, session.timeout_s
         response = await auth.user_get(name, timeout_s=timeout_s)
-        if not call.on("detail"):
+        if not call.get_bool("detail"):
             session.display.user_get(name, response)
             return
         write_text(f"User: {name}\n")
@@ -89,8 +89,8 @@ def get(call: Call) -> None:
 
 
 @command("list", "", "List all users")
-def list_users(call: Call) -> None:
-    if call.words:
+def list_users(call: Context) -> None:
+    if call.args:
         raise bad_args("user list command requires no arguments")
 
     async def body(session: Session) -> None:
@@ -101,7 +101,7 @@ def list_users(call: Call) -> None:
 
 @command("passwd", "NAME", "Change the password of a user")
 @flag("interactive", BOOL, True, _INTERACTIVE)
-def passwd(call: Call) -> None:
+def passwd(call: Context) -> None:
     name = _name(call, "passwd")
     password = _new_password(call)
 
@@ -115,10 +115,10 @@ def passwd(call: Call) -> None:
 
 
 @command("grant-role", "NAME ROLE", "Grant a role to a user")
-def grant_role(call: Call) -> None:
-    if len(call.words) != 2:
+def grant_role(call: Context) -> None:
+    if len(call.args) != 2:
         raise bad_args("user grant command requires user name and role name as its argument")
-    name, role = call.words
+    name, role = call.args
 
     async def body(session: Session) -> None:
         response = await session.client.auth.user_grant_role(
@@ -130,10 +130,10 @@ def grant_role(call: Call) -> None:
 
 
 @command("revoke-role", "NAME ROLE", "Revoke a role from a user")
-def revoke_role(call: Call) -> None:
-    if len(call.words) != 2:
+def revoke_role(call: Context) -> None:
+    if len(call.args) != 2:
         raise bad_args("user revoke-role requires user name and role name as its argument")
-    name, role = call.words
+    name, role = call.args
 
     async def body(session: Session) -> None:
         response = await session.client.auth.user_revoke_role(
@@ -144,7 +144,7 @@ def revoke_role(call: Call) -> None:
     run(call, body)
 
 
-def _name(call: Call, action: str) -> str:
-    if len(call.words) != 1:
+def _name(call: Context, action: str) -> str:
+    if len(call.args) != 1:
         raise bad_args(f"user {action} command requires user name as its argument")
-    return call.words[0]
+    return call.args[0]

@@ -6,7 +6,7 @@ from kvorum.cli.etcdctl.commands.watch_arguments import WATCH_VARIABLES, watch_a
 from kvorum.cli.etcdctl.commands.watch_events import WatchEndedError, begin, follow
 from kvorum.cli.etcdctl.commands.watch_shell import WatchShell
 from kvorum.cli.etcdctl.session import Session, run
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64
 
@@ -31,8 +31,8 @@ from kvorum.cli.shared.pflag import BOOL, INT64
     "print periodic progress notifications while there are no events",
 )
 @flag("rev", INT64, 0, "revision to start watching from (0 means now)")
-def watch(call: Call) -> None:
-    if call.on("interactive"):
+def watch(call: Context) -> None:
+    if call.get_bool("interactive"):
         run(call, _interactive, known_variables=WATCH_VARIABLES)
         return
     arguments = watch_arguments(call.flag_set)

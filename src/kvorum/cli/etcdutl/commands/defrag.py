@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import describe, wait_until_free, working
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import PATH
 from kvorum.cli.shared.stdio import write_error
@@ -20,10 +20,10 @@ from kvorum.golang.text import format_size
     "Requires free disk space for a second copy of the database.",
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
-def defrag(call: Call) -> None:
+def defrag(call: Context) -> None:
     from kvorum.datadir.defrag import defrag as defrag_files  # noqa: PLC0415 - help needs none of it
 
-    data_dir = Path(call.text("data-dir"))
+    data_dir = Path(call.get_str("data-dir"))
     path = data_dir / "member" / "snap" / "db"
     with working("Defragmenting") as work:
         work.log.info("defragmenting", path=path)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import wait_until_free, working
 from kvorum.cli.etcdutl.output import Result, check_format, print_result
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import INT64
 
 HEADINGS = ("hash", "hash revision", "compact revision")
@@ -17,18 +17,18 @@ HEADINGS = ("hash", "hash revision", "compact revision")
     "FILE",
     "Show the KV history hash of a database file",
     "FILE is a snapshot, or member/snap/db of a stopped member.",
-    words_count=1,
+    args_count=1,
 )
 @flag("rev", INT64, 0, "hash up to this revision (0 means the latest revision)")
-def hash_kv(call: Call) -> None:
+def hash_kv(call: Context) -> None:
     from kvorum.datadir.hashkv import file_hash_kv  # noqa: PLC0415 - help needs none of it
 
-    form = call.text("write-out")
+    form = call.get_str("write-out")
     check_format(form)
-    path = Path(call.words[0])
+    path = Path(call.args[0])
     with working("Hashing"):
         wait_until_free(call, path, to_read=True)
-        found = file_hash_kv(path, call.number("rev"))
+        found = file_hash_kv(path, call.get_int("rev"))
     numbers = (found.hash, found.hash_revision, found.compact_revision)
     print_result(
         form,

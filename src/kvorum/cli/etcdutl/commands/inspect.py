@@ -19,7 +19,7 @@ from kvorum.cli.etcdutl.output import (
     unsupported_format,
     write_lines,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS, UINT64
 from kvorum.cli.shared.stdio import write_text
@@ -39,7 +39,7 @@ BUCKET_HEADINGS = ("bucket", "rows", "key bytes", "value bytes")
     "DIR is a data directory, or a directory of *.wal files. Each line has the file, offset, "
     "record type, term, index, request type and data size; --decode adds the data. Passwords and "
     "tokens are never shown.",
-    words_count=1,
+    args_count=1,
 )
 @flag("decode", BOOL, False, "decode the data of each record")
 @flag("end-index", UINT64, 0, "last entry index to show (0 means no limit)")
@@ -57,11 +57,11 @@ BUCKET_HEADINGS = ("bucket", "rows", "key bytes", "value bytes")
     choices=RECORD_TYPES,
 )
 @flag("start-index", UINT64, 0, "first entry index to show")
-def wal(call: Call) -> None:
+def wal(call: Context) -> None:
     from kvorum.datadir.dump import WalFilter, dump_wal  # noqa: PLC0415 - help needs none of it
 
     form = _form(call)
-    kinds, methods = call.strings("record-type"), call.strings("entry-type")
+    kinds, methods = call.get_strings("record-type"), call.get_strings("entry-type")
     for kind in kinds:
         if kind not in RECORD_TYPES:
             raise CommandError(
@@ -69,15 +69,15 @@ def wal(call: Call) -> None:
                 f'unknown record type "{kind}", expected one of: {", ".join(RECORD_TYPES)}',
             )
     wanted = WalFilter(
-        first_index=call.number("start-index"),
-        last_index=call.number("end-index") or None,
+        first_index=call.get_int("start-index"),
+        last_index=call.get_int("end-index") or None,
         # --entry-type implies --record-type=entry.
         kinds=frozenset(kinds or (["entry"] if methods else [])),
         methods=frozenset(methods),
     )
     with working("Reading"):
-        lines = dump_wal(Path(call.words[0]), wanted)
-        write_lines(_wal_lines(lines, is_json=form == "json", decode=call.on("decode")))
+        lines = dump_wal(Path(call.args[0]), wanted)
+        write_lines(_wal_lines(lines, is_json=form == "json", decode=call.get_bool("decode")))
 
 
 log = copy(wal)
@@ -114,20 +114,20 @@ def _wal_lines(lines: Iterable[WalRecord], *, is_json: bool, decode: bool) -> It
     "Dump the rows of a bucket in a database file",
     "FILE is a snapshot, or member/snap/db. Keys and values are quoted as Go quotes them; "
     "--decode shows their fields instead. Password hashes are never shown.",
-    words_count=2,
+    args_count=2,
 )
 @flag("decode", BOOL, False, "decode the keys and values")
 @flag("limit", UINT64, 0, "maximum number of rows (0 is unlimited)")
 @flag("start", STRING, "", "first key to show")
-def bucket(call: Call) -> None:
+def bucket(call: Context) -> None:
     from kvorum.datadir.dump import dump_bucket  # noqa: PLC0415 - help needs none of it
 
     form = _form(call)
-    path, name = call.words
+    path, name = call.args
     with working("Reading"):
-        rows = dump_bucket(Path(path), name, start=to_bytes(call.text("start")))
-        limited = islice(rows, call.number("limit") or None)
-        write_lines(_bucket_lines(limited, is_json=form == "json", decode=call.on("decode")))
+        rows = dump_bucket(Path(path), name, start=to_bytes(call.get_str("start")))
+        limited = islice(rows, call.get_int("limit") or None)
+        write_lines(_bucket_lines(limited, is_json=form == "json", decode=call.get_bool("decode")))
 
 
 def _bucket_lines(rows: Iterable[BucketRow], *, is_json: bool, decode: bool) -> Iterator[str]:
@@ -148,14 +148,14 @@ def _bucket_lines(rows: Iterable[BucketRow], *, is_json: bool, decode: bool) -> 
     "buckets",
     "FILE",
     "List the buckets of a database file with their row counts and sizes",
-    words_count=1,
+    args_count=1,
 )
-def buckets(call: Call) -> None:
+def buckets(call: Context) -> None:
     from kvorum.datadir.dump import list_buckets  # noqa: PLC0415 - help needs none of it
 
     form = _form(call, table=True)
     with working("Reading"):
-        found = list_buckets(Path(call.words[0]))
+        found = list_buckets(Path(call.args[0]))
     write_text(_buckets_text(found, form))
 
 
@@ -181,8 +181,8 @@ def _buckets_text(found: Iterable[BucketInfo], form: str) -> str:
     return "".join(", ".join(row) + "\n" for row in rows)
 
 
-def _form(call: Call, *, table: bool = False) -> str:
-    form = call.text("write-out")
+def _form(call: Context, *, table: bool = False) -> str:
+    form = call.get_str("write-out")
     check_format(form)
     if form not in {"simple", "json"} and not (table and form == "table"):
         raise unsupported_format(form)

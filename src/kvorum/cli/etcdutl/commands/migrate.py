@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import cast
 
 from kvorum.cli.etcdutl.file_work import wait_until_free, working
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError
@@ -32,12 +32,14 @@ FORMATS = ("kvorum", "etcd", "stock")
 @flag("skip-v2-check", BOOL, False, "convert to kvorum even if there is v2 data")
 @flag("target-version", STRING, "", "target version, as X.Y")
 @flag("wal-dir", PATH, "", "WAL directory, if the member uses --wal-dir")
-def migrate(call: Call) -> None:
+def migrate(call: Context) -> None:
     from kvorum.datadir import migrate as ops  # noqa: PLC0415 - help needs none of it
     from kvorum.datadir.wal_version import V3_5  # noqa: PLC0415
 
-    data_dir = Path(call.text("data-dir"))
-    wanted, wal_dir, version = (call.text(name) for name in ("format", "wal-dir", "target-version"))
+    data_dir = Path(call.get_str("data-dir"))
+    wanted, wal_dir, version = (
+        call.get_str(name) for name in ("format", "wal-dir", "target-version")
+    )
     if wanted and wanted not in FORMATS:
         raise CommandError(
             Exit.ERROR, f'unknown format "{wanted}", expected one of: {", ".join(FORMATS)}'
@@ -55,9 +57,9 @@ def migrate(call: Call) -> None:
             data_dir,
             log=work.log,
             target_version=target,
-            force=call.on("force"),
+            force=call.get_bool("force"),
             format=cast("ops.Format", wanted) if wanted else None,
             wal_dir=Path(wal_dir) if wal_dir else None,
-            skip_v2_check=call.on("skip-v2-check"),
+            skip_v2_check=call.get_bool("skip-v2-check"),
             progress=work.bar.report,
         )

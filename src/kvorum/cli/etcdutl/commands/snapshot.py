@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvorum.cli.etcdutl.file_work import working
 from kvorum.cli.etcdutl.output import Result, check_format, print_result
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, UINT64
 from kvorum.cli.shared.stdio import write_error
@@ -21,20 +21,20 @@ STATUS_HEADINGS = ("hash", "revision", "total keys", "total size")
 
 
 @command("status", "FILE", "Show the hash, revision, key count and size of a snapshot file")
-def status(call: Call) -> None:
+def status(call: Context) -> None:
     show_status(call)
 
 
-def show_status(call: Call) -> None:
+def show_status(call: Context) -> None:
     """Verify a snapshot file and print its status."""
     from kvorum.datadir.status import snapshot_status  # noqa: PLC0415 - help needs none of it
 
-    if len(call.words) != 1:
+    if len(call.args) != 1:
         raise bad_args("snapshot status requires exactly one argument")
-    form = call.text("write-out")
+    form = call.get_str("write-out")
     check_format(form)
     with working("Checking") as work:
-        found = snapshot_status(Path(call.words[0]), progress=work.bar.report)
+        found = snapshot_status(Path(call.args[0]), progress=work.bar.report)
     print_result(form, _status_result(found))
 
 
@@ -129,37 +129,37 @@ def restore_flags(*, data_dir_required: bool) -> Callable[[Callable[..., Any]], 
     "be a copy of member/snap/db of a stopped Kvorum or stock member.",
 )
 @restore_flags(data_dir_required=True)
-def restore(call: Call) -> None:
+def restore(call: Context) -> None:
     run_restore(call)
 
 
-def run_restore(call: Call) -> None:
+def run_restore(call: Context) -> None:
     """Restore a snapshot to a new data directory."""
     from kvorum.datadir.restore import RestoreOptions  # noqa: PLC0415 - help needs none of it
     from kvorum.datadir.restore import restore as restore_snapshot  # noqa: PLC0415
     from kvorum.storage.environment import MAP_BYTES_DEFAULT  # noqa: PLC0415
 
-    if len(call.words) != 1:
+    if len(call.args) != 1:
         raise bad_args("snapshot restore requires exactly one argument")
-    name, wal_dir = call.text("name"), call.text("wal-dir")
+    name, wal_dir = call.get_str("name"), call.get_str("wal-dir")
     options = RestoreOptions(
-        snapshot=Path(call.words[0]),
-        data_dir=Path(call.text("data-dir") or f"{name}.etcd"),
+        snapshot=Path(call.args[0]),
+        data_dir=Path(call.get_str("data-dir") or f"{name}.etcd"),
         wal_dir=Path(wal_dir) if wal_dir else None,
         name=name,
-        initial_cluster=call.text("initial-cluster"),
-        initial_cluster_token=call.text("initial-cluster-token"),
-        initial_advertise_peer_urls=call.text("initial-advertise-peer-urls"),
-        skip_hash_check=call.on("skip-hash-check"),
-        bump_revision=call.number("bump-revision"),
-        mark_compacted=call.on("mark-compacted"),
-        map_bytes=call.number("initial-memory-map-size") or MAP_BYTES_DEFAULT,
+        initial_cluster=call.get_str("initial-cluster"),
+        initial_cluster_token=call.get_str("initial-cluster-token"),
+        initial_advertise_peer_urls=call.get_str("initial-advertise-peer-urls"),
+        skip_hash_check=call.get_bool("skip-hash-check"),
+        bump_revision=call.get_int("bump-revision"),
+        mark_compacted=call.get_bool("mark-compacted"),
+        map_bytes=call.get_int("initial-memory-map-size") or MAP_BYTES_DEFAULT,
     )
     with working("Restoring") as work:
         restore_snapshot(options, work.log, work.bar.report)
 
 
 @command("save", "FILE", "Moved to etcdctl snapshot save", hidden=True)
-def save(call: Call) -> None:
+def save(call: Context) -> None:
     write_error('Command "save" is deprecated, Use `etcdctl snapshot save` to download snapshot\n')
     raise bad_args("In order to download snapshot use: `etcdctl snapshot save ...`")

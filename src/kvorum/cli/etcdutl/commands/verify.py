@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import wait_until_free, working
 from kvorum.cli.etcdutl.output import check_format, unsupported_format
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import PATH
 from kvorum.cli.shared.stdio import write_text
@@ -21,14 +21,14 @@ from kvorum.cli.shared.stdio import write_text
 )
 @flag("data-dir", PATH, "", "data directory of the stopped member", required=True)
 @flag("wal-dir", PATH, "", "WAL directory, if the member uses --wal-dir")
-def verify(call: Call) -> None:
+def verify(call: Context) -> None:
     from kvorum.datadir.verify import verify_data_dir  # noqa: PLC0415 - help needs none of it
 
-    form = call.text("write-out")
+    form = call.get_str("write-out")
     check_format(form)
     if form not in {"simple", "json"}:
         raise unsupported_format(form)
-    data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
+    data_dir, wal_dir = call.get_str("data-dir"), call.get_str("wal-dir")
     with working("Verifying"):
         wait_until_free(call, Path(data_dir) / "member" / "snap" / "db")
         problems = verify_data_dir(Path(data_dir), Path(wal_dir) if wal_dir else None)

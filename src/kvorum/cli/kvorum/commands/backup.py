@@ -20,8 +20,8 @@ from kvorum.cli.kvorum.runner import (
     show_result,
 )
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.cli.shared.cobra import Call, command, flag
-from kvorum.cli.shared.interrupts import cleaning_up, interrupt_event
+from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.interrupts import cleanup_on_signal, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, KvorumError
@@ -59,7 +59,7 @@ and endpoints come from the provider's standard environment variables.
 """
 
 
-@command("backup", "", "Back up a cluster, once or continuously", _TEXT, words_count=0)
+@command("backup", "", "Back up a cluster, once or continuously", _TEXT, args_count=0)
 @flag("store", STRING, "", "where to store backups: a directory or a URL", required=True)
 @flag(
     "secondary-store",
@@ -111,30 +111,30 @@ and endpoints come from the provider's standard environment variables.
 )
 @dry_run_flag
 @connection_flags
-def backup(call: Call) -> None:
-    modes = [name for name in ("list", "verify", "once") if call.on(name)]
+def backup(call: Context) -> None:
+    modes = [name for name in ("list", "verify", "once") if call.get_bool(name)]
     with offline():
         if len(modes) > 1:
             raise ConfigError(f"--{modes[0]} and --{modes[1]} are mutually exclusive")
-        if call.strings("age-identity") and modes != ["verify"]:
+        if call.get_strings("age-identity") and modes != ["verify"]:
             raise ConfigError("--age-identity is for --verify; a backup needs --age-recipient")
         if modes == ["list"]:
-            catalog = read_catalog(open_store(call.text("store")))
+            catalog = read_catalog(open_store(call.get_str("store")))
             show_result(call, catalog_document(catalog), catalog_text(catalog))
             return
         if modes == ["verify"]:
             _verify(call)
             return
-    with cleaning_up():
+    with cleanup_on_signal():
         run_operation(call, _once if modes else _serve)
 
 
-def _verify(call: Call) -> None:
+def _verify(call: Context) -> None:
     """Verify a whole store. This needs no cluster."""
-    if call.text("secondary-store"):
+    if call.get_str("secondary-store"):
         raise ConfigError("--verify reads one store: run it with each as --store")
-    store = open_store(call.text("store"))
-    unpacker = Unpacker(map(Path, call.strings("age-identity")))
+    store = open_store(call.get_str("store"))
+    unpacker = Unpacker(map(Path, call.get_strings("age-identity")))
     with _work_dir(call) as work_dir:
         result = verify_store(store, unpacker, work_dir.directory, report_progress)
     catalog = result.catalog
@@ -202,7 +202,7 @@ def _would_remove(store: Store, view: ClusterView, rules: Retention, now: dateti
 
 async def _once(operation: Operation) -> None:
     call = operation.call
-    stores, packer = _open_stores(call, may_be_down=bool(call.text("secondary-store")))
+    stores, packer = _open_stores(call, may_be_down=bool(call.get_str("secondary-store")))
     if operation.dry_run:
         await _preview(operation, stores)
         return
@@ -248,18 +248,18 @@ async def _prune(operation: Operation, store: Store, newest: Backup, directory: 
 async def _serve(operation: Operation) -> None:
     call = operation.call
     stores, packer = _open_stores(call, may_be_down=not operation.dry_run)
-    period_s = call.number("incremental-interval") / SECOND_NS
+    period_s = call.get_int("incremental-interval") / SECOND_NS
     incremental = IncrementalOptions(
         interval_s=period_s,
-        size_bytes_max=call.number("incremental-max-bytes"),
-        verify_interval_s=call.number("verify-interval") / SECOND_NS,
+        size_bytes_max=call.get_int("incremental-max-bytes"),
+        verify_interval_s=call.get_int("verify-interval") / SECOND_NS,
     )
     if min(incremental.interval_s, incremental.size_bytes_max) <= 0:
         raise ConfigError("--incremental-interval and --incremental-max-bytes must be positive")
     if incremental.verify_interval_s < 0:
         raise ConfigError("--verify-interval must not be negative")
     plan = ServiceOptions(
-        schedule=Schedule(call.text("schedule")),
+        schedule=Schedule(call.get_str("schedule")),
         incremental=incremental,
         retention=_retention(call),
     )
@@ -269,7 +269,7 @@ async def _serve(operation: Operation) -> None:
     metrics = ServiceMetrics(
         healthy_s_max=max(HEALTHY_PERIODS * period_s, HEALTHY_S_MIN), log=operation.report_progress
     )
-    with _work_dir(call) as work_dir, status_page(call.text("listen-status-url"), metrics):
+    with _work_dir(call) as work_dir, status_page(call.get_str("listen-status-url"), metrics):
         async with interrupt_event() as stop_event:
             service = Service(operation.client, stores, packer, plan, work_dir.directory, metrics)
             await service.run(stop_event)
@@ -278,10 +278,10 @@ async def _serve(operation: Operation) -> None:
     operation.result(metrics.document(), f"stored up to revision {metrics.covered_revision}")
 
 
-def _open_stores(call: Call, *, may_be_down: bool) -> tuple[list[Store], Packer]:
+def _open_stores(call: Context, *, may_be_down: bool) -> tuple[list[Store], Packer]:
     """Validate the flags before any work starts, and return the stores and the packer."""
     _retention(call)
-    urls = filter(None, (call.text("store"), call.text("secondary-store")))
+    urls = filter(None, (call.get_str("store"), call.get_str("secondary-store")))
     stores = [open_store(url, may_be_down=may_be_down) for url in urls]
     places = {
         os.path.realpath(store.url) if "://" not in store.url else store.url.rstrip("/")
@@ -289,15 +289,15 @@ def _open_stores(call: Call, *, may_be_down: bool) -> tuple[list[Store], Packer]
     }
     if len(places) < len(stores):
         raise ConfigError("--secondary-store is the same as --store")
-    return stores, Packer(call.strings("age-recipient"))
+    return stores, Packer(call.get_strings("age-recipient"))
 
 
-def _retention(call: Call) -> Retention:
-    if call.number("keep") < 0:
+def _retention(call: Context) -> Retention:
+    if call.get_int("keep") < 0:
         raise ConfigError("--keep must not be negative")
-    return Retention(call.number("keep"), call.on("tiered-retention"))
+    return Retention(call.get_int("keep"), call.get_bool("tiered-retention"))
 
 
-def _work_dir(call: Call) -> WorkDir:
-    directory = call.text("work-dir")
+def _work_dir(call: Context) -> WorkDir:
+    directory = call.get_str("work-dir")
     return WorkDir(Path(directory) if directory else None)

@@ -17,7 +17,7 @@ from kvorum.cli.kvorum.runner import (
     dry_run_flag,
     run_operation,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, FlagError
 from kvorum.errors import ConfigError
@@ -63,7 +63,7 @@ Each flag has an environment variable: ETCD_DEFRAG_MOVE_LEADER=true is --move-le
 """
 
 
-def _all_connection_flags(run: Callable[[Call], None]) -> Callable[[Call], None]:
+def _all_connection_flags(run: Callable[[Context], None]) -> Callable[[Context], None]:
     """Add all of etcd-defrag's connection flags to a command."""
     owner: Any = connection_flags(run)
     owner.flags = [_TIMEOUT if flag.name == _TIMEOUT.name else flag for flag in owner.flags]
@@ -103,14 +103,14 @@ def _all_connection_flags(run: Callable[[Call], None]) -> Callable[[Call], None]
 )
 @dry_run_flag
 @_all_connection_flags
-def defrag(call: Call) -> None:
-    if call.words:
-        raise CommandError(Outcome.WRONG_USE, f"unexpected argument {call.words[0]!r}")
+def defrag(call: Context) -> None:
+    if call.args:
+        raise CommandError(Outcome.WRONG_USE, f"unexpected argument {call.args[0]!r}")
     _read_variables(call)
     run_operation(call, _defrag)
 
 
-def _read_variables(call: Call) -> None:
+def _read_variables(call: Context) -> None:
     """Apply the `ETCD_DEFRAG_*` variables; a flag takes precedence over its variable."""
     flag_set = call.flag_set
     for name in flag_set.flags.keys() - flag_set.changed:
@@ -136,25 +136,25 @@ def _defrag_options(operation: Operation) -> DefragOptions:
     threshold = float(call.flag_set.values["disalarm-threshold"])
     if not 0 < threshold < 1:
         raise ConfigError("--disalarm-threshold must be between 0 and 1, e.g. 0.9")
-    if call.number("wait-between-defrags") < 0:
+    if call.get_int("wait-between-defrags") < 0:
         raise ConfigError("--wait-between-defrags must not be negative")
-    if call.number("keep-revisions") < 0:
+    if call.get_int("keep-revisions") < 0:
         raise ConfigError("--keep-revisions must not be negative")
     return DefragOptions(
-        rule=Rule(call.text("defrag-rule")),
-        cluster=call.on("cluster"),
-        compaction=call.on("compaction"),
-        keep_revisions=call.number("keep-revisions"),
-        continue_on_error=call.on("continue-on-error"),
-        quota_bytes=call.number("etcd-storage-quota-bytes") or None,
+        rule=Rule(call.get_str("defrag-rule")),
+        cluster=call.get_bool("cluster"),
+        compaction=call.get_bool("compaction"),
+        keep_revisions=call.get_int("keep-revisions"),
+        continue_on_error=call.get_bool("continue-on-error"),
+        quota_bytes=call.get_int("etcd-storage-quota-bytes") or None,
         dry_run=operation.dry_run,
-        exclude_localhost=call.on("exclude-localhost"),
-        move_leader=call.on("move-leader"),
-        wait_s=call.number("wait-between-defrags") / NS,
-        check_cluster=not call.on("skip-healthcheck-cluster-endpoints"),
-        disarm=call.on("auto-disalarm"),
+        exclude_localhost=call.get_bool("exclude-localhost"),
+        move_leader=call.get_bool("move-leader"),
+        wait_s=call.get_int("wait-between-defrags") / NS,
+        check_cluster=not call.get_bool("skip-healthcheck-cluster-endpoints"),
+        disarm=call.get_bool("auto-disalarm"),
         disarm_below=threshold,
-        timeout_s=call.number("command-timeout") / NS,
+        timeout_s=call.get_int("command-timeout") / NS,
     )
 
 

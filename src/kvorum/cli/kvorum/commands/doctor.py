@@ -15,7 +15,7 @@ from kvorum.cli.kvorum.runner import (
     show_result,
 )
 from kvorum.cli.kvorum.table import format_table
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH
 from kvorum.client import TlsOptions
@@ -44,7 +44,7 @@ The exit code is 1 when there is a problem.
   kvorum doctor --output=json
   kvorum doctor --bundle=report.tar.gz    # for a bug report
 """,
-    words_count=0,
+    args_count=0,
 )
 @flag("bundle", PATH, "", "write a support bundle (.tar.gz), which contains no keys or values")
 @flag(
@@ -65,9 +65,9 @@ The exit code is 1 when there is a problem.
 @flag("wal-dir", PATH, "", "with --data-dir: the WAL directory, if it is elsewhere")
 @flag("all", BOOL, False, "also print the details of the checks that passed")
 @connection_flags
-def doctor(call: Call) -> None:
-    data_dir, wal_dir = call.text("data-dir"), call.text("wal-dir")
-    if call.number("sample-time") < 0:
+def doctor(call: Context) -> None:
+    data_dir, wal_dir = call.get_str("data-dir"), call.get_str("wal-dir")
+    if call.get_int("sample-time") < 0:
         raise CommandError(Outcome.WRONG_USE, "--sample-time must not be negative")
     if data_dir:
         with offline():
@@ -84,17 +84,17 @@ async def _doctor(operation: Operation) -> None:
     evidence = await collect_evidence(
         operation.client,
         _tls(call),
-        hashes=call.on("compare-data"),
-        hash_s_max=call.number("compare-timeout") / NS,
-        busy_s=call.number("sample-time") / NS,
+        hashes=call.get_bool("compare-data"),
+        hash_s_max=call.get_int("compare-timeout") / NS,
+        busy_s=call.get_int("sample-time") / NS,
     )
     findings = [*run_checks(evidence), *map(_own_certificate, filter(None, _own_files(call)))]
     _report(call, findings, evidence)
 
 
-def _report(call: Call, findings: list[Finding], evidence: Evidence | None) -> None:
-    if call.text("bundle"):
-        path = Path(call.text("bundle"))
+def _report(call: Context, findings: list[Finding], evidence: Evidence | None) -> None:
+    if call.get_str("bundle"):
+        path = Path(call.get_str("bundle"))
         try:
             write_bundle(path, evidence, findings)
         except OSError as error:
@@ -107,7 +107,7 @@ def _report(call: Call, findings: list[Finding], evidence: Evidence | None) -> N
         "findings": [finding.to_json() for finding in findings],
         "counts": {severity.legacy_name: counts[severity] for severity in Severity},
     }
-    show_result(call, document, format_report(findings, show_passed=call.on("all")))
+    show_result(call, document, format_report(findings, show_passed=call.get_bool("all")))
     if counts[Severity.PROBLEM]:
         raise CommandError(Outcome.FAILED, None)
 
@@ -140,15 +140,15 @@ def _format_details(finding: Finding) -> str:
     return f"{text}\n{'':8} Remediation: {finding.remediation}" if finding.remediation else text
 
 
-def _tls(call: Call) -> TlsOptions | None:
-    files = [call.text(name) or None for name in ("cacert", "cert", "key")]
+def _tls(call: Context) -> TlsOptions | None:
+    files = [call.get_str(name) or None for name in ("cacert", "cert", "key")]
     if not any(files):
         return None
     return TlsOptions(ca_file=files[0], cert_file=files[1], key_file=files[2])
 
 
-def _own_files(call: Call) -> list[str]:
-    return [call.text("cacert"), call.text("cert")]
+def _own_files(call: Context) -> list[str]:
+    return [call.get_str("cacert"), call.get_str("cert")]
 
 
 def _own_certificate(path: str) -> Finding:

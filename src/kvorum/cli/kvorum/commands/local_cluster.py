@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from kvorum.cli.kvorum.runner import show
 from kvorum.cli.kvorum.table import format_table
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
 from kvorum.golang.text import read_digits
@@ -67,12 +67,12 @@ To start from scratch, stop the cluster and remove its directory.
 @flag("client-ports", STRINGS, [], "one client port per member  [default: 2379,22379,32379,…]")
 @flag("peer-ports", STRINGS, [], "one peer port per member  [default: client port + 1]")
 @flag("tls", BOOL, False, "use mTLS: clients and peers need a certificate")
-def local_cluster(call: Call) -> None:
+def local_cluster(call: Context) -> None:
     from kvorum.ops.local.member import LocalClusterError  # noqa: PLC0415 - help needs none of it
 
     at_dash = call.flag_set.arguments_count_at_dash
-    words = call.words if at_dash is None else call.words[:at_dash]
-    extra_flags = [] if at_dash is None else call.words[at_dash:]
+    words = call.args if at_dash is None else call.args[:at_dash]
+    extra_flags = [] if at_dash is None else call.args[at_dash:]
     action, numbers = (words[0], words[1:]) if words else ("start", [])
     try:
         if action == "start":
@@ -87,18 +87,18 @@ def local_cluster(call: Call) -> None:
         raise CommandError(Exit.ERROR, str(error)) from None
 
 
-def _run_all(call: Call, extra_flags: list[str], rest: list[str]) -> None:
+def _run_all(call: Context, extra_flags: list[str], rest: list[str]) -> None:
     from kvorum.ops.local.cluster import LocalCluster  # noqa: PLC0415
 
     if rest:
         raise bad_args("start starts all members; `restart N` starts one of a running cluster")
     cluster = LocalCluster(
-        Path(call.text("dir")),
-        size=call.number("size"),
+        Path(call.get_str("dir")),
+        size=call.get_int("size"),
         client_ports=_ports(call, "client-ports"),
         peer_ports=_ports(call, "peer-ports"),
         extra_flags=extra_flags,
-        secured=call.on("tls"),
+        secured=call.get_bool("tls"),
     )
     with _interruptible():
         try:
@@ -137,9 +137,9 @@ def _interrupt(_: int, __: FrameType | None) -> NoReturn:
     raise KeyboardInterrupt
 
 
-def _welcome(call: Call, cluster: LocalCluster) -> str:
+def _welcome(call: Context, cluster: LocalCluster) -> str:
     endpoints = ",".join(cluster.endpoints)
-    folder = call.text("dir")
+    folder = call.get_str("dir")
     again = "kvorum local-cluster"
     if folder != DEFAULT_DIR:
         again += f" --dir={folder}"
@@ -175,17 +175,17 @@ def _welcome(call: Call, cluster: LocalCluster) -> str:
     return "\n".join(lines)
 
 
-def _ports(call: Call, name: str) -> list[int]:
-    texts = call.strings(name)
+def _ports(call: Context, name: str) -> list[int]:
+    texts = call.get_strings(name)
     if not all(text.isdecimal() and read_digits(text) <= PORT_MAX for text in texts):
         raise bad_args(f"--{name} must be numbers up to {PORT_MAX}, separated by commas")
     return [int(text) for text in texts]
 
 
-def _opened(call: Call) -> LocalCluster:
+def _opened(call: Context) -> LocalCluster:
     from kvorum.ops.local.cluster import LocalCluster  # noqa: PLC0415
 
-    return LocalCluster.opened(Path(call.text("dir")))
+    return LocalCluster.opened(Path(call.get_str("dir")))
 
 
 def _number(words: list[str]) -> int:

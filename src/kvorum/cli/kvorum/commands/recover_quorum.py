@@ -11,7 +11,7 @@ from kvorum.cli.kvorum.runner import (
     dry_run_flag,
     run_operation,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRINGS
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
@@ -40,19 +40,19 @@ most up-to-date one is used. Then start the member as usual, and add the others 
   kvorum recover-quorum --endpoints=http://10.0.0.1:2379,http://10.0.0.2:2379
   kvorum recover-quorum --data-dir=/var/lib/etcd
 """,
-    words_count=0,
+    args_count=0,
 )
 @connection_flags
 @dry_run_flag
 @flag("data-dir", STRINGS, [], "data directories of stopped survivors, comma-separated")
 @flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
-def recover_quorum(call: Call) -> None:
-    run_operation(call, _recover if call.strings("data-dir") else _print_steps)
+def recover_quorum(call: Context) -> None:
+    run_operation(call, _recover if call.get_strings("data-dir") else _print_steps)
 
 
 async def _print_steps(operation: Operation) -> None:
     """Print the surviving members and the recovery steps."""
-    if operation.call.strings("wal-dir"):
+    if operation.call.get_strings("wal-dir"):
         raise ConfigError("--wal-dir needs --data-dir")
     view = await fetch_cluster_status(operation.client)
     view.require_one_cluster()
@@ -99,8 +99,8 @@ def most_advanced(view: ClusterView) -> MemberView:
     )
 
 
-def _paths(call: Call, name: str) -> list[Path]:
-    return [Path(path).absolute() for path in call.strings(name)]
+def _paths(call: Context, name: str) -> list[Path]:
+    return [Path(path).absolute() for path in call.get_strings(name)]
 
 
 async def _recover(operation: Operation) -> None:

@@ -16,7 +16,7 @@ from kvorum.cli.kvorum import checklist, restore_plan
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.cli.kvorum.runner import FORMS, dry_run_flag, report_progress, show_result
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
 from kvorum.clock import unix_ms
 from kvorum.datadir.migrate import migrate
@@ -77,7 +77,7 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
     return owner
 
 
-@command("restore", "", "Restore a cluster to a point in time or a revision", _TEXT, words_count=0)
+@command("restore", "", "Restore a cluster to a point in time or a revision", _TEXT, args_count=0)
 @flag("store", STRING, "", "the backup store: a directory or a URL")
 @flag(
     "from-data-dir",
@@ -106,26 +106,26 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
 @flag("kubernetes", BOOL, False, "follow the Kubernetes restore checklist, and bump the revision")
 @dry_run_flag
 @_shared_flags
-def restore(call: Call) -> None:
+def restore(call: Context) -> None:
     with offline():
         _restore(call)
 
 
-def _restore(call: Call) -> None:
-    target, saved = _parse_target(call), call.text("save-snapshot")
-    dry_run, kubernetes = call.on("dry-run"), call.on("kubernetes")
+def _restore(call: Context) -> None:
+    target, saved = _parse_target(call), call.get_str("save-snapshot")
+    dry_run, kubernetes = call.get_bool("dry-run"), call.get_bool("kubernetes")
     _check_target(call)
     # Report flag errors before reading the store.
     if not saved:
         version = restore_plan.stock_version(call, None, _silence)
-        if not (kubernetes or call.on("all-members")):
+        if not (kubernetes or call.get_bool("all-members")):
             _check_member(restore_plan.members(call, None, _silence)[0], version)
     source, backup = _source(call, target, report_progress)
     version = None if saved else restore_plan.stock_version(call, backup, report_progress)
     members = [] if saved else restore_plan.members(call, backup, report_progress)
     for member in members:  # before a large backup is downloaded
         _check_member(member, version)
-    work_dir = call.text("work-dir")
+    work_dir = call.get_str("work-dir")
     created = [saved] if saved else [str(member.data_dir) for member in members]
     steps = checklist.prompt_steps() if kubernetes and not dry_run else nullcontext()
     with WorkDir(Path(work_dir) if work_dir else None) as scratch, steps:
@@ -157,10 +157,10 @@ def _restore(call: Call) -> None:
     )
 
 
-def _check_target(call: Call) -> None:
-    saved = call.text("save-snapshot")
+def _check_target(call: Context) -> None:
+    saved = call.get_str("save-snapshot")
     if not saved:
-        if not call.text("data-dir"):
+        if not call.get_str("data-dir"):
             raise ConfigError(
                 "a destination is required: --data-dir, or --save-snapshot for a file"
             )
@@ -190,11 +190,14 @@ Source = Callable[[Path], tuple[Path, int, str]]
 
 
 def _source(
-    call: Call, target: RestoreTarget, report: ProgressCallback
+    call: Context, target: RestoreTarget, report: ProgressCallback
 ) -> tuple[Source, Backup | None]:
     """Validate the source flags; return the source and the backup that is tried first."""
-    url, data_dirs = call.text("store"), [Path(path) for path in call.strings("from-data-dir")]
-    wal_dirs = [Path(path) for path in call.strings("from-wal-dir")]
+    url, data_dirs = (
+        call.get_str("store"),
+        [Path(path) for path in call.get_strings("from-data-dir")],
+    )
+    wal_dirs = [Path(path) for path in call.get_strings("from-wal-dir")]
     if bool(url) == bool(data_dirs):
         raise ConfigError("exactly one source is required: --store or --from-data-dir")
     if len(wal_dirs) not in {0, len(data_dirs)}:
@@ -202,7 +205,7 @@ def _source(
     if data_dirs:
         if target.time_ms is not None:
             raise ConfigError("a data directory has no timestamps; use --to-revision, or a --store")
-        if target.backup or target.lineage or call.strings("age-identity"):
+        if target.backup or target.lineage or call.get_strings("age-identity"):
             raise ConfigError("--backup, --lineage and --age-identity are for a --store")
         for path in data_dirs:  # its member may still be running: --kubernetes stops it later
             if not (path / "member").exists():
@@ -219,7 +222,7 @@ def _source(
             return snapshot, snapshot_status(snapshot).revision, "data directory"
 
         return survivor, None
-    unpacker = Unpacker(map(Path, call.strings("age-identity")))
+    unpacker = Unpacker(map(Path, call.get_strings("age-identity")))
     store = open_store(url)
     catalog = read_catalog(store)
     backups = choose_backups(catalog, target)
@@ -264,9 +267,9 @@ def _create_data_dir(options: RestoreOptions, stock: Version | None) -> None:
     fsync_directory(final.parent)
 
 
-def _parse_target(call: Call) -> RestoreTarget:
-    revision, text = call.number("to-revision"), call.text("to-time")
-    target = RestoreTarget(backup=call.text("backup"), lineage=call.text("lineage"))
+def _parse_target(call: Context) -> RestoreTarget:
+    revision, text = call.get_int("to-revision"), call.get_str("to-time")
+    target = RestoreTarget(backup=call.get_str("backup"), lineage=call.get_str("lineage"))
     if "to-revision" in call.flag_set.changed and not revision:
         raise ConfigError("--to-revision must be at least 1; omit it for the latest state")
     if revision and text:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import FORMS, Outcome, OwnerT, show_result
-from kvorum.cli.shared.cobra import Call, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
@@ -62,7 +62,7 @@ def check_absolute_paths(words: Sequence[str]) -> None:
             raise CommandError(Outcome.WRONG_USE, text)
 
 
-def emit_file(call: Call, name: str, text: str, *, following: str, example_of: str = "") -> None:
+def emit_file(call: Context, name: str, text: str, *, following: str, example_of: str = "") -> None:
     """Print a generated file, or write it to --file.
 
     Args:
@@ -75,9 +75,9 @@ def emit_file(call: Call, name: str, text: str, *, following: str, example_of: s
     Raises:
         CommandError: the file cannot be written, or exists with different content.
     """
-    if call.text("output") not in FORMS:
+    if call.get_str("output") not in FORMS:
         raise CommandError(Outcome.WRONG_USE, f"--output must be one of {', '.join(FORMS)}")
-    if not call.text("file"):
+    if not call.get_str("file"):
         show_result(call, {"name": name, "text": text}, text)
         if example_of:
             write_error(f"Note: this is an example. Specify {example_of}\n")
@@ -86,12 +86,12 @@ def emit_file(call: Call, name: str, text: str, *, following: str, example_of: s
         raise CommandError(
             Outcome.WRONG_USE, f"specify {example_of}; without it this is an example"
         )
-    path = Path(call.text("file"))
+    path = Path(call.get_str("file"))
     path = path / name if path.is_dir() else path
     if not path.parent.is_dir():
         raise CommandError(Outcome.WRONG_USE, f"no such directory: {path.parent}")
     with offline():
-        if path.exists() and path.read_text() != text and not call.on("overwrite"):
+        if path.exists() and path.read_text() != text and not call.get_bool("overwrite"):
             raise CommandError(
                 Outcome.REFUSED,
                 f"refused: {path} already exists with different content\nInstead: compare them; "

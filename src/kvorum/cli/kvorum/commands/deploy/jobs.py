@@ -11,7 +11,7 @@ from kvorum.cli.kvorum.commands.deploy.flags import (
     usage_errors,
 )
 from kvorum.cli.kvorum.runner import Outcome, OwnerT
-from kvorum.cli.shared.cobra import Call, command, flag, flag_set_of
+from kvorum.cli.shared.cobra import Context, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import INT64, PATH, STRING, FlagError
 from kvorum.ops.deploy.jobs import BACKUP, DEFRAG, Access, Job
@@ -89,11 +89,11 @@ _rule_flag = flag(
     "cron schedule of full backups, in UTC  [default: every 6 hours]",
 )
 @_unit_job_flags
-def backup_service(call: Call) -> None:
+def backup_service(call: Context) -> None:
     with usage_errors():
-        schedule = Schedule(call.text("schedule")).text
+        schedule = Schedule(call.get_str("schedule")).text
         text = _job(call, "backup").backup_service(
-            call.text("store"), schedule, call.number("keep")
+            call.get_str("store"), schedule, call.get_int("keep")
         )
     _emit_unit(call, f"{BACKUP}.service", text)
 
@@ -114,9 +114,9 @@ directory is a hostPath on the node where the job runs.
 @_keep_flag
 @flag("schedule", STRING, EVERY_SIX_HOURS, "cron schedule  [default: every 6 hours]")
 @_cron_job_flags
-def backup_yaml(call: Call) -> None:
+def backup_yaml(call: Context) -> None:
     text = _job(call, "backup").backup_cron_job(
-        call.text("store"), _cron_job_schedule(call), call.number("keep")
+        call.get_str("store"), _cron_job_schedule(call), call.get_int("keep")
     )
     _emit_cron_job(call, f"{BACKUP}.yaml", text)
 
@@ -129,7 +129,7 @@ def backup_yaml(call: Call) -> None:
 )
 @_rule_flag
 @_unit_job_flags
-def defrag_service(call: Call) -> None:
+def defrag_service(call: Context) -> None:
     with usage_errors():
         text = _job(call, "defrag").defrag_service(_rule(call))
     _emit_unit(call, f"{DEFRAG}.service", text, start=f"{DEFRAG}.timer")
@@ -139,7 +139,7 @@ def defrag_service(call: Call) -> None:
     f"{DEFRAG}.timer",
     "",
     "The systemd timer of kvorum-defrag.service",
-    words_count=0,
+    args_count=0,
 )
 @flag(
     "on-calendar",
@@ -148,9 +148,9 @@ def defrag_service(call: Call) -> None:
     'a systemd calendar expression  [default: "*-*-* 03:30:00"]',
 )
 @file_flags
-def defrag_timer(call: Call) -> None:
+def defrag_timer(call: Context) -> None:
     with usage_errors():
-        text = timer("Scheduled defragmentation of the etcd cluster", call.text("on-calendar"))
+        text = timer("Scheduled defragmentation of the etcd cluster", call.get_str("on-calendar"))
     following = f"systemctl daemon-reload && systemctl enable --now {DEFRAG}.timer"
     emit_file(call, f"{DEFRAG}.timer", text, following=following)
 
@@ -164,50 +164,50 @@ def defrag_timer(call: Call) -> None:
 @_rule_flag
 @flag("schedule", STRING, EVERY_NIGHT, "cron schedule  [default: every night]")
 @_cron_job_flags
-def defrag_yaml(call: Call) -> None:
+def defrag_yaml(call: Context) -> None:
     text = _job(call, "defrag").defrag_cron_job(_rule(call), _cron_job_schedule(call))
     _emit_cron_job(call, f"{DEFRAG}.yaml", text)
 
 
-def _job(call: Call, command_name: str) -> Job:
+def _job(call: Context, command_name: str) -> Job:
     given = call.flag_set.values
-    if call.own_words:
-        text = f"unexpected argument {call.own_words[0]!r}: flags for the job go after --"
+    if call.own_args:
+        text = f"unexpected argument {call.own_args[0]!r}: flags for the job go after --"
         raise CommandError(Outcome.WRONG_USE, text)
-    if call.words_to_pass_on:
+    if call.passthrough_args:
         try:
-            flag_set_of(call.root.child(command_name), ()).parse(call.words_to_pass_on)
+            flag_set_of(call.root.child(command_name), ()).parse(call.passthrough_args)
         except FlagError as error:
             raise CommandError(Outcome.WRONG_USE, str(error)) from None
-    access = Access(**{name: call.text(name) for name in ("endpoints", "cacert", "cert", "key")})
+    access = Access(**{name: call.get_str(name) for name in ("endpoints", "cacert", "cert", "key")})
     store = f"--store={given.get('store', '')}"
-    check_absolute_paths([*access.flags(), store, *call.words_to_pass_on])
+    check_absolute_paths([*access.flags(), store, *call.passthrough_args])
     return Job(
         access=access,
-        extra_flags=tuple(call.words_to_pass_on),
+        extra_flags=tuple(call.passthrough_args),
         program=f"{given['bin']}/kvorum" if "bin" in given else "kvorum",
         image=given.get("image", ""),
         user=given.get("user", ""),
     )
 
 
-def _cron_job_schedule(call: Call) -> str:
+def _cron_job_schedule(call: Context) -> str:
     with usage_errors():
-        return Schedule(call.text("schedule")).for_kubernetes()
+        return Schedule(call.get_str("schedule")).for_kubernetes()
 
 
-def _rule(call: Call) -> str:
+def _rule(call: Context) -> str:
     with usage_errors():
-        Rule(call.text("defrag-rule"))
-    return call.text("defrag-rule")
+        Rule(call.get_str("defrag-rule"))
+    return call.get_str("defrag-rule")
 
 
-def _emit_unit(call: Call, name: str, text: str, start: str = "") -> None:
+def _emit_unit(call: Context, name: str, text: str, start: str = "") -> None:
     following = f"systemctl daemon-reload && systemctl enable --now {start or name}"
     is_example = "endpoints" not in call.flag_set.changed
     example_of = "the members' client URLs: --endpoints" if is_example else ""
     emit_file(call, name, text, following=following, example_of=example_of)
 
 
-def _emit_cron_job(call: Call, name: str, text: str) -> None:
+def _emit_cron_job(call: Context, name: str, text: str) -> None:
     emit_file(call, name, text, following=f"kubectl apply --filename={name}")

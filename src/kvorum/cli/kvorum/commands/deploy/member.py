@@ -14,7 +14,7 @@ from kvorum.cli.kvorum.commands.deploy.flags import (
     usage_errors,
 )
 from kvorum.cli.kvorum.runner import Outcome, OwnerT
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
@@ -67,8 +67,8 @@ def _member_flags(owner: OwnerT) -> OwnerT:
     f"directory with ca.crt, ca.crl, NAME.crt and NAME.key  [default: {CERTIFICATES}]",
 )
 @unit_flags
-def etcd_service(call: Call) -> None:
-    directory = call.text("certificates")
+def etcd_service(call: Context) -> None:
+    directory = call.get_str("certificates")
 
     def tls_flags_of(name: str) -> list[str]:
         return [
@@ -82,8 +82,8 @@ def etcd_service(call: Call) -> None:
         "systemd",
         "etcd.service",
         tls_flags_of,
-        bin=call.text("bin"),
-        user=call.text("user"),
+        bin=call.get_str("bin"),
+        user=call.get_str("user"),
         following="systemctl daemon-reload && systemctl enable --now etcd.service",
     )
 
@@ -101,8 +101,8 @@ It uses kubeadm's certificates in /etc/kubernetes/pki/etcd.
 )
 @_member_flags
 @image_flag
-def etcd_yaml(call: Call) -> None:
-    image, emulated = call.text("image"), flags_of(call.words_to_pass_on).get("emulated-version")
+def etcd_yaml(call: Context) -> None:
+    image, emulated = call.get_str("image"), flags_of(call.passthrough_args).get("emulated-version")
     with usage_errors():
         version = server_version(emulated) if emulated else version_of_image(image)
     version = version or DEFAULT_SERVER_VERSION
@@ -133,7 +133,7 @@ Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated ver
 
   podman build --file=deploy/Containerfile --tag={IMAGE} .
 """,
-    words_count=0,
+    args_count=0,
 )
 @flag("base", STRING, BASE, f"base image with Python 3.11 or newer  [default: {BASE}]")
 @flag("extras", STRING, "backup", "package extras to install, e.g. backup-s3  [default: backup]")
@@ -145,9 +145,9 @@ Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated ver
     choices=EMULATED_MINORS,
 )
 @file_flags
-def containerfile(call: Call) -> None:
-    version = server_version(call.text("emulated-version"))
-    text = containerfile_text(call.text("base"), call.text("extras"), version)
+def containerfile(call: Context) -> None:
+    version = server_version(call.get_str("emulated-version"))
+    text = containerfile_text(call.get_str("base"), call.get_str("extras"), version)
     following = (
         f"podman build --file=Containerfile --tag={image_name(version)} ., in a clone of Kvorum"
     )
@@ -155,7 +155,7 @@ def containerfile(call: Call) -> None:
 
 
 def _emit_member_file(
-    call: Call,
+    call: Context,
     form: str,
     file: str,
     tls_flags_of: Callable[[str], Sequence[str]],
@@ -166,9 +166,9 @@ def _emit_member_file(
     is_36: bool = False,
     following: str,
 ) -> None:
-    scheme = "http" if call.on("insecure") else "https"
-    members = dict(_parse_member(word, scheme) for word in call.own_words or EXAMPLE)
-    name = call.text("name") or next(iter(members))
+    scheme = "http" if call.get_bool("insecure") else "https"
+    members = dict(_parse_member(word, scheme) for word in call.own_args or EXAMPLE)
+    name = call.get_str("name") or next(iter(members))
     if name not in members:
         raise CommandError(Outcome.WRONG_USE, f"--name must be one of {', '.join(members)}")
     url = members[name]
@@ -178,10 +178,10 @@ def _emit_member_file(
         client_urls=(default_client_url(url),),
         initial_cluster=",".join(f"{name}={url}" for name, url in members.items()),
         initial_cluster_state="new",
-        data_dir=call.text("data-dir"),
+        data_dir=call.get_str("data-dir"),
         extra_flags=(
-            *(() if call.on("insecure") else tls_flags_of(name)),
-            *call.words_to_pass_on,
+            *(() if call.get_bool("insecure") else tls_flags_of(name)),
+            *call.passthrough_args,
         ),
         bin=bin,
         user=user,
@@ -189,12 +189,12 @@ def _emit_member_file(
         is_36=is_36,
     )
     words = start.pod_args() if form == "pod" else start.args()
-    if call.words_to_pass_on:
+    if call.passthrough_args:
         _check_flags(words[1:])
     check_absolute_paths(words)
     with usage_errors():
         text = start.text(form)
-    example_of = "" if call.own_words else "the initial members: NAME=ADDRESS..."
+    example_of = "" if call.own_args else "the initial members: NAME=ADDRESS..."
     emit_file(call, file, text, following=following, example_of=example_of)
 
 

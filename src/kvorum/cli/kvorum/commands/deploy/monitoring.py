@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.kvorum.commands.deploy.flags import emit_file, file_flags
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
@@ -27,13 +27,13 @@ The rules cover Kvorum and stock etcd members. Each description gives a remediat
 
   kvorum deploy alerts.yaml --file=/etc/prometheus
 """,
-    words_count=0,
+    args_count=0,
 )
 @_job_flag
 @file_flags
-def alerts(call: Call) -> None:
+def alerts(call: Context) -> None:
     following = "add it to rule_files in prometheus.yml and reload Prometheus"
-    emit_file(call, "alerts.yaml", alerts_text(call.text("job")), following=following)
+    emit_file(call, "alerts.yaml", alerts_text(call.get_str("job")), following=following)
 
 
 @command(
@@ -41,11 +41,11 @@ def alerts(call: Call) -> None:
     "",
     "A Grafana dashboard",
     "Import it into Grafana and select the cluster there.",
-    words_count=0,
+    args_count=0,
 )
 @flag("title", STRING, "etcd", "the dashboard's title  [default: etcd]")
 @_job_flag
 @file_flags
-def dashboard(call: Call) -> None:
-    text = dashboard_text(call.text("title"), call.text("job"))
+def dashboard(call: Context) -> None:
+    text = dashboard_text(call.get_str("title"), call.get_str("job"))
     emit_file(call, "dashboard.json", text, following="import it in Grafana")

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from kvorum.cli.kvorum.commands.keys.key_format import columns, format_key
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
@@ -29,20 +29,20 @@ estimates. Watches and paginated lists are not counted.
 @flag("seconds", INT64, 5, "how long to sample  [default: 5]")
 @flag("limit", INT64, 10, "rows per table  [default: 10]")
 @connection_flags
-def busy(call: Call) -> None:
+def busy(call: Context) -> None:
     run_operation(call, _busy)
 
 
 async def _busy(operation: Operation) -> None:
     call = operation.call
-    seconds, limit = call.number("seconds"), call.number("limit")
+    seconds, limit = call.get_int("seconds"), call.get_int("limit")
     if not 1 <= seconds <= SECONDS_MAX:
         raise ConfigError(f"--seconds must be from 1 to {SECONDS_MAX}")
     if limit < 1:
         raise ConfigError("--limit must be at least 1")
-    if len(call.words) > 1:
+    if len(call.args) > 1:
         raise ConfigError("expected at most one prefix")
-    prefix = to_bytes(call.words[0]) if call.words else b""
+    prefix = to_bytes(call.args[0]) if call.args else b""
     operation.report_progress(f"sampling for {seconds} s")
     busiest = await find_busiest(operation.client, prefix, seconds)
     if busiest.writes_only:

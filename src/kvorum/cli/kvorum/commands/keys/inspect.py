@@ -22,7 +22,7 @@ from kvorum.cli.kvorum.commands.keys.object_format import (
     wants_yaml,
 )
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import CompactedError, ConfigError
 from kvorum.golang.quote import to_bytes
@@ -64,13 +64,13 @@ yet; a high number points to a frequent writer. --depth=0 shows single keys.
 @separator_flag
 @kubernetes_flag
 @connection_flags
-def top(call: Call) -> None:
+def top(call: Context) -> None:
     run_operation(call, _top)
 
 
 async def _top(operation: Operation) -> None:
     call = operation.call
-    usages = await _usages(operation, history=call.on("history"))
+    usages = await _usages(operation, history=call.get_bool("history"))
     ranked = sorted(usages.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
     chosen = ranked[: _at_least(call, "limit", 1)]
     rows = [("KEYS", "SIZE", "REVISIONS", "HISTORY SIZE", "PREFIX")]
@@ -98,7 +98,7 @@ async def _top(operation: Operation) -> None:
 @separator_flag
 @kubernetes_flag
 @connection_flags
-def tree(call: Call) -> None:
+def tree(call: Context) -> None:
     run_operation(call, _tree)
 
 
@@ -106,7 +106,7 @@ async def _tree(operation: Operation) -> None:
     if _at_least(operation.call, "depth", 1) > TREE_DEPTH_MAX:
         raise ConfigError(f"--depth must be at most {TREE_DEPTH_MAX}")
     usages = await _usages(operation, history=False)
-    root = build_tree(usages.items(), to_bytes(operation.call.text("separator")))
+    root = build_tree(usages.items(), to_bytes(operation.call.get_str("separator")))
     rows = [("KEYS", "SIZE", "PREFIX"), (*_cells(root.usage)[:2], "(all)"), *_branches(root, 1)]
     # Two separate trees: repeating the children at every level would grow exponentially.
     document = _tree_document(root, "prefix", "prefixes") | _tree_document(
@@ -123,8 +123,8 @@ def _branches(node: PrefixNode, depth: int) -> Iterator[tuple[str, ...]]:
 
 async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
     call = operation.call
-    separator, depth = to_bytes(call.text("separator")), _at_least(call, "depth", 0)
-    if call.on("kubernetes"):
+    separator, depth = to_bytes(call.get_str("separator")), _at_least(call, "depth", 0)
+    if call.get_bool("kubernetes"):
         if separator != b"/":
             raise ConfigError("--separator cannot be combined with --kubernetes")
         node = partial(object_prefix, depth=depth)
@@ -133,8 +133,8 @@ async def _usages(operation: Operation, *, history: bool) -> dict[bytes, Usage]:
     return await usage_by_prefix(operation.client, prefix_of(call), node, history=history)
 
 
-def _at_least(call: Call, name: str, least: int) -> int:
-    value = call.number(name)
+def _at_least(call: Context, name: str, least: int) -> int:
+    value = call.get_int(name)
     if value < least:
         raise ConfigError(f"--{name} must be at least {least}")
     return value
@@ -189,7 +189,7 @@ The latest version is last. `etcdctl get KEY --rev=REVISION` prints a value in f
 @kubernetes_flag
 @show_secrets_flag
 @connection_flags_with_yaml
-def history(call: Call) -> None:
+def history(call: Context) -> None:
     run_operation(call, _history)
 
 
@@ -219,7 +219,7 @@ async def _history(operation: Operation) -> None:
         operation.report_progress(
             f"revisions before {key_history.oldest_revision} have been compacted"
         )
-    objects = ObjectFormatter(operation.call) if operation.call.on("kubernetes") else None
+    objects = ObjectFormatter(operation.call) if operation.call.get_bool("kubernetes") else None
     document = {
         "versions": [
             (objects.document_of if objects else key_document)(kv) for kv in key_history.versions
@@ -243,7 +243,7 @@ async def _history(operation: Operation) -> None:
 
 
 async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
-    if "limit" in operation.call.flag_set.changed and operation.call.number("limit") != 1:
+    if "limit" in operation.call.flag_set.changed and operation.call.get_int("limit") != 1:
         raise ConfigError("--output=yaml prints one value: choose it with --to-revision")
     key_history = await read_history(
         operation.client, key, 2, until
@@ -273,7 +273,7 @@ line. --output=yaml prints the changed and deleted objects as they were at --fro
 @kubernetes_flag
 @show_secrets_flag
 @connection_flags_with_yaml
-def diff(call: Call) -> None:
+def diff(call: Context) -> None:
     run_operation(call, _diff)
 
 
@@ -298,7 +298,7 @@ async def _diff(operation: Operation) -> None:
         operation.result({}, ObjectFormatter(call).manifests(values))
         return
     to_json, show = key_document, format_difference
-    if call.on("kubernetes"):
+    if call.get_bool("kubernetes"):
         objects = ObjectFormatter(call)
         to_json, show = objects.document_of, objects.difference
     document = {

@@ -6,7 +6,7 @@ import base64
 import difflib
 from collections.abc import Iterator, Sequence
 
-from kvorum.cli.shared.cobra import Call
+from kvorum.cli.shared.cobra import Context
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
 from kvorum.ops.keys.reader import Range
@@ -16,18 +16,18 @@ from kvorum.proto.ranges import prefix_range
 SHOWN_CHARS = 60
 
 
-def single_argument(call: Call, what: str) -> bytes:
+def single_argument(call: Context, what: str) -> bytes:
     """Return the single required argument; `what` is the usage to show without one."""
-    if len(call.words) != 1 or not call.words[0]:
+    if len(call.args) != 1 or not call.args[0]:
         raise ConfigError(f"expected one key: {what}")
-    return to_bytes(call.words[0])
+    return to_bytes(call.args[0])
 
 
-def prefix_of(call: Call) -> Range:
+def prefix_of(call: Context) -> Range:
     """Return the range of the prefix argument, or all keys without one."""
-    if len(call.words) > 1:
+    if len(call.args) > 1:
         raise ConfigError("expected at most one prefix")
-    return prefix_range(to_bytes(call.words[0]) if call.words else b"")
+    return prefix_range(to_bytes(call.args[0]) if call.args else b"")
 
 
 def format_key(text: bytes) -> str:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kvorum.cli.kvorum.commands.keys.key_format import diff_lines, format_key
 from kvorum.cli.kvorum.runner import FORMS, OwnerT, connection_flags, report_progress
-from kvorum.cli.shared.cobra import Call, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.stdio import escape
 from kvorum.errors import ConfigError
@@ -43,17 +43,17 @@ def connection_flags_with_yaml(owner: OwnerT) -> OwnerT:
     return flag("output", STRING, FORMS[0], text, choices=(*FORMS, "yaml"))(owner)
 
 
-def wants_yaml(call: Call) -> bool:
-    if call.text("output") == "yaml" and not call.on("kubernetes"):
+def wants_yaml(call: Context) -> bool:
+    if call.get_str("output") == "yaml" and not call.get_bool("kubernetes"):
         raise ConfigError("--output=yaml needs --kubernetes")
-    return call.text("output") == "yaml"
+    return call.get_str("output") == "yaml"
 
 
 class ObjectFormatter:
     """Formats objects. The data of Secrets is hidden without --show-secrets."""
 
-    def __init__(self, call: Call) -> None:
-        self._secrets = call.on("show-secrets")
+    def __init__(self, call: Context) -> None:
+        self._secrets = call.get_bool("show-secrets")
 
     def difference(self, change: Difference) -> str:
         """Format an added, deleted or changed object."""

@@ -22,7 +22,7 @@ from kvorum.cli.kvorum.runner import (
     dry_run_flag,
     run_operation,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
@@ -67,18 +67,18 @@ a new revision, so it can be rolled back in turn. --dry-run shows what would cha
 @show_secrets_flag
 @dry_run_flag
 @connection_flags
-def rollback(call: Call) -> None:
+def rollback(call: Context) -> None:
     run_operation(call, _rollback)
 
 
 async def _rollback(operation: Operation) -> None:
     call = operation.call
-    if len(call.words) != 1:
+    if len(call.args) != 1:
         raise ConfigError('missing argument: `kvorum keys rollback PREFIX`; "" selects all keys')
-    revision = call.number("to-revision")
+    revision = call.get_int("to-revision")
     if revision < 1:
         raise ConfigError("--to-revision must be at least 1")
-    from_revision = call.number("from-revision")
+    from_revision = call.get_int("from-revision")
     if "from-revision" in call.flag_set.changed and from_revision <= revision:
         raise ConfigError("--from-revision must be greater than --to-revision")
     await _require_one_cluster(operation)
@@ -87,7 +87,7 @@ async def _rollback(operation: Operation) -> None:
         prefix_of(call),
         revision,
         from_revision=from_revision,
-        without_lease=call.on("without-lease"),
+        without_lease=call.get_bool("without-lease"),
     )
     await _finish(operation, plan, guard_range=not from_revision)
 
@@ -107,16 +107,16 @@ restored as it was before its deletion began, with its namespace, and without de
 @show_secrets_flag
 @dry_run_flag
 @connection_flags
-def undelete(call: Call) -> None:
+def undelete(call: Context) -> None:
     run_operation(call, _undelete)
 
 
 async def _undelete(operation: Operation) -> None:
     call = operation.call
     key = single_argument(call, "`kvorum keys undelete KEY`")
-    keys = prefix_range(key) if call.on("prefix") else (key, b"")
+    keys = prefix_range(key) if call.get_bool("prefix") else (key, b"")
     await _require_one_cluster(operation)
-    plan = await plan_undelete(operation.client, keys, without_lease=call.on("without-lease"))
+    plan = await plan_undelete(operation.client, keys, without_lease=call.get_bool("without-lease"))
     await _finish(operation, plan, guard_range=False)
 
 
@@ -128,7 +128,7 @@ async def _require_one_cluster(operation: Operation) -> None:
 async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> None:
     """Print the plan, apply it, and print the command that undoes it."""
     call, to_json, show = operation.call, key_document, format_difference
-    if call.on("kubernetes"):
+    if call.get_bool("kubernetes"):
         objects = ObjectFormatter(call)
         to_json, show = objects.document_of, objects.difference
         plan = await adjust_for_kubernetes(operation.client, plan)
@@ -161,7 +161,7 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     else:
         revision = await apply_plan(operation.client, plan, guard_range=guard_range)
         # A restored namespace lies outside the requested range.
-        changed = [to_bytes(call.words[0]), *(change.key for change in plan.changes)]
+        changed = [to_bytes(call.args[0]), *(change.key for change in plan.changes)]
         key = os.fsdecode(os.path.commonprefix(changed))  # noqa: RUF071 - keys, not paths
         flags = (f"--to-revision={revision - 1}", f"--from-revision={revision}")
         words = (*flags, "--", key) if key.startswith("-") else (key, *flags)

@@ -14,7 +14,7 @@ from kvorum.cli.kvorum.runner import (
     dry_run_flag,
     run_operation,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
@@ -96,9 +96,9 @@ def _url_flags(owner: OwnerT) -> OwnerT:
 @dry_run_flag
 @_url_flags
 @_start_flags
-def add(call: Call) -> None:
+def add(call: Context) -> None:
     (name,) = _words(call, "expected the new member's name: `kvorum member add NAME`")
-    new = _new_member(name, call.strings("peer-url"))
+    new = _new_member(name, call.get_strings("peer-url"))
     _change(call, lambda view: plan_add(view, new))
 
 
@@ -115,7 +115,7 @@ exits on its own, and its data directory cannot be reused.
 )
 @connection_flags
 @dry_run_flag
-def remove(call: Call) -> None:
+def remove(call: Context) -> None:
     (old,) = _words(call, "expected one member: `kvorum member remove MEMBER`")
     _change(call, lambda view: plan_remove(view, old))
 
@@ -138,9 +138,9 @@ new one is promoted. The new member may reuse the name and URL of an unreachable
 @flag("name", STRING, "", "name of the new member", required=True)
 @_url_flags
 @_start_flags
-def replace(call: Call) -> None:
+def replace(call: Context) -> None:
     (old,) = _words(call, "expected one member: `kvorum member replace OLD`")
-    new = _new_member(call.text("name"), call.strings("peer-url"))
+    new = _new_member(call.get_str("name"), call.get_strings("peer-url"))
     _change(call, lambda view: plan_replace(view, old, new, was_removed=was_removed(view, old)))
 
 
@@ -161,8 +161,8 @@ members to remove; by default unreachable members go first and the leader last.
 @connection_flags
 @dry_run_flag
 @_start_flags
-def scale(call: Call) -> None:
-    size, *members = call.own_words or [""]
+def scale(call: Context) -> None:
+    size, *members = call.own_args or [""]
     if not (size.isascii() and size.isdecimal() and len(size) < 4):
         raise CommandError(
             Outcome.WRONG_USE, "expected the number of members: `kvorum member scale SIZE`"
@@ -193,7 +193,7 @@ def scale(call: Call) -> None:
     _change(call, plan)
 
 
-def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
+def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
     start_file = Path(call.flag_set.values.get("start-file") or "/")
     if not start_file.parent.is_dir():
         raise CommandError(Outcome.WRONG_USE, f"no such directory: {start_file.parent}")
@@ -221,11 +221,11 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
         for step in steps:
             # Invalid flags must not leave a change half done
             if isinstance(step.target, NewMember):
-                _member_spec(call, view, step.target, "", command_lines).text(call.text("start"))
+                _member_spec(call, view, step.target, "", command_lines).text(call.get_str("start"))
 
         def on_start_needed(new: NewMember, initial_cluster: str) -> None:
             start = _member_spec(call, view, new, initial_cluster, command_lines)
-            form = call.text("start")
+            form = call.get_str("start")
             text = start.text(form)
             starts[new.name] = text
             operation.report_progress(f"Start {new.name}, with an empty data directory:\n\n{text}")
@@ -235,7 +235,7 @@ def _change(call: Call, plan: Callable[[ClusterView], list[Step]]) -> None:
             if _EMULATED not in flags_of(start.extra_flags):
                 version = min(_versions(view)).short
                 operation.report_progress(f"If it is a Kvorum member, add --{_EMULATED}={version}.")
-            if form == "pod" and not call.text("image"):
+            if form == "pod" and not call.get_str("image"):
                 operation.report_progress(
                     f"If its node cannot pull {start.image}, pass another with --image."
                 )
@@ -265,17 +265,17 @@ def _versions(view: ClusterView) -> list[Version]:
     ]
 
 
-def _starts_kvorum(call: Call, command_lines: Sequence[Sequence[str]]) -> bool:
+def _starts_kvorum(call: Context, command_lines: Sequence[Sequence[str]]) -> bool:
     """Return whether the new member is known to be Kvorum; stock etcd rejects Kvorum's flags."""
-    if call.text("start") == "pod" and not call.text("image"):
+    if call.get_str("start") == "pod" and not call.get_str("image"):
         return any(map(is_kvorum, command_lines))
-    if call.text("start") == "systemd" and call.text("bin") == BIN:
+    if call.get_str("start") == "systemd" and call.get_str("bin") == BIN:
         return True
     return all(map(is_kvorum, command_lines))
 
 
 def _member_spec(
-    call: Call,
+    call: Context,
     view: ClusterView,
     new: NewMember,
     initial_cluster: str,
@@ -287,7 +287,7 @@ def _member_spec(
     if _starts_kvorum(call, command_lines):
         version, image = min(versions), image_name(min(versions))
         inherited[_EMULATED] = version.short
-    given = flags_of(call.words_to_pass_on)
+    given = flags_of(call.passthrough_args)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
     client_urls = call.flag_set.values.get("client-url")
     return MemberSpec(
@@ -295,16 +295,16 @@ def _member_spec(
         peer_urls=new.peer_urls,
         client_urls=tuple(client_urls or map(default_client_url, new.peer_urls)),
         initial_cluster=initial_cluster,
-        data_dir=call.text("data-dir"),
-        extra_flags=(*flags, *call.words_to_pass_on),
-        bin=call.text("bin"),
-        image=call.text("image") or image,
+        data_dir=call.get_str("data-dir"),
+        extra_flags=(*flags, *call.passthrough_args),
+        bin=call.get_str("bin"),
+        image=call.get_str("image") or image,
         is_36=version >= Version(3, 6),
     )
 
 
-def _words(call: Call, usage: str) -> Sequence[str]:
-    words = call.own_words
+def _words(call: Context, usage: str) -> Sequence[str]:
+    words = call.own_args
     if len(words) != 1 or not words[0]:
         raise CommandError(Outcome.WRONG_USE, usage)
     return words

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.kvorum.table import format_table
-from kvorum.cli.shared.cobra import Call, command
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import CommandError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 
@@ -14,10 +14,10 @@ from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_sta
     "",
     "List the members with their live status, and any problems",
     "Every member is queried. The exit code is 1 if the cluster is unhealthy.",
-    words_count=0,
+    args_count=0,
 )
 @connection_flags
-def list_members(call: Call) -> None:
+def list_members(call: Context) -> None:
     run_operation(call, _list)
 
 

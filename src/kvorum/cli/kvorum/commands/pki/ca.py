@@ -14,7 +14,7 @@ from kvorum.cli.kvorum.commands.pki.flags import (
     show_files,
     translate_errors,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.tls.authority import Authority
@@ -39,17 +39,17 @@ enforce it with --client-crl-file and --peer-crl-file.
   kvorum pki init
   kvorum pki init --dir=/etc/kubernetes/pki/etcd
 """,
-    words_count=0,
+    args_count=0,
 )
 @dir_flag
 @flag("common-name", STRING, "etcd-ca", "the CA's common name  [default: etcd-ca]")
 @_ca_days_flag
 @output_flag
-def init(call: Call) -> None:
-    folder = Path(call.text("dir"))
+def init(call: Context) -> None:
+    folder = Path(call.get_str("dir"))
     with translate_errors(call):
         authority = Authority.create(
-            folder, common_name=call.text("common-name"), days=call.number("days")
+            folder, common_name=call.get_str("common-name"), days=call.get_int("days")
         )
         authority.revoke([])
         show_files(
@@ -76,23 +76,23 @@ for new connections, without a restart.
 @flag("days-left", INT64, None, "renew only certificates that expire in fewer days than this")
 @flag("new-key", BOOL, False, "also replace the private key")
 @output_flag
-def renew(call: Call) -> None:
+def renew(call: Context) -> None:
     with translate_errors(call):
         authority = open_authority(call)
-        paths = list(map(Path, call.words)) or authority.issued()
+        paths = list(map(Path, call.args)) or authority.issued()
         if "days-left" in call.flag_set.changed:
             paths = [
                 path
                 for path in paths
-                if days_left(inspect_file(path)[0]) < call.number("days-left")
+                if days_left(inspect_file(path)[0]) < call.get_int("days-left")
             ]
         for path in paths:
             authority.renewable(path)  # validate all before renewing any
         for path in paths:
             authority.renew(
                 path,
-                key=key_path_of(path) if call.on("new-key") else None,
-                days=call.number("days") or None,
+                key=key_path_of(path) if call.get_bool("new-key") else None,
+                days=call.get_int("days") or None,
             )
         show_files(call, paths, "Next: deploy the renewed files." if paths else NOTHING_DUE)
 
@@ -110,10 +110,10 @@ They are added to ca.crl in the CA's directory. Copy it to every member; members
 )
 @dir_flag
 @output_flag
-def revoke(call: Call) -> None:
-    if not call.words:
+def revoke(call: Context) -> None:
+    if not call.args:
         raise bad_args("missing argument: `kvorum pki revoke FILE`")
-    paths = list(map(Path, call.words))
+    paths = list(map(Path, call.args))
     with translate_errors(call):
         authority = open_authority(call)
         authority.revoke(paths)
@@ -138,8 +138,8 @@ An interrupted step can be repeated.
 @dir_flag
 @_ca_days_flag
 @output_flag
-def rotate_ca(call: Call) -> None:
-    step, *files = call.words or [""]
+def rotate_ca(call: Context) -> None:
+    step, *files = call.args or [""]
     if step not in {"trust", "renew", "finish"} or (files and step != "renew"):
         raise bad_args("expected a step: trust, renew [FILE...] or finish")
     with translate_errors(call):
@@ -149,7 +149,7 @@ def rotate_ca(call: Call) -> None:
         again = shlex.join(["kvorum", "pki", "rotate-ca", f"--dir={authority.folder}"])
         match step:
             case "trust":
-                rotation.trust(days=call.number("days"))
+                rotation.trust(days=call.get_int("days"))
                 show_files(
                     call, [ca], f"Next: copy {ca} to every member and client; then {again} renew"
                 )

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from kvorum.cli.kvorum.runner import show
-from kvorum.cli.shared.cobra import Call, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import PATH, STRING
 from kvorum.errors import KvorumError
@@ -31,9 +31,9 @@ output_flag = flag("output", STRING, FORMS[0], "output: text, json", choices=FOR
 
 
 @contextmanager
-def translate_errors(call: Call) -> Iterator[None]:
+def translate_errors(call: Context) -> Iterator[None]:
     """Translate file and certificate errors into a CommandError."""
-    if call.text("output") not in FORMS:  # before anything is changed
+    if call.get_str("output") not in FORMS:  # before anything is changed
         raise bad_args(f"--output must be one of {', '.join(FORMS)}")
     try:
         yield
@@ -45,9 +45,9 @@ def translate_errors(call: Call) -> Iterator[None]:
         ) from None
 
 
-def open_authority(call: Call) -> Authority:
+def open_authority(call: Context) -> Authority:
     """Open the CA in `--dir`."""
-    folder = Path(call.text("dir"))
+    folder = Path(call.get_str("dir"))
     if not (folder / "ca.key").exists():
         raise CommandError(
             Exit.ERROR,
@@ -80,13 +80,13 @@ def inspect_file(path: Path, ca: Path | None = None) -> list[Certificate]:
     return [first.with_problems(problems)]
 
 
-def show_files(call: Call, paths: Iterable[Path], following: str = "") -> None:
+def show_files(call: Context, paths: Iterable[Path], following: str = "") -> None:
     """Print the certificates that a command wrote; `following` is the next step."""
     show_certificates(call, [cert for path in paths for cert in inspect_file(path)], following)
 
 
-def show_certificates(call: Call, certs: Sequence[Certificate], following: str = "") -> None:
-    if call.text("output") == "json":
+def show_certificates(call: Context, certs: Sequence[Certificate], following: str = "") -> None:
+    if call.get_str("output") == "json":
         document = {
             "certificates": [certificate_document(cert) for cert in certs],
             "next": following,

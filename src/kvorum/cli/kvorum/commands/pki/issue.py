@@ -13,7 +13,7 @@ from kvorum.cli.kvorum.commands.pki.flags import (
     show_files,
     translate_errors,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.tls.authority import APISERVER, Usage
@@ -59,13 +59,13 @@ class _Pair:
 @flag("days", INT64, 365, "validity in days  [default: 365]")
 @flag("overwrite", BOOL, False, "replace existing files")
 @output_flag
-def issue(call: Call) -> None:
-    kind, *names = call.words or [""]
-    pairs = list(_pairs(kind, names, Path(call.text("dir"))))
+def issue(call: Context) -> None:
+    kind, *names = call.args or [""]
+    pairs = list(_pairs(kind, names, Path(call.get_str("dir"))))
     with translate_errors(call):
         authority = open_authority(call)
         for path in (path for pair in pairs for path in (pair.cert, pair.key)):
-            if path.exists() and not call.on("overwrite"):
+            if path.exists() and not call.get_bool("overwrite"):
                 raise CommandError(
                     Exit.ERROR,
                     f"{path} already exists: `kvorum pki renew` renews a certificate, and "
@@ -79,7 +79,7 @@ def issue(call: Call) -> None:
                 hosts=pair.hosts,
                 # A member is also a client: of its peers and, in stock etcd's gateway, of itself.
                 usage=Usage.PEER if pair.hosts else Usage.CLIENT,
-                days=call.number("days"),
+                days=call.get_int("days"),
             )
         show_files(call, [pair.cert for pair in pairs])
 

@@ -12,11 +12,11 @@ from kvorum.cli.kvorum.commands.pki.flags import (
     show_certificates,
     translate_errors,
 )
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
 from kvorum.logs.logger import NO_LOG
-from kvorum.tls.blocking import shake_hands
+from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient, load_trust
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.inspection import Certificate, inspect
@@ -48,19 +48,19 @@ or is readable by other users.
 @flag("key", PATH, "", "its key  [default: the .key file next to it]")
 @flag("days-left", INT64, 0, "report a problem if a certificate expires in fewer days than this")
 @output_flag
-def show(call: Call) -> None:
-    if not call.words:
+def show(call: Context) -> None:
+    if not call.args:
         raise bad_args(
             "missing argument: `kvorum pki show FILE` or `kvorum pki show https://HOST:PORT`"
         )
-    ca = Path(call.text("cacert")) if call.text("cacert") else None
+    ca = Path(call.get_str("cacert")) if call.get_str("cacert") else None
     certs: list[Certificate] = []
     with translate_errors(call):
-        for word in call.words:
+        for word in call.args:
             certs += (
                 [_fetch_certificate(word, call)] if "://" in word else inspect_file(Path(word), ca)
             )
-    certs = [_check_expiry(cert, call.number("days-left")) for cert in certs]
+    certs = [_check_expiry(cert, call.get_int("days-left")) for cert in certs]
     show_certificates(call, certs)
     if any(cert.problems for cert in certs):
         raise CommandError(Exit.ERROR, None)
@@ -72,7 +72,7 @@ def _check_expiry(cert: Certificate, min_days: int) -> Certificate:
     return cert.with_problems([f"it expires in {days_left(cert)} days"])
 
 
-def _fetch_certificate(url: str, call: Call) -> Certificate:
+def _fetch_certificate(url: str, call: Context) -> Certificate:
     """Fetch a server's certificate and verify it as a client would."""
     parts = urlsplit(url)
     try:
@@ -82,15 +82,15 @@ def _fetch_certificate(url: str, call: Call) -> Certificate:
     if parts.scheme != "https" or not parts.hostname or not port:
         raise bad_args(f"{url}: only https://HOST:PORT has a certificate")
     host = parts.hostname
-    cert, key = call.text("cert"), call.text("key")
+    cert, key = call.get_str("cert"), call.get_str("key")
     if cert:
         key = key or str(key_path_of(Path(cert)))
-    trust, _ = load_trust(call.text("cacert"))
+    trust, _ = load_trust(call.get_str("cacert"))
     # Accept any certificate in the handshake, so that an invalid one can be shown too.
     info = TlsInfo(cert_file=cert, key_file=key if cert else "", is_self_signed=True)
     session = TlsClient(info, NO_LOG).session(host)
     try:
-        shake_hands((host, port), session, CONNECT_S_MAX)
+        check_handshake((host, port), session, CONNECT_S_MAX)
     except OSError as error:
         if "tls: " not in str(error):
             raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
-from kvorum.cli.shared.cobra import Call, command, flag
+from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
@@ -30,11 +30,11 @@ blocks the upgrade.
 
   kvorum upgrade check --to=3.6
 """,
-    words_count=0,
+    args_count=0,
 )
 @connection_flags
 @to_flag
-def check(call: Call) -> None:
+def check(call: Context) -> None:
     run_operation(call, _check)
 
 
@@ -63,7 +63,7 @@ async def _check(operation: Operation) -> None:
 
 async def run_preflight(operation: Operation, view: ClusterView) -> tuple[Version, list[Finding]]:
     """Return the target version of --to and the preflight findings for it."""
-    given = operation.call.text("to")
+    given = operation.call.get_str("to")
     target = parse_version(given).cluster if given else next_version(view)
     command_lines = {}
     for member in view.members:
@@ -71,6 +71,6 @@ async def run_preflight(operation: Operation, view: ClusterView) -> tuple[Versio
             debug_vars = await operation.http_get(member.endpoint, "/debug/vars")
             command_lines[member.id] = command_line_of(debug_vars)
     findings = check_upgrade(
-        view, target, command_lines, has_credentials=bool(operation.call.text("user"))
+        view, target, command_lines, has_credentials=bool(operation.call.get_str("user"))
     )
     return target, findings + check_v2_data(view, target, command_lines)

@@ -11,8 +11,8 @@ from kvorum.cli.kvorum.commands.member.list import cluster_document, format_clus
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.preflight import check_member, directories_of
 from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
-from kvorum.cli.shared.cobra import Call, command, flag
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import STRING
 from kvorum.errors import Code, WireError, status_of
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
@@ -50,19 +50,19 @@ To resume, run the same command again. To roll back a healthy cluster, pass the 
   kvorum migrate --local
   kvorum migrate --to=etcd --local --binary=/usr/bin/etcd
 """,
-    words_count=0,
+    args_count=0,
 )
 @connection_flags
 @dry_run_flag
 @flag("to", STRING, KVORUM, "the implementation to migrate to: kvorum, etcd", choices=tuple(NAMES))
 @rolling.rolling_flags
-def migrate(call: Call) -> None:
-    with cleaning_up():
+def migrate(call: Context) -> None:
+    with cleanup_on_signal():
         run_operation(call, _migrate)
 
 
 async def _migrate(operation: Operation) -> None:
-    call, client, to = operation.call, operation.client, operation.call.text("to")
+    call, client, to = operation.call, operation.client, operation.call.get_str("to")
     rolling.check_flags(call)
     view = await fetch_cluster_status(client)
     view.require_one_cluster()
@@ -99,7 +99,7 @@ async def _preflight(
     operation: Operation, view: ClusterView, pending: Sequence[MemberView], target: Target
 ) -> list[Finding]:
     findings = list(check_cluster(view))
-    program = which(operation.call.text("binary")) or ""
+    program = which(operation.call.get_str("binary")) or ""
     for member in (member for member in pending if member.status is not None):
         words = command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))
         process = find_process(view.id, member.id)
@@ -120,7 +120,7 @@ async def _restart_member(
     if swap:
         operation.report_progress(f"  local member: will {swap.text}")
         swap.apply()
-    elif given := operation.call.text("restart-command"):
+    elif given := operation.call.get_str("restart-command"):
         await rolling.run_command(given, member, target)
     elif target.implementation == KVORUM:
         added = f"--emulated-version={target.version.short}"

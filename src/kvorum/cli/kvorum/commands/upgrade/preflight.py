@@ -14,7 +14,7 @@ from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
-from kvorum.embed.tls import tls_refusal
+from kvorum.embed.tls import find_tls_error
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
@@ -27,7 +27,7 @@ from kvorum.ops.upgrade.replace_binary import COMMAND_S_MAX, OWN_FLAGS, argument
 from kvorum.ops.upgrade.rolling import Target
 from kvorum.option import Section
 from kvorum.proto.versions import Version
-from kvorum.server.options import V2_KEEP_ASIDE
+from kvorum.server.options import V2_SKIP_CHECK
 
 CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
 
@@ -103,7 +103,7 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
         arguments = [*arguments, f"--{_CONFIG_FILE}={_host_path(process, path)}"]
     with chdir(process.directory / "cwd"):
         config = _load(arguments, variables)
-        if refusal := tls_refusal(replace(config, **_host_files(process, config))):
+        if refusal := find_tls_error(replace(config, **_host_files(process, config))):
             raise KvorumError(refusal)
     _check_client_auth(config, arguments, variables)
 
@@ -164,7 +164,7 @@ def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Findi
     ):
         if data := read_v2_data(database.parent, segment.parent):
             problem = f"the cluster has v2 data, which Kvorum does not serve: {data.summary()}"
-            yield Finding("", problem, V2_DATA_REMEDIATION, blocks=V2_KEEP_ASIDE not in permits)
+            yield Finding("", problem, V2_DATA_REMEDIATION, blocks=V2_SKIP_CHECK not in permits)
         return
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.kvorum.runner import Operation, OwnerT
-from kvorum.cli.shared.cobra import Call, flag
+from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.cli.shared.stdio import STDERR
 from kvorum.clock import unix_ms
@@ -55,35 +55,35 @@ def rolling_flags(owner: OwnerT) -> OwnerT:
     return owner
 
 
-def check_flags(call: Call) -> None:
-    if not call.on("local") and any(map(call.text, ("binary", "image", "manifest"))):
+def check_flags(call: Context) -> None:
+    if not call.get_bool("local") and any(map(call.get_str, ("binary", "image", "manifest"))):
         raise ConfigError("--binary, --image and --manifest need --local")
-    if call.text("manifest") and not Path(call.text("manifest")).is_file():
-        raise ConfigError(f"--manifest {call.text('manifest')}: no such file")
-    directory = Path(call.text("backup")).absolute().parent
-    if call.text("backup") and not (directory.is_dir() and os.access(directory, os.W_OK)):
+    if call.get_str("manifest") and not Path(call.get_str("manifest")).is_file():
+        raise ConfigError(f"--manifest {call.get_str('manifest')}: no such file")
+    directory = Path(call.get_str("backup")).absolute().parent
+    if call.get_str("backup") and not (directory.is_dir() and os.access(directory, os.W_OK)):
         raise ConfigError(f"--backup: {directory} is not a writable directory")
 
 
-def wait_s(call: Call) -> float:
-    return call.number("wait") / NS
+def wait_s(call: Context) -> float:
+    return call.get_int("wait") / NS
 
 
 def prepare_swap(
-    call: Call, view: ClusterView, member: MemberView, target: Target
+    call: Context, view: ClusterView, member: MemberView, target: Target
 ) -> BinarySwap | None:
     """Prepare the binary replacement of a local member; None if it is not restarted from here."""
-    if not call.on("local") or (process := find_process(view.id, member.id)) is None:
+    if not call.get_bool("local") or (process := find_process(view.id, member.id)) is None:
         return None
-    manifest = Path(call.text("manifest") or MANIFEST)
-    program, image = call.text("binary"), call.text("image")
+    manifest = Path(call.get_str("manifest") or MANIFEST)
+    program, image = call.get_str("binary"), call.get_str("image")
     return prepare(
         process, TargetBinary(target.version, program, image, manifest, target.implementation)
     )
 
 
 def plan_local(
-    call: Call, view: ClusterView, pending: Sequence[MemberView], target: Target
+    call: Context, view: ClusterView, pending: Sequence[MemberView], target: Target
 ) -> dict[str, str]:
     """Return what --local would do, by member. Raises ConfigError if it finds no member."""
     local = {
@@ -91,7 +91,7 @@ def plan_local(
         for member in pending
         if (swap := prepare_swap(call, view, member, target))
     }
-    if call.on("local") and pending and not local:
+    if call.get_bool("local") and pending and not local:
         raise ConfigError(
             f"--local found no process of {', '.join(one.label for one in pending)}; run the "
             f"command on the machine of {pending[0].label}, as root or as the member's user"
@@ -125,7 +125,7 @@ async def run_command(text: str, member: MemberView, target: Target) -> None:
 
 async def back_up(operation: Operation, pending: Sequence[MemberView], to: str) -> None:
     """Save a snapshot from a member that still runs the old binary, which can then restore it."""
-    path = _free_path(operation, Path(operation.call.text("backup") or f"before-{to}.db"))
+    path = _free_path(operation, Path(operation.call.get_str("backup") or f"before-{to}.db"))
     source = next(member for member in pending if member.endpoint)  # the leader comes last
     operation.report_progress(f"saving a snapshot of {source.label} to {path}")
     with SnapshotFile(str(path)) as file:

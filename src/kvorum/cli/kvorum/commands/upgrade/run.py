@@ -8,8 +8,8 @@ from kvorum.cli.kvorum.commands.member.list import cluster_document, format_clus
 from kvorum.cli.kvorum.commands.upgrade import rolling
 from kvorum.cli.kvorum.commands.upgrade.check import run_preflight, to_flag
 from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, run_operation
-from kvorum.cli.shared.cobra import Call, command
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.cobra import Context, command
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.command_line import command_line_of, is_kvorum
 from kvorum.ops.upgrade.preflight import members_to_upgrade
@@ -34,14 +34,14 @@ with the old version rolls back.
   kvorum upgrade run --to=3.6 --local --binary=/opt/etcd-3.6/etcd
   kvorum upgrade run --to=3.6 --restart-command='ssh $MEMBER systemctl restart etcd'
 """,
-    words_count=0,
+    args_count=0,
 )
 @connection_flags
 @dry_run_flag
 @to_flag
 @rolling.rolling_flags
-def run(call: Call) -> None:
-    with cleaning_up():
+def run(call: Context) -> None:
+    with cleanup_on_signal():
         run_operation(call, _run)
 
 
@@ -82,7 +82,7 @@ async def _restart_member(
     if swap := rolling.prepare_swap(operation.call, view, member, target):
         operation.report_progress(f"  local member: will {swap.text}")
         swap.apply()
-    elif given := operation.call.text("restart-command"):
+    elif given := operation.call.get_str("restart-command"):
         await rolling.run_command(given, member, target)
     elif is_kvorum(command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))):
         flag = f"--emulated-version={target.version.short}"
