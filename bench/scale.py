@@ -72,7 +72,7 @@ def fill(folder: Path, keys: int) -> None:
         backend.commit()
         saving = saved_index.Saving(store, mark)
         with database.with_name(saved_index.NAME).open("wb") as file:
-            file.writelines(saving.pieces())
+            file.writelines(saving.chunks())
         saving.close()
     os.sync()  # or the member's first flush would write it all
 

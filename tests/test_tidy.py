@@ -25,6 +25,23 @@ PRINTS_OUTSIDE_CLI: dict[str, str] = {}
 
 T = TypeVar("T")
 
+STANDARD_TERMS = {
+    "betweens": "proxies",
+    "cures?": "remediation, auto-recovery",
+    "folders?": "directory, prefix",
+    "founders?": "initial members",
+    "fronts": "frontend workers",
+    "heirs?": "transferee, subclass",
+    "pieces?": "chunk, incremental segment",
+    "pulse": "heartbeat thread",
+    "strangers?": "unauthenticated clients",
+    "under way": "in flight, in progress",
+    "upkeep": "maintenance",
+}
+"""A paraphrase that users cannot search for → the term that they do search for."""
+
+_PROSE = re.compile(r'""".*?"""|# [^\n]*', re.DOTALL)
+_CODE_SPAN = re.compile(r"`[^`]*`|^ +\w+: ", re.MULTILINE)
 _UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 
 
@@ -189,6 +206,21 @@ def test_nothing_is_left_for_later() -> None:
     assert not breaches(unfinished), "finish it, or open an issue"
 
 
+def paraphrases(text: str) -> dict[str, str]:
+    """Code spans and argument names are exempt: released names and error texts stay."""
+    prose = _CODE_SPAN.sub("", text).lower()
+    found = set(re.findall(rf"\b(?:{'|'.join(STANDARD_TERMS)})\b", prose))
+    return {
+        word: term for word in found for old, term in STANDARD_TERMS.items() if re.match(old, word)
+    }
+
+
+def test_docstrings_comments_and_docs_use_standard_terms() -> None:
+    assert not breaches(lambda path: paraphrases(" ".join(_PROSE.findall(path.read_text()))))
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    assert not {page.name: found for page in pages if (found := paraphrases(page.read_text()))}
+
+
 def test_public_functions_are_typed() -> None:
     def holes(path: Path) -> dict[str, list[str]]:
         return {
@@ -238,4 +270,5 @@ def test_the_rules_catch_what_they_are_for() -> None:
     ((name, node),) = functions(tree)
     assert (name, is_public(name), untyped(node)) == ("A.f", True, ["a", "c", "return"])
     assert not is_public("A._f")
+    assert paraphrases("Founders use `--folder`.") == {"founders": "initial members"}
     assert _UNFINISHED.search("# TO" + "DO: later")

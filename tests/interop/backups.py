@@ -82,7 +82,7 @@ def data_rows(path: Path) -> Rows:
 def stock_snapshot(database: Path, snapshot: Path) -> Path:
     """Write the database of a stopped member as a snapshot file."""
     with open_database(database) as source, snapshot.open("wb") as file:
-        file.writelines(SnapshotStream(source).pieces())
+        file.writelines(SnapshotStream(source).chunks())
     return snapshot
 
 

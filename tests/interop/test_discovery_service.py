@@ -1,4 +1,4 @@
-"""InitialState members that find each other through an etcd: stock's or ours, as the service."""
+"""Initial members that discover each other through an etcd cluster, stock or Kvorum."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""InitialState members that find each other by `--discovery`: the service is stock 3.5's old API."""
+"""Initial members that use `--discovery`, with the v2 API of stock 3.5 as the service."""
 
 from __future__ import annotations
 

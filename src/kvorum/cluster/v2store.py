@@ -49,9 +49,9 @@ class _Tree:
     def add(self, path: str, value: str) -> None:
         self.index += 1
         node = self.root
-        *folders, name = path[1:].split("/")
+        *directories, name = path[1:].split("/")
         here = ""
-        for directory in folders:
+        for directory in directories:
             here += f"/{directory}"
             node = node["Children"].setdefault(directory, _node(here, self.index))
         node["Children"][name] = _node(path, self.index, value)

@@ -71,7 +71,7 @@ def parse_gates(text: str) -> dict[str, bool]:
     """
     chosen: dict[str, bool] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
-        name, equals, value = (piece.strip() for piece in part.partition("="))
+        name, equals, value = (field.strip() for field in part.partition("="))
         if not equals:
             raise ConfigError(f"missing bool value for {name}")
         try:

@@ -36,7 +36,7 @@ def _flag(name: str, default: str = "", kind: Kind = Kind.STRING, **more: Any) -
     return Flag(name=name, default=default, kind=kind, section=Section.MEMBER, **more)
 
 
-def _asks_for_v2(name: str, default: str, kind: Kind, advice: str, **more: Any) -> Flag:
+def _enables_v2(name: str, default: str, kind: Kind, advice: str, **more: Any) -> Flag:
     refusal = f"--{name}={{}} is not supported: {_NO_V2}; {advice}"
     return _flag(name, default, kind, refusal=refusal, **more)
 
@@ -51,9 +51,9 @@ RETIRED: Final[Mapping[str, Flag]] = {
         _flag("log-output", "default", Kind.STRINGS, replaced_by="log-outputs"),
         _flag("log-package-levels", help="--log-level applies to all packages"),
         _flag("experimental-backend-bbolt-freelist-type", "array", help="the database is LMDB"),
-        _asks_for_v2("enable-v2", "false", Kind.BOOL, _MOVE),
-        _asks_for_v2("experimental-enable-v2v3", "", Kind.STRING, _MOVE),
-        _asks_for_v2(
+        _enables_v2("enable-v2", "false", Kind.BOOL, _MOVE),
+        _enables_v2("experimental-enable-v2v3", "", Kind.STRING, _MOVE),
+        _enables_v2(
             "proxy", "off", Kind.CHOICE, "use `etcd grpc-proxy`", choices=("off", "on", "readonly")
         ),
         *(

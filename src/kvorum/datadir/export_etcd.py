@@ -114,7 +114,7 @@ def export_to_etcd(
         ConfigError: The directory is in use or cannot be exported. Nothing was changed.
         CorruptionError: The directory is corrupt.
     """
-    begun_s = monotonic_s()
+    started_s = monotonic_s()
     with StoppedMember(data_dir) as member, member.open_database() as source:
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
@@ -149,7 +149,7 @@ def export_to_etcd(
             "exported the data directory to etcd's format",
             path=str(member.database),
             size_bytes=member.database.stat().st_size,
-            took=f"{monotonic_s() - begun_s:.3f}s",
+            took=f"{monotonic_s() - started_s:.3f}s",
         )
 
 

@@ -158,7 +158,7 @@ def _import(options: ImportOptions, log: Logger, progress: Progress | None) -> N
     if snapshot is None and not options.database.exists():
         return
     path = _database_of(options, snapshot)
-    begun_s = monotonic_s()
+    started_s = monotonic_s()
     target = options.snap_dir / IMPORT_TEMP_NAME
     with BoltFile.open(path, lock=False) as source:
         plan = _plan(options, source, snapshot, has_wal=has_wal)
@@ -182,7 +182,7 @@ def _import(options: ImportOptions, log: Logger, progress: Progress | None) -> N
         path=str(options.database),
         from_bytes=size_bytes,
         to_bytes=options.database.stat().st_size,
-        took=f"{monotonic_s() - begun_s:.3f}s",
+        took=f"{monotonic_s() - started_s:.3f}s",
     )
 
 

@@ -17,8 +17,8 @@ def chown_to_member(snap_dir: Path, wal_dir: Path, *others: Path) -> None:
         return
     # The WAL can be anywhere. Leave another user's directory, and `lost+found`, untouched.
     if wal_dir.stat().st_uid == owner.st_uid:
-        for _, folders, files, fd in os.fwalk(wal_dir):
-            folders.clear()
+        for _, directories, files, fd in os.fwalk(wal_dir):
+            directories.clear()
             for name in (one for one in files if one.endswith(WAL_SUFFIXES)):
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=fd, follow_symlinks=False)
     for top in (snap_dir, *others):

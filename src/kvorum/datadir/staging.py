@@ -197,9 +197,9 @@ def _open_directory(path: Path) -> int:
     return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
 
 
-def _is_below(path: Path, folder: Path) -> bool:
-    """Return whether `path` is `folder` or inside it."""
-    return Path(os.path.abspath(path)).is_relative_to(os.path.abspath(folder))
+def _is_below(path: Path, directory: Path) -> bool:
+    """Return whether `path` is `directory` or inside it."""
+    return Path(os.path.abspath(path)).is_relative_to(os.path.abspath(directory))
 
 
 def _is_empty(path: Path, wal_dir: Path | None) -> bool:
@@ -236,5 +236,5 @@ def _nearest(path: Path) -> Path:
 
 def _fsync_tree(path: Path) -> None:
     """Fsync every directory under `path`. The files have already been fsynced."""
-    for folder, _, _ in os.walk(path, topdown=False):
-        fsync_directory(Path(folder))
+    for directory, _, _ in os.walk(path, topdown=False):
+        fsync_directory(Path(directory))

@@ -104,12 +104,12 @@ class V2Data:
     def _delete(self, request: Request) -> None:
         if request.PrevValue or request.PrevIndex or request.HasField("PrevExist"):
             return  # the condition may have failed
-        folder = f"{request.Path}/"
+        directory = f"{request.Path}/"
         self._paths.discard(request.Path)
         if request.Recursive:
-            self._paths = {path for path in self._paths if not path.startswith(folder)}
+            self._paths = {path for path in self._paths if not path.startswith(directory)}
         elif request.Dir:
-            self._paths.discard(folder)
+            self._paths.discard(directory)
 
     def __bool__(self) -> bool:
         return bool(self._paths)

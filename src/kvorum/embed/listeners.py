@@ -214,9 +214,9 @@ class ClientServices:
         access = Access(config.cors, config.host_whitelist)
         has_http_urls = bool(sockets.http)
         acceptor = Acceptor(log, sockets.clients_max)
-        fronts = resolve_worker_count(config.frontend_workers)
+        frontends = resolve_worker_count(config.frontend_workers)
         first = Listener(
-            () if fronts else sockets.client,
+            () if frontends else sockets.client,
             None if has_http_urls else app,
             self.services,
             gateway=enabled,
@@ -226,7 +226,7 @@ class ClientServices:
             secured=sockets.secured,
             log=log,
         )
-        found = [self._fronts(fronts, config, api, first) if fronts else first]
+        found = [self._frontends(frontends, config, api, first) if frontends else first]
         if has_http_urls:
             found.append(
                 Listener(
@@ -243,7 +243,7 @@ class ClientServices:
             )
         return found
 
-    def _fronts(
+    def _frontends(
         self, count: int, config: Config, api: MemberServer, listener: Listener
     ) -> FrontendSupervisor:
         """Create the frontend workers that accept client connections instead of `listener`."""
@@ -260,7 +260,7 @@ class ClientServices:
             # With tracing, calls must reach the member with their original headers.
             unary=frozenset(() if self._tracing else self.services.unary_methods),
         )
-        fronts = FrontendSupervisor(
+        frontends = FrontendSupervisor(
             count,
             sockets.client,
             setup,
@@ -270,8 +270,8 @@ class ClientServices:
             log=self._log,
             tls=next((how.server for how in secured if how), None),
         )
-        self._endpoints.frontend_usage = fronts.usage
-        return fronts
+        self._endpoints.frontend_usage = frontends.usage
+        return frontends
 
     async def start_metrics(self) -> None:
         """Serve health checks and metrics, even before the member is ready."""

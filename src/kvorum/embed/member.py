@@ -135,12 +135,12 @@ class Member:
             sockets.peer, not_started, None, config=config, secured=sockets.secured, log=log
         )
         await peer.start()
-        founding = await resolve_initial_cluster(config, security, log)
+        initial_state = await resolve_initial_cluster(config, security, log)
         log_quota(log, config.quota_backend_bytes, config.quota_bytes)
-        server, network = _open_server(config, security, founding, self.client_urls, log)
+        server, network = _open_server(config, security, initial_state, self.client_urls, log)
         self._server = server
         service = PeerService(network.transport, server.raft_api, server.peer_api, log)
-        server.counters.sources.append(partial(peer_values, network.transport, service.figures))
+        server.counters.sources.append(partial(peer_values, network.transport, service.metrics))
         server.counters.sources.append(partial(feature_values, config))
         server.counters.sources.append(security.values)
         security.watch_expiry()
@@ -206,7 +206,7 @@ def warn_of_permissions(directory: Path, log: Logger) -> None:
 def _open_server(
     config: Config,
     security: Security,
-    founding: InitialState,
+    initial_state: InitialState,
     client_urls: tuple[str, ...],
     log: Logger,
 ) -> tuple[EtcdServer, PeerNetwork]:
@@ -219,7 +219,7 @@ def _open_server(
     bytes(REUSED_BYTES)  # see REUSED_BYTES
     gc.disable()
     try:
-        opened = open_member(config, founding, log)
+        opened = open_member(config, initial_state, log)
         try:
             network = PeerNetwork(config, security, opened.member_id, opened.cluster.id, log)
             advertised = _advertised(config, client_urls)

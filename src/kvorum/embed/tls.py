@@ -171,20 +171,20 @@ class Security:
                 self._log.warn(f"a private key is world-readable: chmod 600 {key_file}")
 
     def _with_auto_tls(
-        self, info: TlsInfo, makes: bool, folder: str, urls: Iterable[str]
+        self, info: TlsInfo, makes: bool, directory: str, urls: Iterable[str]
     ) -> TlsInfo:
         """Return `info` with a self-signed certificate if auto TLS is enabled."""
         if not makes:
             return info
         if info.cert_file:
-            self._log.warn(f"ignoring {folder} auto TLS since certs given")
+            self._log.warn(f"ignoring {directory} auto TLS since certs given")
             return info
         from kvorum.tls.self_signed import self_signed_pair  # noqa: PLC0415 - as above
 
         config = self._config
         places = [parse_url(url) for url in urls]
         cert, key = self_signed_pair(
-            config.data_path / "fixtures" / folder,
+            config.data_path / "fixtures" / directory,
             [place.host for place in places if not place.is_unix and place.host],
             config.self_signed_cert_validity,
             self._log,

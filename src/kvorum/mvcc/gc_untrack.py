@@ -26,6 +26,6 @@ def untrack(index: KeyIndex) -> None:
         return  # a Python without libffi keeps its GC pauses
     # A SortedList is a list of short lists, with no public accessor.
     lists = [*index.live._lists, *index.dead._lists, *index.key_counts.key_lists()]
-    lists += [chunk.keys for chunk in index.packed.pieces]
+    lists += [chunk.keys for chunk in index.packed.chunks]
     for keys in filter(gc.is_tracked, lists):
         pythonapi.PyObject_GC_UnTrack(py_object(keys))

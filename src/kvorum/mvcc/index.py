@@ -87,7 +87,7 @@ class KeyIndex:
     def record(self, key: bytes) -> bytes | None:
         """Return a key's record (see the module `record`), or None if it is unknown."""
         found = self.records.get(key)
-        if found is None and self.packed.pieces:
+        if found is None and self.packed.chunks:
             found = self.packed.get(key)
             if found is not None and len(self.records) < self.loose_max:
                 self._unpack(key)
@@ -96,7 +96,7 @@ class KeyIndex:
     def records_of(self, keys: list[bytes]) -> list[bytes]:
         """Return the records of known keys, which must be sorted."""
         records = self.records
-        if not self.packed.pieces:
+        if not self.packed.chunks:
             return list(map(records.__getitem__, keys))
         others = [key for key in keys if key not in records]
         found = self.packed.get_many(others)
@@ -108,7 +108,7 @@ class KeyIndex:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over all keys and records, unordered. The index must not change meanwhile."""
         return chain(
-            self.records.items(), chain.from_iterable(map(Chunk.items, self.packed.pieces))
+            self.records.items(), chain.from_iterable(map(Chunk.items, self.packed.chunks))
         )
 
     def _unpack(self, key: bytes) -> bytes:
@@ -378,10 +378,10 @@ class KeyIndex:
             The dropped row keys.
         """
         removed = self._sweep_loose(bound, buried)
-        # Unpacking each piece temporarily is twice as fast as changing it in place.
-        loose, pieces, self.packed = self.records, self.packed.pieces[::-1], PackedRecords()
-        while pieces:
-            self.records = dict(pieces.pop().items())
+        # Unpacking each chunk temporarily is twice as fast as changing it in place.
+        loose, chunks, self.packed = self.records, self.packed.chunks[::-1], PackedRecords()
+        while chunks:
+            self.records = dict(chunks.pop().items())
             removed += self._sweep_loose(bound, buried)
             if self.records:
                 self.packed.append(Chunk.of(list(self.records), self.records.values()))

@@ -5,8 +5,8 @@ Here a few hundred neighboring records share one bytearray, as in the saved inde
 changed in place in 1 to 2 µs. Runs of zeros are compressed, which halves their size.
 
 Invariants
-    I1  no piece is empty; keys ascend within a piece, and from piece to piece
-    I2  `_firsts` has the first key of each piece
+    I1  no chunk is empty; keys ascend within a chunk, and from chunk to chunk
+    I2  `_firsts` has the first key of each chunk
     I3  whatever changes or moves a record clears `_found_key`
 """
 
@@ -81,31 +81,31 @@ class Chunk:
 class PackedRecords:
     """A sorted map of keys to their records."""
 
-    __slots__ = ("_firsts", "_found", "_found_at", "_found_key", "pieces")
+    __slots__ = ("_firsts", "_found", "_found_at", "_found_key", "chunks")
 
     def __init__(self) -> None:
         self._firsts: list[bytes] = []
-        self.pieces: list[Chunk] = []
+        self.chunks: list[Chunk] = []
         # The last result of `get`: the same key is usually read again and then changed.
         self._found_key: bytes | None = None
         self._found = b""
         self._found_at = (0, 0, 0)
-        """Its piece, its position in the piece, and its offset."""
+        """Its chunk, its position in the chunk, and its offset."""
 
     def append(self, chunk: Chunk) -> None:
-        """Append a piece whose keys follow all existing ones."""
+        """Append a chunk whose keys follow all existing ones."""
         assert 0 < len(chunk.keys) <= CHUNK_KEYS_MAX
         self._firsts.append(chunk.keys[0])
-        self.pieces.append(chunk)
+        self.chunks.append(chunk)
 
     def pop(self, place: int = -1) -> Chunk:
-        """Remove and return a piece, by default the last."""
+        """Remove and return a chunk, by default the last."""
         self._found_key = None
         del self._firsts[place]
-        return self.pieces.pop(place)
+        return self.chunks.pop(place)
 
     def place_of(self, key: bytes) -> int:
-        """Return the position of the piece for `key`. The map must not be empty."""
+        """Return the position of the chunk for `key`. The map must not be empty."""
         return bisect_right(self._firsts, key, 1) - 1
 
     def get(self, key: bytes) -> bytes | None:
@@ -113,7 +113,7 @@ class PackedRecords:
         if key == self._found_key:
             return self._found
         place = self.place_of(key)
-        chunk = self.pieces[place]
+        chunk = self.chunks[place]
         keys = chunk.keys
         at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
@@ -127,7 +127,7 @@ class PackedRecords:
         """Return the records of existing, sorted keys. Cost: 0.6 µs per record spanned."""
         found: list[bytes] = []
         while (done := len(found)) < len(keys):
-            chunk = self.pieces[self.place_of(keys[done])]
+            chunk = self.chunks[self.place_of(keys[done])]
             wanted = keys[done : bisect_right(keys, chunk.keys[-1], done)]
             low, high = bisect_left(chunk.keys, wanted[0]), bisect_right(chunk.keys, wanted[-1])
             there, records = chunk.keys[low:high], chunk.unpacked(low, high)
@@ -139,11 +139,11 @@ class PackedRecords:
 
     def put(self, key: bytes, record: bytes) -> None:
         """Add or replace the record of a key."""
-        if not self.pieces:
+        if not self.chunks:
             self.append(Chunk.of([key], [record]))
             return
         place, at, offset = self._where_to_change(key)
-        chunk = self.pieces[place]
+        chunk = self.chunks[place]
         keys = chunk.keys
         if at == len(keys) or keys[at] != key:
             keys.insert(at, key)
@@ -154,13 +154,13 @@ class PackedRecords:
         chunk.sizes[at] = len(kept)
         if len(keys) > CHUNK_KEYS_MAX:
             lower, upper = chunk.halves()
-            self.pieces[place : place + 1] = lower, upper
+            self.chunks[place : place + 1] = lower, upper
             self._firsts.insert(place + 1, upper.keys[0])
 
     def remove(self, key: bytes) -> None:
         """Remove an existing key."""
         place, at, offset = self._where_to_change(key)
-        chunk = self.pieces[place]
+        chunk = self.chunks[place]
         assert chunk.keys[at] == key
         del chunk.records[offset : offset + chunk.sizes.pop(at)], chunk.keys[at]
         if chunk.keys:
@@ -174,5 +174,5 @@ class PackedRecords:
         if key == found_key:
             return self._found_at
         place = self.place_of(key)
-        at = bisect_left(self.pieces[place].keys, key)
-        return place, at, self.pieces[place].offset(at)
+        at = bisect_left(self.chunks[place].keys, key)
+        return place, at, self.chunks[place].offset(at)

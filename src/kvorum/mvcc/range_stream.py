@@ -1,6 +1,6 @@
 """RangeStream (etcd 3.7): a range in chunks of bounded size, all at one revision.
 
-    for piece in RangeChunks(store, request, bytes_target):
+    for chunk in RangeChunks(store, request, bytes_target):
         ...  # between two chunks the store may change, and be compacted
 
 The concatenated chunks are the RangeResponse at that revision; only the last has the header, `more`

@@ -237,10 +237,10 @@ def encoded_kvs(values: list[bytes], *, keys_only: bool) -> Iterable[bytes]:
     """Encode stored values as the field `kvs` of a response, in parts."""
     if keys_only:
         values = [without_value(stored) for stored in values]
-    pieces = [b""] * (2 * len(values))
-    pieces[::2] = map(_KVS.__getitem__, map(len, values))
-    pieces[1::2] = values
-    return pieces
+    chunks = [b""] * (2 * len(values))
+    chunks[::2] = map(_KVS.__getitem__, map(len, values))
+    chunks[1::2] = values
+    return chunks
 
 
 def range_tail(count: int, *, more: bool) -> bytes:

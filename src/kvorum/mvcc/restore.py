@@ -159,10 +159,10 @@ def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
 
 
 def _log_progress(
-    pieces: Iterable[Sequence[Row]], total: int, log: Logger
+    chunks: Iterable[Sequence[Row]], total: int, log: Logger
 ) -> Iterator[Sequence[Row]]:
     done, logged_s = 0, monotonic_s()
-    for rows in pieces:
+    for rows in chunks:
         yield rows
         done += len(rows)
         if monotonic_s() - logged_s >= PROGRESS_S:
@@ -214,7 +214,7 @@ def free_incrementally(index: KeyIndex) -> None:
     """
     index.live, index.dead = SortedList(), SortedList()
     index.histories.clear()
-    while index.packed.pieces:
+    while index.packed.chunks:
         index.packed.pop()
     records = index.records
     while records:
@@ -236,14 +236,14 @@ class Restorer:
         self._compact_revision = compact_revision
         self._main = 0
 
-    def run(self, pieces: Iterable[Sequence[Row]]) -> int:
+    def run(self, chunks: Iterable[Sequence[Row]]) -> int:
         """Add every row. Returns the highest main revision, or 0.
 
         Raises:
             CorruptionError: a row is invalid.
         """
         index = self._index
-        for rows in pieces:
+        for rows in chunks:
             self._add(rows)
         # Sorting all keys at the end costs a fifth of adding them one by one.
         records = index.records
@@ -254,10 +254,10 @@ class Restorer:
             index.dead = SortedList([key for key, one in records.items() if not is_alive(one)])
         return self._main
 
-    def steps(self, pieces: Iterable[Sequence[Row]]) -> Generator[None, None, int]:
+    def steps(self, chunks: Iterable[Sequence[Row]]) -> Generator[None, None, int]:
         """Add every row, in steps. Returns the highest main revision, or 0."""
         index = self._index
-        for rows in pieces:
+        for rows in chunks:
             for at in range(0, len(rows), STEP_ROWS):
                 self._add(rows[at : at + STEP_ROWS])
                 yield

@@ -9,7 +9,7 @@ mark, which the database stores in a table that conversions to bbolt omit. The m
 after the last row that the file covers, and the file is renamed after that. So any copy of the
 database that has the mark has all those rows.
 
-    length, checksum   4 bytes each, big-endian; the CRC-32C covers all pieces up to this one
+    length, checksum   4 bytes each, big-endian; the CRC-32C covers all chunks up to this one
     IndexPiece         the head, then keys and changes, then the end
 
 See docs/internals/database.md.
@@ -54,9 +54,9 @@ NAME: Final = "db.keys"
 FORMAT: Final = 4
 MARK_BYTES: Final = 16
 STEP_KEYS: Final = CHUNK_KEYS_MAX
-"""Keys per piece: 1 to 2 ms, or 5 to 12 ms if all keys change meanwhile."""
+"""Keys per chunk: 1 to 2 ms, or 5 to 12 ms if all keys change meanwhile."""
 CHUNK_BYTES_MAX: Final = 1 << 30
-"""A longer piece is corrupt. The longest valid one has a key with about 10^7 revisions."""
+"""A longer chunk is corrupt. The longest valid one has a key with about 10^7 revisions."""
 _FRAME: Final = Struct(">II")
 _ALL_COMPACTIONS: Final = -1
 
@@ -99,8 +99,8 @@ class Saving:
         """Whether a leader's snapshot has replaced the store, which invalidates the file."""
         return self._reloads != self._store.reloads
 
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the file's content. Each piece takes 1 to 2 ms."""
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the file's content. Each chunk takes 1 to 2 ms."""
         yield self._framed(IndexPiece(head=self._head))
         start: bytes | None = b""
         while start is not None:
@@ -235,8 +235,8 @@ def read_saved(path: Path, marks: Collection[bytes], *, keeps_tombstone: bool) -
 
 
 def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> SavedIndex:
-    pieces = _read_chunks(file)
-    head = next(pieces).head
+    chunks = _read_chunks(file)
+    head = next(chunks).head
     if head.format != FORMAT or head.keeps_tombstone != keeps_tombstone:
         raise UnfitIndexError("the saved index was written by another version")
     if head.mark not in marks:
@@ -245,7 +245,7 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
     index, leases = saved.index, saved.leases
     live: list[bytes] = []
     dead: list[bytes] = []
-    for chunk in pieces:
+    for chunk in chunks:
         kind = chunk.WhichOneof("piece")
         if kind == "keys":
             part = chunk.keys
@@ -271,7 +271,7 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
 
 
 def _read_chunks(file: BinaryIO) -> Iterator[IndexPiece]:
-    """Yield a file's pieces, verifying their checksums."""
+    """Yield a file's chunks, verifying their checksums."""
     crc = 0
     while True:
         frame = file.read(_FRAME.size)

@@ -90,12 +90,12 @@ class PeerApiService:
         return None
 
     def _get(
-        self, request: HttpRequest, exchange: Exchange, answer: Callable[[], HttpResponse]
+        self, request: HttpRequest, exchange: Exchange, respond: Callable[[], HttpResponse]
     ) -> Receiver:
         if request.method != "GET":
             return FixedReceiver(method_not_allowed("GET"), exchange)
         self._add_cluster_id(request, exchange)
-        return FixedReceiver(answer(), exchange)
+        return FixedReceiver(respond(), exchange)
 
     def _add_cluster_id(self, request: HttpRequest, exchange: Exchange) -> None:
         """Add the cluster ID header, on the same endpoints as stock."""
@@ -103,7 +103,7 @@ class PeerApiService:
             exchange.common = self._cluster
 
     def _with_body(
-        self, request: HttpRequest, exchange: Exchange, method: str, answer: BodyHandler
+        self, request: HttpRequest, exchange: Exchange, method: str, respond: BodyHandler
     ) -> Receiver:
         if request.method != method:
             says = not request.path.startswith("/leases")
@@ -112,7 +112,7 @@ class PeerApiService:
         theirs = request.header(b"x-etcd-cluster-id")
         if request.path == HASH_PATH and theirs and theirs != self._cluster[0][1]:
             return FixedReceiver(reject(412, "cluster ID mismatch"), exchange)
-        return BodyReceiver(exchange, answer, self._log)
+        return BodyReceiver(exchange, respond, self._log)
 
     def _versions(self) -> HttpResponse:
         return HttpResponse(200, _json(self._info.versions()), JSON)
@@ -152,13 +152,15 @@ class PeerApiService:
             current, value, compacted, hashed = await self._info.hash_kv_here(revision)
         except RequestError as error:
             return reject(400, error.message.removeprefix("etcdserver: "))
-        answer = {
+        respond = {
             "header": {"revision": current},
             "hash": value,
             "compact_revision": compacted,
             "hash_revision": hashed,
         }
-        return HttpResponse(200, _json({k: v for k, v in answer.items() if v}), JSON, self._cluster)
+        return HttpResponse(
+            200, _json({k: v for k, v in respond.items() if v}), JSON, self._cluster
+        )
 
     def _database(self, body: bytes) -> HttpResponse:
         """Report the database's state. A non-empty body is a reason to defragment."""

@@ -51,7 +51,7 @@ class PeerMetrics:
         return self._sent_before[peer_id] + sum(one.sent_bytes for one in writers if one)
 
 
-def peer_values(transport: PeerTransport, figures: PeerMetrics) -> Values:
+def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
     """Return the values of the peer metrics in `etcd_network_*`."""
     own = hex_id(transport.options.member_id)
     peers = {hex_id(peer.id): peer for peer in transport.peers()}
@@ -69,11 +69,11 @@ def peer_values(transport: PeerTransport, figures: PeerMetrics) -> Values:
             (own, other): peer.disconnects for other, peer in peers.items() if peer.disconnects
         },
         "etcd_network_peer_sent_bytes_total": {
-            (to,): peer.pipeline.sent_bytes + figures.sent_bytes(peer.id)
+            (to,): peer.pipeline.sent_bytes + metrics.sent_bytes(peer.id)
             for to, peer in peers.items()
         },
         "etcd_network_peer_received_bytes_total": {
-            (from_,): peer.received_bytes + figures.posted_bytes[peer.id]
+            (from_,): peer.received_bytes + metrics.posted_bytes[peer.id]
             for from_, peer in peers.items()
         },
         "etcd_network_peer_sent_failures_total": {
@@ -94,12 +94,12 @@ def peer_values(transport: PeerTransport, figures: PeerMetrics) -> Values:
         "etcd_network_snapshot_send_inflights_total": {
             (to,): int(peer.is_sent_snapshot) for to, peer in sending.items()
         },
-        **_received_snapshots(figures),
+        **_received_snapshots(metrics),
     }
 
 
-def _received_snapshots(figures: PeerMetrics) -> Values:
-    times, refused = figures.received_snapshots, figures.refused_snapshots
+def _received_snapshots(metrics: PeerMetrics) -> Values:
+    times, refused = metrics.received_snapshots, metrics.refused_snapshots
     return {
         "etcd_network_snapshot_receive_success": {
             (hex_id(peer_id),): sum(taken.counts) for peer_id, taken in times.items()

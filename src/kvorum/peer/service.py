@@ -72,7 +72,7 @@ class PeerService:
         self._options = transport.options
         self._port = port
         self._log = log
-        self.figures = PeerMetrics()
+        self.metrics = PeerMetrics()
         self._information = PeerApiService(info, self._options, log)
         self._logged_misaddressed: set[int] = set()
         self._logged_rejections: set[str] = set()
@@ -152,7 +152,7 @@ class PeerService:
             return reject(400, "error unmarshalling raft message")
         # An unknown sender ID could be anything
         if self._transport.peer(message.from_) is not None:
-            self.figures.posted_bytes[message.from_] += len(body)
+            self.metrics.posted_bytes[message.from_] += len(body)
         return self._process(message) or TAKEN
 
     def _process(self, message: Message) -> HttpResponse | None:
@@ -196,7 +196,7 @@ class PeerService:
                 )
             return FixedReceiver(reject(412, "to field mismatch"), exchange)
         writer = peer.attach(kind, exchange, version_in(request, b"x-server-version"))
-        self.figures.stream_opened(sender, kind, writer)
+        self.metrics.stream_opened(sender, kind, writer)
         return StreamBody(writer.lost)
 
     def _note_sender(self, request: HttpRequest) -> None:
@@ -212,7 +212,7 @@ class PeerService:
 
     def _open_snapshot(self, request: HttpRequest, exchange: Exchange) -> Receiver:
         self._note_sender(request)
-        receiver = SnapshotReceiver(self._port.snapshot_folder())
+        receiver = SnapshotReceiver(self._port.snapshot_dir())
         # Source: stock uses the same read timeout as for all peer traffic (observed: 5.0 s).
         idle_s_max = self._options.config.raft_read_timeout_s
         return SnapshotBody(
@@ -240,10 +240,10 @@ class PeerService:
         except WrongTargetError:
             self._log_wrong_target(message)
         except Exception:
-            self.figures.refused_snapshots[message.from_] += 1
+            self.metrics.refused_snapshots[message.from_] += 1
             raise
         else:
-            self.figures.snapshot_received(message.from_, monotonic_s() - receiver.started_s)
+            self.metrics.snapshot_received(message.from_, monotonic_s() - receiver.started_s)
         return TAKEN
 
     def _log_wrong_target(self, message: Message) -> None:

@@ -62,7 +62,7 @@ class ProxyEndpoints:
             [calls.values, self._values, lambda: process_values(self._pauses)]
         )
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle(self, request: HttpRequest) -> HttpResponse:
         path, elsewhere = clean_path(request)
         if elsewhere is not None:
             return elsewhere
@@ -71,9 +71,9 @@ class ProxyEndpoints:
         if path == "/metrics":
             return await asyncio.to_thread(self._metrics_of_member)
         if path == "/proxy/metrics":
-            return self._own.answer(request)
+            return self._own.handle(request)
         if self._pprof is not None and (path == PPROF or path.startswith(f"{PPROF}/")):
-            return await self._pprof.answer(request, path)
+            return await self._pprof.handle(request, path)
         return NOT_FOUND
 
     def _values(self) -> Values:
@@ -121,8 +121,10 @@ class ProxyEndpoints:
                 )
                 try:
                     connection.request("GET", "/metrics")
-                    answer = connection.getresponse()
-                    return HttpResponse(answer.status, answer.read(METRICS_BYTES_MAX), CONTENT_TYPE)
+                    response = connection.getresponse()
+                    return HttpResponse(
+                        response.status, response.read(METRICS_BYTES_MAX), CONTENT_TYPE
+                    )
                 finally:
                     connection.close()
             except (OSError, HTTPException) as failure:

@@ -120,8 +120,8 @@ def forward_unary(path: str, namespace: Namespace | None) -> UnaryHandler:
         if to_member is not None:
             to_member(request)
             raw = request.SerializeToString()
-        answer = await send(caller.transport, method, raw)
-        return answer if to_client is None else _changed(kind, to_client, answer)
+        result = await send(caller.transport, method, raw)
+        return result if to_client is None else _changed(kind, to_client, result)
 
     return call_inside
 
@@ -133,12 +133,12 @@ async def send(transport: Transport, method: Method[Any, Any], raw: bytes) -> by
         WireError: The member's error, or UNAVAILABLE if no member is reachable.
     """
     try:
-        answer = await transport.unary(
+        result = await transport.unary(
             method, Encoded(raw), timeout_s=None, search_s=SEARCH_S_MAX, report=False
         )
     except ConnectDeadlineError as error:
         raise no_member(error) from None
-    data: bytes = answer.data
+    data: bytes = result.data
     return data
 
 
@@ -165,7 +165,7 @@ def forward_stream(
         kind, to_client = namespace.to_client.get(path, (None, None))
 
     def handler(caller: Caller, call: Call) -> CallHandler:
-        async def answer(request: Any, to: ServerStreamingCall) -> None:
+        async def handle(request: Any, to: ServerStreamingCall) -> None:
             if to_member is not None:
                 to_member(request)
             raw = Encoded(request.SerializeToString())
@@ -183,6 +183,6 @@ def forward_stream(
             finally:
                 stream.cancel()
 
-        return ServerStreamingCall(call, answer, log)
+        return ServerStreamingCall(call, handle, log)
 
     return handler

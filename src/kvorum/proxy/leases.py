@@ -29,8 +29,8 @@ _PendingResponse = asyncio.Future[LeaseKeepAliveResponse | None]
 
 
 class _Renewal(NamedTuple):
-    answer: asyncio.Task[int]
-    begun_s: float
+    ttl: asyncio.Task[int]
+    started_s: float
 
 
 class Renewals:
@@ -55,10 +55,10 @@ class Renewals:
             self._known.pop(lease_id, None)
             while len(self._known) >= KNOWN_MAX:
                 del self._known[next(iter(self._known))]
-            answer = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
-            known = self._known[lease_id] = _Renewal(answer, now_s)
+            result = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
+            known = self._known[lease_id] = _Renewal(result, now_s)
         # One cancelled waiter must not cancel the shared renewal.
-        return asyncio.shield(known.answer)
+        return asyncio.shield(known.ttl)
 
     def forget(self, lease_id: int) -> None:
         """Drop the cached renewal of a revoked lease."""
@@ -85,13 +85,13 @@ class _SharedStream:
         self._sending = asyncio.Lock()
         self._stream: _KeepAlives | None = None
         self._listening: asyncio.Task[None] | None = None
-        self._answers: dict[int, _PendingResponse] = {}
+        self._results: dict[int, _PendingResponse] = {}
         """The renewals in flight, at most one per lease."""
 
     async def renew(self, lease_id: int) -> LeaseKeepAliveResponse | None:
         """Return the response (TTL 0 if the lease does not exist), or None on failure."""
-        answer: _PendingResponse = asyncio.get_running_loop().create_future()
-        self._answers[lease_id] = answer
+        result: _PendingResponse = asyncio.get_running_loop().create_future()
+        self._results[lease_id] = result
         try:
             async with asyncio.timeout(self._transport.options.read_attempt_s):
                 async with self._sending:
@@ -101,7 +101,7 @@ class _SharedStream:
                             self._listen(self._stream), name="kvorum-proxy-renewals"
                         )
                     await self._stream.send(LeaseKeepAliveRequest(ID=lease_id))
-                return await answer
+                return await result
         except WireError:
             return None
         except TimeoutError:
@@ -109,8 +109,8 @@ class _SharedStream:
                 self._listening.cancel()  # fail the other waiters on this member too
             return None
         finally:
-            if self._answers.get(lease_id) is answer:
-                del self._answers[lease_id]
+            if self._results.get(lease_id) is result:
+                del self._results[lease_id]
 
     async def _listen(self, stream: _KeepAlives) -> None:
         try:
@@ -125,19 +125,19 @@ class _SharedStream:
         finally:
             self._stream = None
             stream.cancel()
-            for lease_id in self._answers:
+            for lease_id in self._results:
                 self._answer(lease_id, None)
 
     def _answer(self, lease_id: int, response: LeaseKeepAliveResponse | None) -> None:
-        answer = self._answers.get(lease_id)
-        if answer is not None and not answer.done():
-            answer.set_result(response)
+        result = self._results.get(lease_id)
+        if result is not None and not result.done():
+            result.set_result(response)
 
 
 def _is_fresh(renewal: _Renewal, now_s: float) -> bool:
-    answer = renewal.answer
-    if not answer.done():
+    ttl = renewal.ttl
+    if not ttl.done():
         return True
-    if answer.cancelled() or answer.exception() is not None:
+    if ttl.cancelled() or ttl.exception() is not None:
         return False
-    return now_s - renewal.begun_s < answer.result() / FRESH_PART
+    return now_s - renewal.started_s < ttl.result() / FRESH_PART

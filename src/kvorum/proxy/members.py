@@ -80,7 +80,7 @@ class Members:
                 self._log.warn("failed to register the proxy; retrying", error=error)
             await asyncio.sleep(RETRY_DELAY_S)
 
-    async def answer(self, caller: Caller, request: Any, raw: bytes) -> bytes:
+    async def handle(self, caller: Caller, request: Any, raw: bytes) -> bytes:
         """Handle MemberList."""
         members = await self._registered() if self._prefix else []
         if not members:

@@ -93,7 +93,7 @@ class Proxy:
         self._listeners = [
             Listener(
                 [listener],
-                endpoints.answer,
+                endpoints.handle,
                 services.app,
                 config=options.rpc,
                 acceptor=Acceptor(log, options.connections_max),
@@ -104,7 +104,7 @@ class Proxy:
         if metrics is not None:
             self._listeners.append(
                 Listener(
-                    [metrics], endpoints.answer, None, config=options.rpc, secured=secured, log=log
+                    [metrics], endpoints.handle, None, config=options.rpc, secured=secured, log=log
                 )
             )
 

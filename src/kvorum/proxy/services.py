@@ -59,7 +59,7 @@ class ProxyServices:
             unary[RANGE.path] = in_order(unary[RANGE.path])
         unary[LEASE_REVOKE.path] = self._lease_revoke
         if members.hides_cluster:
-            unary[MEMBER_LIST.path] = members.answer
+            unary[MEMBER_LIST.path] = members.handle
         streams = {path: forward_stream(path, namespace, log) for path in STREAMS}
         streams |= {WATCH.path: self._watch, LEASE_KEEP_ALIVE.path: self._keep_alive}
         kinds = {

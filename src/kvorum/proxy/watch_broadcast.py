@@ -166,7 +166,7 @@ class Feed:
         if not receivers:
             return  # it was stopped before
         self.watcher.cancel()
-        self._feeds.figures.receivers -= len(receivers)
+        self._feeds.metrics.receivers -= len(receivers)
         self._feeds.ended(self)
         for receiver in receivers:
             receiver.feed = None
@@ -203,7 +203,7 @@ class Feed:
         first, last = (response.events[at].kv.mod_revision for at in (0, -1))
         self.next_revision = last + 1
         message = response.SerializeToString()
-        self._feeds.figures.coalesced_events += (len(self.receivers) - 1) * len(response.events)
+        self._feeds.metrics.coalesced_events += (len(self.receivers) - 1) * len(response.events)
         for receiver in tuple(self.receivers):
             if receiver.next_revision > last:
                 continue
@@ -243,13 +243,13 @@ class Feeds:
     Args:
         caller: Supplies the transport.
         namespace: The proxy's key prefix, if any.
-        figures: The metrics, shared by all callers.
+        metrics: The metrics, shared by all callers.
     """
 
-    def __init__(self, caller: Caller, namespace: Namespace | None, figures: WatchMetrics) -> None:
+    def __init__(self, caller: Caller, namespace: Namespace | None, metrics: WatchMetrics) -> None:
         self._stream = WatchStream(caller.transport, LIMITS, require_leader=caller.requires_leader)
         self.namespace = namespace
-        self.figures = figures
+        self.metrics = metrics
         self.header = ResponseHeader()
         """The latest upstream response header."""
         self._main: dict[Topic, Feed] = {}
@@ -268,8 +268,8 @@ class Feeds:
         )
         if self.namespace is not None:
             self.namespace.add_to_range(request)
-        self.figures.receivers += 1
-        self.figures.feeds += 1
+        self.metrics.receivers += 1
+        self.metrics.feeds += 1
         receiver.feed = Feed(self, receiver, self._stream.watch(request))
 
     def leave(self, receiver: Receiver) -> None:
@@ -277,7 +277,7 @@ class Feeds:
         feed, receiver.feed = receiver.feed, None
         if feed is not None:
             feed.receivers.discard(receiver)
-            self.figures.receivers -= 1
+            self.metrics.receivers -= 1
             if not feed.receivers:
                 self._stop(feed)
 
@@ -294,7 +294,7 @@ class Feeds:
 
     def ended(self, feed: Feed) -> None:
         """Unregister a feed that has ended."""
-        self.figures.feeds -= 1
+        self.metrics.feeds -= 1
         if self._main.get(feed.topic) is feed:
             del self._main[feed.topic]
 

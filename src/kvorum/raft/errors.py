@@ -23,7 +23,7 @@ class DropReason(StrEnum):
     """Why a proposal was dropped."""
 
     NO_LEADER = "no leader is known"
-    CAMPAIGNING = "an election is under way"
+    CAMPAIGNING = "an election is in progress"
     FORWARDING_DISABLED = "proposals are not forwarded to the leader"
     TRANSFERRING = "leadership is being transferred"
     REMOVED = "the leader is no member of the configuration any more"

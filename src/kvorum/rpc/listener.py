@@ -399,10 +399,10 @@ class ClientConnection(asyncio.Protocol):
             self._keep_alive = self._loop.call_later(wait_s, self._ping_if_quiet)
             return
         http2.ping()
-        asked_s = self._loop.time()
+        requested_s = self._loop.time()
 
         def check_ack() -> None:
-            if self._received_s < asked_s:
+            if self._received_s < requested_s:
                 self._transport.abort()
             else:
                 self._ping_if_quiet()

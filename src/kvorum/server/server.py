@@ -219,7 +219,7 @@ class EtcdServer:
             membership=self.membership,
             maintenance=self.maintenance,
             snapshots=self.snapshot_sources,
-            figures=MetricsCollector(
+            metrics=MetricsCollector(
                 options, opened, state, node, proposals, reads, leases, counters
             ),
             counters=counters,

@@ -96,7 +96,7 @@ class Backend:
         self.before_commit: Callable[[Backend], None] | None = None
         # Batches sealed, and batches committed. Batch N (`sealed_count` is N - 1 in its
         # `before_commit`) is committed once `settled_count` reaches N.
-        self.figures = CommitMetrics()
+        self.metrics = CommitMetrics()
         self.sealed_count = 0
         self.settled_count = 0
         self._sealed = EMPTY
@@ -409,11 +409,11 @@ class Backend:
         except BaseException as error:
             self._refuse(error)
             raise
-        figures, ended_s = self.figures, time.monotonic()
+        metrics, ended_s = self.metrics, time.monotonic()
         commit_s = self._environment.commit_started_s
-        figures.spills_s.observe(commit_s - started_s)
-        figures.writes_s.observe(ended_s - commit_s)
-        figures.commits_s.observe(ended_s - started_s)
+        metrics.spills_s.observe(commit_s - started_s)
+        metrics.writes_s.observe(ended_s - commit_s)
+        metrics.commits_s.observe(ended_s - started_s)
 
     def fail(self, cause: BaseException) -> None:
         """Reject all further use, because the disk's state is unknown."""
@@ -494,9 +494,9 @@ class Backend:
         self._rewrite = Rewrite(path, newest, self._open_environment)
         return self._rewrite
 
-    def pieces(self, rewrite: Rewrite) -> Iterator[Batch]:
-        """Yield the changes to replay now; see `Rewrite.pieces`."""
-        return rewrite.pieces(self._environment)
+    def chunks(self, rewrite: Rewrite) -> Iterator[Batch]:
+        """Yield the changes to replay now; see `Rewrite.chunks`."""
+        return rewrite.chunks(self._environment)
 
     def hold(self, rewrite: Rewrite) -> None:
         """Pause commits until `take_over`. Writes accumulate in memory.

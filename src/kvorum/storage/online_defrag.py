@@ -82,7 +82,7 @@ class Rewrite:
             last = max(rows)
             self._newest = max(newest, last)
 
-    def pieces(self, used: Environment) -> Iterator[Batch]:
+    def chunks(self, used: Environment) -> Iterator[Batch]:
         """Yield one round of changes to replay, in batches.
 
         Args:

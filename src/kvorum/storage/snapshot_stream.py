@@ -54,7 +54,7 @@ class SnapshotStream:
         """The SHA-256 of the chunks yielded so far."""
         return self._hash.digest()
 
-    def pieces(self) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
         """Yield the whole file: database and trailer."""
         yield from self.database()
         yield self.trailer

@@ -41,10 +41,12 @@ class Authority:
     ca.crl    the certificate revocation list
     """
 
-    def __init__(self, folder: Path, trusted: Sequence[x509.Certificate], key: SigningKey) -> None:
+    def __init__(
+        self, directory: Path, trusted: Sequence[x509.Certificate], key: SigningKey
+    ) -> None:
         """Use `open` or `create`. One of `trusted` is the certificate of `key`."""
-        self.folder = folder
-        self.cert_path, self.crl_path = folder / "ca.crt", folder / "ca.crl"
+        self.directory = directory
+        self.cert_path, self.crl_path = directory / "ca.crt", directory / "ca.crl"
         self.trusted = trusted
         """The certificates in `ca.crt`."""
         public = key.public_key()
@@ -52,35 +54,37 @@ class Authority:
         self._signer = Signer(self.cert, key)
 
     @classmethod
-    def create(cls, folder: Path, *, common_name: str = "etcd-ca", days: int = 3650) -> Authority:
-        """Create a CA in `folder`, which must not contain one.
+    def create(
+        cls, directory: Path, *, common_name: str = "etcd-ca", days: int = 3650
+    ) -> Authority:
+        """Create a CA in `directory`, which must not contain one.
 
         Raises:
             ConfigError, OSError
         """
-        cert_path, key_path = folder / "ca.crt", folder / "ca.key"
+        cert_path, key_path = directory / "ca.crt", directory / "ca.key"
         for path in (cert_path, key_path):
             if path.exists():
                 raise ConfigError(f"{path} already exists: choose another directory, or remove it")
         key = new_key()
         cert = sign_ca(_name(common_name), key, timedelta(days=days))
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         write_key(key_path, key)
         write_certs(cert_path, [cert])
-        return cls(folder, [cert], key)
+        return cls(directory, [cert], key)
 
     @classmethod
-    def open(cls, folder: Path, *, key_name: str = "ca.key") -> Authority:
-        """Load the CA in `folder`.
+    def open(cls, directory: Path, *, key_name: str = "ca.key") -> Authority:
+        """Load the CA in `directory`.
 
         Raises:
             ConfigError, OSError
         """
-        cert_path, key_path = folder / "ca.crt", folder / key_name
+        cert_path, key_path = directory / "ca.crt", directory / key_name
         trusted, key = read_certs(cert_path), read_key(key_path)
         if all(cert.public_key() != key.public_key() for cert in trusted):
             raise ConfigError(f"{key_path}: this is not the key of {cert_path}")
-        return cls(folder, trusted, key)
+        return cls(directory, trusted, key)
 
     def issue(
         self,
@@ -171,8 +175,8 @@ class Authority:
             ConfigError, OSError
         """
         revoked = read_crl(self.crl_path)
-        beside = sorted(self.folder.glob("*.crt"))
-        above = self.folder.parent / f"{APISERVER}.crt"
+        beside = sorted(self.directory.glob("*.crt"))
+        above = self.directory.parent / f"{APISERVER}.crt"
         found = []
         for path in [*beside, above] if above.exists() else beside:
             cert = read_certs(path)[0]

@@ -25,11 +25,11 @@ from kvorum.tls.pem import KEY_MODE, read_certs, read_key, write_certs, write_ke
 
 
 class Rotation:
-    """The rotation of the CA in `folder`."""
+    """The rotation of the CA in `directory`."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._next, self._old = folder / "ca-next.key", folder / "ca-old.key"
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._next, self._old = directory / "ca-next.key", directory / "ca-old.key"
 
     def trust(self, *, days: int) -> None:
         """Create a new CA that is valid for `days`, and add it to `ca.crt`.
@@ -39,7 +39,7 @@ class Rotation:
         """
         if self._old.exists() and not self._next.exists():
             raise ConfigError("the certificates are already renewed; the next step is `finish`")
-        authority = Authority.open(self._folder)
+        authority = Authority.open(self._directory)
         if not self._next.exists():
             write_key(self._next, new_key())
         key = read_key(self._next)
@@ -60,7 +60,7 @@ class Rotation:
             if self._old.exists():
                 return []
             raise ConfigError("there is no new CA yet; first run the step `trust`")
-        authority = Authority.open(self._folder, key_name=self._next.name)
+        authority = Authority.open(self._directory, key_name=self._next.name)
         renewed = [
             path
             for path in dict.fromkeys([*authority.issued(), *more])
@@ -69,10 +69,10 @@ class Rotation:
         for path in renewed:
             authority.renew(path)
         authority.revoke([])  # re-sign the CRL with the new CA
-        key = self._folder / "ca.key"
+        key = self._directory / "ca.key"
         replace_file(self._old, key.read_bytes(), mode=KEY_MODE)
         self._next.replace(key)
-        fsync_directory(self._folder)
+        fsync_directory(self._directory)
         return renewed
 
     def finish(self) -> None:
@@ -85,7 +85,7 @@ class Rotation:
             raise ConfigError("the old CA is still in use; first run the step `renew`")
         if not self._old.exists():
             raise ConfigError("no CA rotation is in progress; the first step is `trust`")
-        authority = Authority.open(self._folder)
+        authority = Authority.open(self._directory)
         for path in authority.issued():
             if not is_signed_by(read_certs(path)[0], authority.cert):
                 raise ConfigError(f"{path} was signed by the old CA; renew it first")

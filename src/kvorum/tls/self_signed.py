@@ -28,20 +28,20 @@ DIRECTORY_MODE: Final = 0o700
 
 
 def self_signed_pair(
-    folder: Path, hosts: Iterable[str], years: int, log: Logger
+    directory: Path, hosts: Iterable[str], years: int, log: Logger
 ) -> tuple[Path, Path]:
-    """Return the certificate and key in `folder`, generating them if missing or expired.
+    """Return the certificate and key in `directory`, generating them if missing or expired.
 
     Raises:
         ConfigError: They cannot be generated.
     """
-    cert_path, key_path = folder / "cert.pem", folder / "key.pem"
+    cert_path, key_path = directory / "cert.pem", directory / "key.pem"
     are_there = cert_path.exists() and key_path.exists()
     if are_there and read_certs(cert_path)[0].not_valid_after_utc > datetime.now(UTC):
         return cert_path, key_path
     if years < 1:
         raise ConfigError("--self-signed-cert-validity must be at least 1")
-    for missing in reversed([one for one in (folder, *folder.parents) if not one.exists()]):
+    for missing in reversed([one for one in (directory, *directory.parents) if not one.exists()]):
         missing.mkdir(mode=DIRECTORY_MODE)
     key = new_key()
     names = x509.SubjectAlternativeName([host_name(host) for host in sorted(set(hosts))])

@@ -101,7 +101,7 @@ class Encoder:
         Hot: 1.1 µs per entry of 200 bytes. So it inlines `Entry.encode`, and reuses the prefix that
         entries of one term share.
         """
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         crc = self.crc
         kind = term = -1
         head = b""
@@ -122,14 +122,14 @@ class Encoder:
             start = b"\x08\x02\x10%b\x1a%b" % (digits, varint(len(body)))
             size = len(start) + len(body)
             padding = -size & 7
-            pieces += (
+            chunks += (
                 LENGTH.pack(size | PADDING_FLAG[padding]),
                 start,
                 body,
                 _PADDING[padding],
             )
         self.crc = crc
-        return pieces
+        return chunks
 
 
 def frame(record: bytes) -> bytes:

@@ -51,7 +51,7 @@ class SnapshotFiles:
     def __init__(self, directory: Path, *, fsync: bool = True) -> None:
         self._directory = directory
         self._fsync = fsync
-        self.figures = SnapshotMetrics()
+        self.metrics = SnapshotMetrics()
         for path in directory.glob(f"{TEMPORARY_PREFIX}*.snap"):
             path.unlink(missing_ok=True)
 
@@ -65,9 +65,9 @@ class SnapshotFiles:
         assert metadata.index > 0, metadata
         path = self._directory / f"{metadata.term:016x}-{metadata.index:016x}.snap"
         temporary = self._directory / f"{TEMPORARY_PREFIX}-{path.name}"
-        figures, started_s = self.figures, monotonic()
+        metrics, started_s = self.metrics, monotonic()
         data = snapshot.encode()
-        figures.encodings_s.observe(monotonic() - started_s)
+        metrics.encodings_s.observe(monotonic() - started_s)
         head = b"\x08%b\x12%b" % (varint(extend_crc(0, data)), varint(len(data)))
         try:
             with open(temporary, "xb", opener=_opener) as file:
@@ -77,14 +77,14 @@ class SnapshotFiles:
                 if self._fsync:
                     flush_s = monotonic()
                     os.fsync(file.fileno())
-                    figures.fsyncs_s.observe(monotonic() - flush_s)
+                    metrics.fsyncs_s.observe(monotonic() - flush_s)
             temporary.rename(path)
         except BaseException:
             temporary.unlink(missing_ok=True)
             raise
         if self._fsync:
             fsync_directory(self._directory)
-        figures.saves_s.observe(monotonic() - started_s)
+        metrics.saves_s.observe(monotonic() - started_s)
         return path
 
     def load_newest(self, valid: Collection[WalSnapshot]) -> Snapshot | None:

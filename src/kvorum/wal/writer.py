@@ -85,7 +85,7 @@ class Wal:
         self._fsync = fsync
         self._failure: BaseException | None = None
         self._closed = False
-        self.figures = WalMetrics()
+        self.metrics = WalMetrics()
         self._pipeline = SegmentPipeline(directory, segment_bytes)
         self._pipeline.start()
 
@@ -210,15 +210,15 @@ class Wal:
         Raises:
             WalFailedError: this or an earlier write failed.
         """
-        pieces = self._encoder.entries(entries) if entries else []
+        chunks = self._encoder.entries(entries) if entries else []
         if hard_state is not None and (hard_state.term or hard_state.vote or hard_state.commit):
             self._state = hard_state.encode()
-            pieces.append(self._encoder.record(STATE, self._state))
-        if not pieces:
+            chunks.append(self._encoder.record(STATE, self._state))
+        if not chunks:
             return
         if entries:
             self._written_index = entries[-1].index
-        self._append(b"".join(pieces), sync=must_sync)
+        self._append(b"".join(chunks), sync=must_sync)
 
     def save_snapshot(self, snapshot: WalSnapshot) -> None:
         """Append and fsync the record of a saved `.snap` file.
@@ -241,13 +241,13 @@ class Wal:
             started_s = monotonic()
             files.write_all(self._fd, data, self._offset)
             written_s = monotonic()
-            figures = self.figures
-            figures.writes_s.observe(written_s - started_s)
-            figures.bytes_written += end - self._offset
+            metrics = self.metrics
+            metrics.writes_s.observe(written_s - started_s)
+            metrics.bytes_written += end - self._offset
             self._offset = end
             if sync and self._fsync:
                 os.fdatasync(self._fd)
-                figures.fsyncs_s.observe(monotonic() - written_s)
+                metrics.fsyncs_s.observe(monotonic() - written_s)
             if self._offset >= self._segment_bytes:
                 self._cut()
         except BaseException as error:

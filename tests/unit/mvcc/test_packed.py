@@ -36,12 +36,12 @@ def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
         if step % 100 == 0:
             some = sorted(plain)[random.randrange(len(plain)) :: random.choice([1, 2, 500])]
             assert packed.get_many(some) == [plain[one] for one in some]
-    assert len(packed.pieces) > 5
-    assert [item for piece in packed.pieces for item in piece.items()] == sorted(plain.items())
+    assert len(packed.chunks) > 5
+    assert [item for piece in packed.chunks for item in piece.items()] == sorted(plain.items())
     for key, record in plain.items():
         assert packed.get(key) == record
         packed.remove(key)
-    assert not packed.pieces
+    assert not packed.chunks
 
 
 def test_an_index_packs_the_keys_for_which_its_dictionary_has_no_room() -> None:
@@ -50,5 +50,5 @@ def test_an_index_packs_the_keys_for_which_its_dictionary_has_no_room() -> None:
     for main in range(1, 2001):
         index.put(b"%04d" % (main % 1000), row_key(main), main)
     assert len(index.records) == 10
-    assert sum(len(piece.records) for piece in index.packed.pieces) < 1000 * 30  # of 52
+    assert sum(len(piece.records) for piece in index.packed.chunks) < 1000 * 30  # of 52
     assert index.newest_rows(b"0001", b"") == [row_key(main) for main in range(1001, 2000)]

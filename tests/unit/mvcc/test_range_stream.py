@@ -18,7 +18,7 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 KIB = 1024
 
 
-def pieces(
+def chunks(
     client: Client,
     between: Callable[[], object] = lambda: None,
     *,
@@ -69,27 +69,27 @@ def test_the_pieces_put_together_are_the_range(client: Client, options: dict[str
     fill(client, 200)
     client.delete(b"k00010", b"k00020")
     request = ALL | options
-    parts = pieces(client, **request)
+    parts = chunks(client, **request)
     assert merged(parts) == client.range(**request)
     assert [part.count for part in parts[:-1]] == [0] * (len(parts) - 1)
 
 
 def test_the_first_piece_is_small_and_the_next_ones_grow(client: Client) -> None:
     fill(client, 200)
-    assert [len(part.kvs) for part in pieces(client, **ALL)] == [10, 20, 40, 80, 50]
+    assert [len(part.kvs) for part in chunks(client, **ALL)] == [10, 20, 40, 80, 50]
 
 
 def test_pieces_of_long_values_stay_below_the_target_and_one_value(client: Client) -> None:
     fill(client, 300, b"s")
     fill(client, 60, b"l" * 20 * KIB)
-    parts = pieces(client, **ALL)
+    parts = chunks(client, **ALL)
     assert merged(parts) == client.range(**ALL)
     assert max(part.ByteSize() for part in parts) < (64 + 21) * KIB
 
 
 def test_a_piece_has_a_highest_number_of_keys(client: Client) -> None:
     fill(client, 3 * KEYS_MAX, b"")
-    sizes = [len(part.kvs) for part in pieces(client, bytes_target=1 << 30, **ALL)]
+    sizes = [len(part.kvs) for part in chunks(client, bytes_target=1 << 30, **ALL)]
     assert max(sizes) == KEYS_MAX
     assert sum(sizes) == 3 * KEYS_MAX
 
@@ -105,7 +105,7 @@ def test_what_is_written_meanwhile_is_not_seen(client: Client) -> None:
         client.put(b"m%05d" % number, b"new")
         client.delete(b"k%05d" % (50 + number))
 
-    parts = pieces(client, write, **ALL)
+    parts = chunks(client, write, **ALL)
     assert len(parts) > 3
     assert merged(parts) == before
 
@@ -194,4 +194,4 @@ def test_any_range_in_pieces_is_that_range(
             client.delete(key, key + b"\xff")
         revision = max(client.store.revision - back, 1)
         request = {"key": start, "range_end": end, "limit": limit, "revision": revision}
-        assert merged(pieces(client, bytes_target=target, **request)) == client.range(**request)
+        assert merged(chunks(client, bytes_target=target, **request)) == client.range(**request)

@@ -53,7 +53,7 @@ class Saver:
             mark = self._count.to_bytes(MARK_BYTES, "big")
             self.client.backend.put(MARKS, mark, b"")
             self._saving = Saving(self.client.store, mark)
-            self._pieces = self._saving.pieces()
+            self._pieces = self._saving.chunks()
             self._written = b""
         for _ in range(pieces_max):
             piece = next(self._pieces, None)

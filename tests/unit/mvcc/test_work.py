@@ -135,7 +135,7 @@ def test_random_range_stream_takes_bounded_steps_and_answers_alike(
 ) -> None:
     for seed in seeds(12):
         request = random_range(random.Random(seed))
-        pieces, answer = RangeChunks(queue.store, request, 1_500_000), b""
-        while not pieces.is_last:
-            answer += meter.step(next, pieces)
+        chunks, answer = RangeChunks(queue.store, request, 1_500_000), b""
+        while not chunks.is_last:
+            answer += meter.step(next, chunks)
         assert answer == apply_range(queue.store, request)

@@ -87,7 +87,7 @@ class Port:
     def removed_from_cluster(self) -> None:
         self.was_removed += 1
 
-    def snapshot_folder(self) -> str:
+    def snapshot_dir(self) -> str:
         return self.folder
 
     @asynccontextmanager

@@ -35,7 +35,7 @@ async def post(
 
 
 def shown(side: Side) -> dict[str, Any]:
-    values = peer_values(side.transport, side.service.figures)
+    values = peer_values(side.transport, side.service.metrics)
     return {name.removeprefix("etcd_network_"): value for name, value in values.items()}
 
 

@@ -518,11 +518,11 @@ async def test_messages_can_leave_before_the_turn_of_the_loop_ends() -> None:
         a.knows(b)
         b.knows(a)
         await until_active(a, b)
-        before = a.service.figures.sent_bytes(B)
+        before = a.service.metrics.sent_bytes(B)
         a.transport.send([append(1), vote(1)])
-        assert a.service.figures.sent_bytes(B) == before
+        assert a.service.metrics.sent_bytes(B) == before
         a.transport.flush()
-        assert a.service.figures.sent_bytes(B) > before
+        assert a.service.metrics.sent_bytes(B) > before
         await wait_until(lambda: len(b.port.messages) == 2)
 
 

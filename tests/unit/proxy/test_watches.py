@@ -55,7 +55,7 @@ async def test_a_feed_that_crashes_fails_its_receivers() -> None:
 
     failure: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
     client: Any = SimpleNamespace(fail=failure.set_result)
-    feeds: Any = SimpleNamespace(figures=WatchMetrics(), ended=lambda _: None)
+    feeds: Any = SimpleNamespace(metrics=WatchMetrics(), ended=lambda _: None)
     watcher: Any = SimpleNamespace(wait_created=crash, cancel=lambda: None, last_response=None)
     topic = Topic(b"key", b"", False, ())
     feed = Feed(

@@ -47,7 +47,7 @@ def copied(backend: Backend, path: Path) -> Rewrite:
 
 def bring_over(backend: Backend, rewrite: Rewrite) -> int:
     count = 0
-    for piece in backend.pieces(rewrite):
+    for piece in backend.chunks(rewrite):
         count += len(piece)
         rewrite.write(piece)
     return count
@@ -233,7 +233,7 @@ def test_any_changes_at_any_time_are_brought_over(tmp_path: Path) -> None:
             change()
             rewrite.open_copy()
             for _ in range(3):
-                for piece in backend.pieces(rewrite):
+                for piece in backend.chunks(rewrite):
                     change()
                     rewrite.write(piece)
             hold(backend, rewrite)

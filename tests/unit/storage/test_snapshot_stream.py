@@ -26,18 +26,18 @@ def test_the_size_is_known_first_and_the_checksum_is_last(source: Path) -> None:
     with LmdbFile.open(source) as file:
         stream = SnapshotStream(file)
         size_bytes = stream.size_bytes
-        *pieces, trailer = stream.pieces()
-    database = b"".join(pieces)
+        *chunks, trailer = stream.chunks()
+    database = b"".join(chunks)
     assert len(database) == size_bytes
     assert trailer == sha256(database).digest() == stream.trailer
     assert len(trailer) == TRAILER_BYTES
-    assert max(map(len, pieces)) < 4 << 20
+    assert max(map(len, chunks)) < 4 << 20
 
 
 def test_the_database_holds_the_same_rows(source: Path, tmp_path: Path) -> None:
     copy = tmp_path / "snapshot"
     with LmdbFile.open(source) as file:
-        copy.write_bytes(b"".join(SnapshotStream(file).pieces()))
+        copy.write_bytes(b"".join(SnapshotStream(file).chunks()))
         with BoltFile.open(copy) as bolt:
             assert bolt.check() == []
             assert bolt.bucket_names() == [bucket.name for bucket in BUCKETS]

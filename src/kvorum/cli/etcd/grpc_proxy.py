@@ -139,9 +139,9 @@ def _tls_info(call: Context, host: str, log: Logger) -> TlsInfo | None:
         )
     )
     if call.get_bool("auto-tls") and not info.cert_file:
-        folder = Path(call.get_str("data-dir"), "fixtures", "proxy")
+        directory = Path(call.get_str("data-dir"), "fixtures", "proxy")
         years = call.get_int("self-signed-cert-validity")
-        cert, key = self_signed_pair(folder, [host], years, log)
+        cert, key = self_signed_pair(directory, [host], years, log)
         return replace(info, cert_file=str(cert), key_file=str(key), is_self_signed=True)
     return info if info.files or info.crl_file else None
 

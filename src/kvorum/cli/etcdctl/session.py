@@ -11,8 +11,8 @@ from kvorum.cli.etcdctl.display import Display, display_of
 from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
-    ask_password,
     new_client,
+    resolve_password,
     start_transport_log,
     with_discovered,
 )
@@ -82,7 +82,7 @@ def run_with(settings: Settings, body: Body) -> None:
     """Connect with already loaded settings, run `body`, and close the client."""
     settings = with_discovered(settings)
     display = display_of(settings)
-    settings = ask_password(settings)
+    settings = resolve_password(settings)
     start_transport_log(settings)
     try:
         asyncio.run(_run(settings, display, body))

@@ -55,9 +55,9 @@ def wait_until_free(call: Context, database: Path, *, to_read: bool = False) -> 
 
     is_taken = is_locked_by_stock if to_read else is_in_use
     limit_s = call.get_int("timeout") / 1e9 or math.inf
-    begun_s = monotonic()
+    started_s = monotonic()
     with suppress(OSError):  # opening the file will report the error
-        while is_taken(database) and monotonic() - begun_s < limit_s:
+        while is_taken(database) and monotonic() - started_s < limit_s:
             sleep(POLL_S)
 
 

@@ -27,9 +27,9 @@ from typing import Any, NoReturn, TypeVar
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.connection import (
-    ask_password,
     http_get,
     new_client,
+    resolve_password,
     start_transport_log,
     with_discovered,
 )
@@ -174,7 +174,7 @@ def run_operation(call: Context, work: Work) -> None:
     Raises:
         CommandError: the operation failed; the code is an `Outcome`.
     """
-    settings = ask_password(with_discovered(_settings(call)))
+    settings = resolve_password(with_discovered(_settings(call)))
     start_transport_log(settings)
     try:
         asyncio.run(_run(call, settings, work))

@@ -118,7 +118,7 @@ def http_get(settings: Settings, endpoint: str, path: str) -> bytes:
         connection.close()
 
 
-def ask_password(settings: Settings, prompt: str = "Password: ") -> Settings:
+def resolve_password(settings: Settings, prompt: str = "Password: ") -> Settings:
     """Split `--user name:password`, or prompt for a missing password.
 
     Source: etcdctl's getUsernamePassword.

@@ -41,14 +41,14 @@ class Position:
 
 async def read_position(member: Client, *, serializable: bool = False) -> Position:
     """Read one member's position; linearizably unless `serializable`. Raises WireError."""
-    asked_s = monotonic_s()
+    requested_s = monotonic_s()
     before = await member.kv.get(b"\0", count_only=True, serializable=serializable)
     status = await member.maintenance.status()
     after = await member.kv.get(b"\0", count_only=True, serializable=True)
     return Position(
         cluster_id=f"{before.header.cluster_id:x}",
         revision=before.header.revision,
-        requested_s=asked_s,
+        requested_s=requested_s,
         raft_offset_min=status.raftAppliedIndex - after.header.revision,
         raft_offset_max=status.raftIndex - before.header.revision,
         status=status,

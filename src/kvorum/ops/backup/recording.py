@@ -118,9 +118,9 @@ class Recording:
 
     async def catch_up(self) -> None:
         """Return when everything acknowledged before the call has been captured."""
-        asked_s, capture = monotonic_s(), self._capture
+        requested_s, capture = monotonic_s(), self._capture
         capture.poll_soon()
-        await self._spool.wait_for(lambda: self._is_polled_since(asked_s) or self.broken)
+        await self._spool.wait_for(lambda: self._is_polled_since(requested_s) or self.broken)
         if self.broken is None and capture.position is not None:
             target = capture.position.revision
             while capture.revision < target and self.broken is None:  # noqa: ASYNC110

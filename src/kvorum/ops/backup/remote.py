@@ -121,7 +121,7 @@ class RemoteStore:
                 paths = files.find(f"{root}/{directory}" if directory else root)
         skipped = len(root.strip("/")) + 1
         names = (path.lstrip("/")[skipped:] for path in paths)
-        # Neither is a file: the root, which older s3fs lists, and a web console's folder marker.
+        # Neither is a file: the root, which older s3fs lists, and a web console's directory marker.
         return sorted(name for name in names if name and not name.endswith((PART, "/")))
 
     def put(self, name: str, source: Path) -> None:

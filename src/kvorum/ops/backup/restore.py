@@ -254,7 +254,7 @@ def snapshot_at_revision(
                 f"{unknown} leases expired before their TTL was recorded; they get {LEASE_TTL_S} s"
             )
         with open(snapshot, "xb", opener=open_private) as file:
-            file.writelines(SnapshotStream(continued).pieces())
+            file.writelines(SnapshotStream(continued).chunks())
     if (reached := revisions_of(snapshot)[1]) != revision:
         advice = "choose another revision, or another backup with --backup"
         raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)

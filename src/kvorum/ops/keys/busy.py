@@ -37,7 +37,7 @@ class Busiest:
     """Estimated request counts, the highest first."""
 
     keys: tuple[RequestCounts, ...]
-    folders: tuple[RequestCounts, ...]
+    prefixes: tuple[RequestCounts, ...]
     clients: tuple[RequestCounts, ...]
     writes_only: bool
     """Some member is not Kvorum, so reads and clients are unknown."""
@@ -71,7 +71,7 @@ async def find_busiest(client: Client, prefix: bytes, seconds: float) -> Busiest
         responses.append(result)
     return Busiest(
         keys=_merge_counts(response.keys for response in responses),
-        folders=_merge_counts(response.folders for response in responses),
+        prefixes=_merge_counts(response.folders for response in responses),
         clients=_merge_counts(response.clients for response in responses),
         writes_only=False,
     )
@@ -91,8 +91,8 @@ async def _watch_writes(client: Client, prefix: bytes, seconds: float) -> Busies
         except TimeoutError:
             pass
     keys = [Busy(name=key, writes=count) for key, count in counts.items()]
-    folders = [Busy(name=key.name[: key.name.rfind(b"/") + 1], writes=key.writes) for key in keys]
-    return Busiest(_merge_counts([keys]), _merge_counts([folders]), (), writes_only=True)
+    prefixes = [Busy(name=key.name[: key.name.rfind(b"/") + 1], writes=key.writes) for key in keys]
+    return Busiest(_merge_counts([keys]), _merge_counts([prefixes]), (), writes_only=True)
 
 
 def _merge_counts(results: Iterable[Sequence[Busy]]) -> tuple[RequestCounts, ...]:

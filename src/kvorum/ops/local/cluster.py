@@ -8,8 +8,8 @@
 The cluster's directory holds everything needed to reopen it later, or from another program:
 `LocalCluster.opened(folder)`.
 
-    <folder>/cluster.json    the members, their ports and flags
-    <folder>/m1, m1.log, m1.pid, …
+    <dir>/cluster.json    the members, their ports and flags
+    <dir>/m1, m1.log, m1.pid, …
 """
 
 from __future__ import annotations

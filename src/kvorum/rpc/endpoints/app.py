@@ -99,9 +99,9 @@ class Endpoints:
         if path.startswith("/v2/") and self._had_v2:
             return NO_V2_API
         if self._pprof is not None and (path == PPROF or path.startswith(f"{PPROF}/")):
-            return await self._pprof.answer(request, path)
+            return await self._pprof.handle(request, path)
         if self._log_level is not None and path == log_level.PATH:
-            return await self._log_level.answer(request)
+            return await self._log_level.handle(request)
         return await self._probe(request, path)
 
     async def metrics(self, request: HttpRequest) -> HttpResponse:
@@ -111,9 +111,9 @@ class Endpoints:
 
     async def _probe(self, request: HttpRequest, path: str) -> HttpResponse:
         if path == "/health":
-            return await self._health.answer(request)
+            return await self._health.handle(request)
         if path == "/metrics":
-            return self._metrics.answer(request)
+            return self._metrics.handle(request)
         if self._checks is not None and self._checks.covers(path):
-            return await self._checks.answer(request, path)
+            return await self._checks.handle(request, path)
         return NOT_FOUND

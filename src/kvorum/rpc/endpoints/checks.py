@@ -73,7 +73,7 @@ class Checks:
         known = CHECKS.get(kind)
         return known is not None and (not names or (len(names) == 1 and names[0] in known))
 
-    async def answer(self, request: HttpRequest, path: str) -> HttpResponse:
+    async def handle(self, request: HttpRequest, path: str) -> HttpResponse:
         """Run the checks at `path`, which `covers` must have accepted."""
         if request.method != "GET":
             self._log.warn("Health request error", path=path, status_code=405)

@@ -93,7 +93,7 @@ class Pprof:
     def __init__(self) -> None:
         self._profiling = False
 
-    async def answer(self, request: HttpRequest, path: str) -> HttpResponse:
+    async def handle(self, request: HttpRequest, path: str) -> HttpResponse:
         if path == PPROF:
             return moved(f"{PPROF}/", request.method)
         name = path.removeprefix(f"{PPROF}/")

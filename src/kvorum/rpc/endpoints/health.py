@@ -33,7 +33,7 @@ class Health:
         self._good = 0
         self._bad = 0
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle(self, request: HttpRequest) -> HttpResponse:
         if request.method != "GET":
             self._log.warn("/health error", status_code=405)
             return not_allowed("GET")

@@ -37,7 +37,7 @@ class LogLevel:
         self._log = log
         self._changed = changed
 
-    async def answer(self, request: HttpRequest) -> HttpResponse:
+    async def handle(self, request: HttpRequest) -> HttpResponse:
         if request.method != "PUT":
             return not_allowed("PUT")
         try:

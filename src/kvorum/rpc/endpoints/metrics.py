@@ -28,7 +28,7 @@ class MetricsEndpoint:
         self._sources = tuple(sources)
         self._counts = dict.fromkeys(_CODES, 0)
 
-    def answer(self, request: HttpRequest) -> HttpResponse:
+    def handle(self, request: HttpRequest) -> HttpResponse:
         try:
             body = self._render()
         except Exception:

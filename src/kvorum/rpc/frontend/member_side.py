@@ -140,7 +140,7 @@ class FrontendDispatcher(Link):
         metrics = self._started(PUT_PATH, puts, messages)
         applied, waiting = self._applied, self._proposals
         for (number, (_, client), message), proposal in zip(puts, proposals, strict=True):
-            proposal.asked = number, client, PutRequest, metrics, message, start_s
+            proposal.call_context = number, client, PutRequest, metrics, message, start_s
             proposal.waiter = applied
             waiting[number] = proposal
         return True
@@ -227,55 +227,55 @@ class FrontendDispatcher(Link):
             refusal = app.as_wire_error(error) if reason is None else malformed(reason)
             self._reject((number, client, kind, metrics, message, start_s), refusal)
             return
-        asked = (number, client, kind, metrics, message, start_s)
+        call_context = (number, client, kind, metrics, message, start_s)
         if type(response) is bytes:
-            self._respond(asked, response)
+            self._respond(call_context, response)
         elif type(response) is Proposal:
             self._proposals[number] = response
-            response.asked = asked
+            response.call_context = call_context
             response.waiter = self._applied
         else:
-            self._wait(asked, response)
+            self._wait(call_context, response)
 
     def _applied(self, proposal: Proposal) -> None:
-        del self._proposals[proposal.asked[0]]
+        del self._proposals[proposal.call_context[0]]
         if proposal.error is None:
-            self._respond(proposal.asked, proposal.response)
+            self._respond(proposal.call_context, proposal.response)
         else:
-            self._reject(proposal.asked, self._app.as_wire_error(proposal.error))
+            self._reject(proposal.call_context, self._app.as_wire_error(proposal.error))
 
-    def _wait(self, asked: _CallState, response: Any) -> None:
+    def _wait(self, call_context: _CallState, response: Any) -> None:
         if isinstance(response, LongRead):
-            metrics = asked[3]
+            metrics = call_context[3]
             metrics.started -= 1  # the worker resends the call as a stream
-            metrics.received_bytes -= len(asked[4])
-            self.send(RESPONSE.pack(0, asked[0], RETRY_AS_STREAM))
+            metrics.received_bytes -= len(call_context[4])
+            self.send(RESPONSE.pack(0, call_context[0], RETRY_AS_STREAM))
             return
         future = asyncio.ensure_future(response)
-        self._futures[asked[0]] = asked, future
-        future.add_done_callback(partial(self._resolved, asked))
+        self._futures[call_context[0]] = call_context, future
+        future.add_done_callback(partial(self._resolved, call_context))
 
-    def _resolved(self, asked: _CallState, future: asyncio.Future[Any]) -> None:
+    def _resolved(self, call_context: _CallState, future: asyncio.Future[Any]) -> None:
         error = None if future.cancelled() else future.exception()
-        if self._futures.pop(asked[0], None) is None:
+        if self._futures.pop(call_context[0], None) is None:
             return  # cancelled or expired
         if future.cancelled():
-            self._reject(asked, StatusError(Code.CANCELLED, "etcdserver: request canceled"))
+            self._reject(call_context, StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
-            self._reject(asked, self._app.as_wire_error(error))
+            self._reject(call_context, self._app.as_wire_error(error))
         elif type(response := future.result()) is bytes:
-            self._respond(asked, response)
+            self._respond(call_context, response)
         else:
-            self._wait(asked, response)
+            self._wait(call_context, response)
 
-    def _respond(self, asked: _CallState, response: bytes) -> None:
-        number, client, _, metrics, _, start_s = asked
+    def _respond(self, call_context: _CallState, response: bytes) -> None:
+        number, client, _, metrics, _, start_s = call_context
         metrics.ok += 1
         size = len(response)
         metrics.sent_bytes += size
         took_s = monotonic_s() - start_s
         if took_s > metrics.report_above_s:
-            self._report(asked, took_s, Code.OK, response)
+            self._report(call_context, took_s, Code.OK, response)
         if size > ALWAYS_SENT_BYTES:
             if not self._has_room:
                 excess_bytes = self._excess_bytes.get(id(client), 0)
@@ -286,42 +286,42 @@ class FrontendDispatcher(Link):
             self.unsent_bytes += size
         self.send(RESPONSE.pack(size, number, 0), response)
 
-    def _reject(self, asked: _CallState, error: WireError) -> None:
-        self._ended(asked, status_of(error))
-        self._send_error(asked[0], error)
+    def _reject(self, call_context: _CallState, error: WireError) -> None:
+        self._ended(call_context, status_of(error))
+        self._send_error(call_context[0], error)
 
     def _cancel(self, number: int, error: WireError | None = None) -> None:
         """Cancel an in-flight call, responding with `error` if one is given."""
         waiting: Proposal | asyncio.Future[Any]
         if (proposal := self._proposals.pop(number, None)) is not None:
-            asked, waiting = proposal.asked, proposal
+            call_context, waiting = proposal.call_context, proposal
         elif (found := self._futures.pop(number, None)) is not None:
-            asked, waiting = found
+            call_context, waiting = found
         else:
             return
         if error is None:
-            self._ended(asked, Code.CANCELLED)
+            self._ended(call_context, Code.CANCELLED)
         else:
-            self._reject(asked, error)
+            self._reject(call_context, error)
         waiting.cancel()
 
     def _send_error(self, number: int, error: WireError) -> None:
         text = error.message.encode()
         self.send(RESPONSE.pack(len(text), number, status_of(error)), text)
 
-    def _ended(self, asked: _CallState, status: int) -> None:
+    def _ended(self, call_context: _CallState, status: int) -> None:
         """Record the end of a failed call."""
-        metrics, start_s = asked[3], asked[5]
+        metrics, start_s = call_context[3], call_context[5]
         if start_s:
             metrics.count_failed(status)
             took_s = monotonic_s() - start_s
             if took_s > metrics.report_above_s or self._app.metrics.audit is not None:
-                self._report(asked, took_s, status, None)
+                self._report(call_context, took_s, status, None)
 
     def _report(
-        self, asked: _CallState, took_s: float, status: int, response: bytes | None
+        self, call_context: _CallState, took_s: float, status: int, response: bytes | None
     ) -> None:
-        _, client, kind, metrics, message, _ = asked
+        _, client, kind, metrics, message, _ = call_context
         ended = EndedCall(took_s, client, kind, message, response, status)
         self._app.metrics.finished(metrics, took_s, ended)
 

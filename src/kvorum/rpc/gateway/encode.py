@@ -59,10 +59,10 @@ def string_to_json(text: str) -> bytes:
     if written.isascii() and written[1:-1].isalnum():
         return written.encode()
     # Split at escaped backslashes: a "b" after one is a letter, not an escape.
-    pieces = written.split(_BACKSLASH)
+    chunks = written.split(_BACKSLASH)
     for plain, escape in _ESCAPES.items():
-        pieces = [piece.replace(plain, escape) for piece in pieces]
-    return _BACKSLASH.join(pieces).encode()
+        chunks = [chunk.replace(plain, escape) for chunk in chunks]
+    return _BACKSLASH.join(chunks).encode()
 
 
 @cache

@@ -15,7 +15,7 @@ from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodMetrics
-from kvorum.server.interfaces.read_scheduler import LongResponse, answered
+from kvorum.server.interfaces.read_scheduler import LongResponse, await_response
 
 AsWireError = Callable[[BaseException], WireError]
 
@@ -38,7 +38,7 @@ def counted_unary(
             metrics.sent_bytes += len(response)
             _ended(metrics, start_s, Code.OK)
             return response
-        future = asyncio.ensure_future(answered(response, counted_unary))
+        future = asyncio.ensure_future(await_response(response, counted_unary))
 
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()

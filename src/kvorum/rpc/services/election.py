@@ -46,7 +46,7 @@ def methods(server: ConcurrencyClient, sessions: Sessions) -> UnaryMethods:
 def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
     """Serve one Observe call. Observation pauses while the client does not read."""
 
-    async def answer(request: LeaderRequest, to: ServerStreamingCall) -> None:
+    async def handler(request: LeaderRequest, to: ServerStreamingCall) -> None:
         try:
             async with aclosing(observe(server, request.name)) as responses:
                 async for response in responses:
@@ -54,7 +54,7 @@ def _observe(server: ConcurrencyClient, call: Call, log: Logger) -> CallHandler:
         except WireError as error:
             raise as_unknown(error) from error
 
-    return ServerStreamingCall(call, answer, log)
+    return ServerStreamingCall(call, handler, log)
 
 
 def streams(server: ConcurrencyClient, log: Logger) -> StreamMethods:

@@ -24,12 +24,12 @@ _RANGE_RESPONSE_TAG: Final = b"\x0a"
 def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     """Serve one RangeStream call."""
 
-    async def answer(request: RangeRequest, to: ServerStreamingCall) -> None:
+    async def handler(request: RangeRequest, to: ServerStreamingCall) -> None:
         async for chunk in server.range_stream(request):
             await to.send(_frame(chunk), UNSENT_BYTES_MAX)
             await asyncio.sleep(0)
 
-    return ServerStreamingCall(call, answer, log)
+    return ServerStreamingCall(call, handler, log)
 
 
 def _frame(chunk: bytes) -> bytes:

@@ -30,14 +30,14 @@ _VERSION_TAG: Final = b"\x22"
 def stream_snapshot(server: SnapshotServer, call: Call, log: Logger) -> CallHandler:
     """Serve one Snapshot call."""
 
-    async def answer(_: SnapshotRequest, to: ServerStreamingCall) -> None:
+    async def handler(_: SnapshotRequest, to: ServerStreamingCall) -> None:
         try:
             await _send_all(server, to, log)
         except WireError as error:
             log.warn("failed to send a database snapshot to client", error=error)
             raise
 
-    return ServerStreamingCall(call, answer, log)
+    return ServerStreamingCall(call, handler, log)
 
 
 async def _send_all(server: SnapshotServer, to: ServerStreamingCall, log: Logger) -> None:

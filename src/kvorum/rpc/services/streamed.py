@@ -15,7 +15,7 @@ class ServerStreamingCall:
     """One server-streaming call.
 
     Args:
-        answer: takes the request and this object, and sends all responses. A WireError that it
+        handler: takes the request and this object, and sends all responses. A WireError that it
             raises becomes the call's status.
         log: receives other errors.
     """
@@ -23,10 +23,13 @@ class ServerStreamingCall:
     __slots__ = ("_answer", "_call", "_log", "_task", "_writable")
 
     def __init__(
-        self, call: Call, answer: Callable[[Any, ServerStreamingCall], Awaitable[None]], log: Logger
+        self,
+        call: Call,
+        handler: Callable[[Any, ServerStreamingCall], Awaitable[None]],
+        log: Logger,
     ) -> None:
         self._call = call
-        self._answer = answer
+        self._answer = handler
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._writable = asyncio.Event()

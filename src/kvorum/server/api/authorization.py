@@ -240,7 +240,7 @@ class CallerAccess:
             tag, raw, authorize, request, auth_fields, original
         )
 
-    def _read(self, serializable: bool, answer: Respond, request: Any) -> ReadResponse:
+    def _read(self, serializable: bool, respond: Respond, request: Any) -> ReadResponse:
         """Read, and check again if users or roles change while the read waits."""
         admitted_at = self.auth.revision
 
@@ -250,7 +250,7 @@ class CallerAccess:
 
         def checked(request: Any) -> bytes | LongRead:
             check_again()
-            response = answer(request)
+            response = respond(request)
             if isinstance(response, LongRead):
                 begin = response.begin
 

@@ -1,6 +1,7 @@
 """Handlers of the Cluster service, MoveLeader and Downgrade.
 
-Source: etcd server (api/v3rpc/member, maintenance); docs/facts/peer.md, "Leadership" and "Reconfiguration".
+Source: etcd server (api/v3rpc/member, maintenance);
+docs/facts/peer.md, "Leadership" and "Reconfiguration".
 """
 
 from __future__ import annotations

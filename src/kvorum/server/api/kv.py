@@ -82,10 +82,10 @@ class KvApi:
         if not request.serializable:
             await self.wait_linearizable()
             self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
-        pieces = RangeChunks(self._store, request, self._options.max_request_bytes)
-        for chunk in pieces:
-            if pieces.is_last:
-                yield self._header_at(pieces.newest) + chunk
+        chunks = RangeChunks(self._store, request, self._options.max_request_bytes)
+        for chunk in chunks:
+            if chunks.is_last:
+                yield self._header_at(chunks.newest) + chunk
             elif chunk:
                 yield chunk
             else:

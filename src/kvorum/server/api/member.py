@@ -55,7 +55,7 @@ class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         return self._parts.state.headers.without_revision()
 
     def metrics(self) -> Values:
-        return self._parts.figures.collect()
+        return self._parts.metrics.collect()
 
     def local_client(self) -> ConcurrencyClient:
         return LocalClient(self)

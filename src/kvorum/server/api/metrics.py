@@ -38,8 +38,8 @@ class MetricsCollector:
         counters: MemberCounters,
     ) -> None:
         self._options = options
-        self._wal_metrics = opened.wal.figures
-        self._snapshot_metrics = opened.snapshot_files.figures
+        self._wal_metrics = opened.wal.metrics
+        self._snapshot_metrics = opened.snapshot_files.metrics
         self._state = state
         self._node = node
         self._proposals = proposals
@@ -177,7 +177,7 @@ class MetricsCollector:
 
     def _disk(self) -> Values:
         backend, counters = self._state.backend, self._counters
-        log, snapshots, database = self._wal_metrics, self._snapshot_metrics, backend.figures
+        log, snapshots, database = self._wal_metrics, self._snapshot_metrics, backend.metrics
         return {
             "etcd_disk_wal_fsync_duration_seconds": log.fsyncs_s,
             "etcd_disk_wal_write_duration_seconds": log.writes_s,

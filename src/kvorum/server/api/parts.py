@@ -34,7 +34,7 @@ class MemberParts:
     membership: ClusterMembership
     maintenance: Maintenance
     snapshots: SnapshotSources
-    figures: MetricsCollector
+    metrics: MetricsCollector
     counters: MemberCounters
     is_stopping: Callable[[], bool]
     log: Logger

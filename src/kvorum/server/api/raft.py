@@ -121,7 +121,7 @@ class RaftApi:
 
     # Snapshots.
 
-    def snapshot_folder(self) -> str:
+    def snapshot_dir(self) -> str:
         return str(self._installer.directory)
 
     async def receive_snapshot(self, message: Message, path: str) -> None:

@@ -27,7 +27,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from kvorum.server.concurrency.interface import ConcurrencyClient, local_range, prefix_end
-from kvorum.server.interfaces.read_scheduler import answered
+from kvorum.server.interfaces.read_scheduler import await_response
 
 if TYPE_CHECKING:
     from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
@@ -172,7 +172,7 @@ class Queue:
         created: OrderedDict[bytes, int] = OrderedDict()
         revision = 0
         try:
-            answer = await answered(response, self)
+            answer = await await_response(response, self)
             for part in [answer] if isinstance(answer, bytes) else answer.parts:
                 revision = max(revision, _add_keys(created, part))
                 await asyncio.sleep(0)

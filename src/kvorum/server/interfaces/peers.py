@@ -115,7 +115,7 @@ class RaftHandler(Protocol):
         """
         ...
 
-    def snapshot_folder(self) -> str:
+    def snapshot_dir(self) -> str:
         """Return the directory that snapshot databases are downloaded to."""
         ...
 

@@ -23,14 +23,14 @@ class Proposal:
         deadline_s: the monotonic time at which it times out.
         is_over: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
-        asked: context of whoever sets `waiter`.
+        call_context: context of whoever sets `waiter`.
         waiter: called once on completion, unless cancelled. It is cleared first: it references the
             proposal, and the cycle would keep the request in memory until the next garbage
             collection, thousands of requests later.
     """
 
     __slots__ = (
-        "asked",
+        "call_context",
         "deadline_s",
         "error",
         "is_over",
@@ -40,7 +40,7 @@ class Proposal:
         "waiter",
     )
 
-    asked: Any
+    call_context: Any
 
     def __init__(self, method: ApplyMethod, request: Any, deadline_s: float) -> None:
         self.method = method

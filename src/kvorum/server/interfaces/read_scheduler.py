@@ -126,7 +126,7 @@ class LongRead:
         return self.reads.start(self, client)
 
 
-async def answered(response: Any, client: object) -> bytes | LongResponse:
+async def await_response(response: Any, client: object) -> bytes | LongResponse:
     """Resolve any return value of an API method to a response, for an in-process caller.
 
     Args:
@@ -397,9 +397,9 @@ class ReadScheduler:
                     )
                 )
 
-    def _respond(self, job: _Job, pieces: Chunks) -> None:
-        parts = [job.head, *pieces.parts]
-        answer = LongResponse(parts, pieces.keys, partial(self._freed, job.lane), self.is_short)
+    def _respond(self, job: _Job, chunks: Chunks) -> None:
+        parts = [job.head, *chunks.parts]
+        answer = LongResponse(parts, chunks.keys, partial(self._freed, job.lane), self.is_short)
         self._hold(job.lane, len(answer))
         for future in job.futures:
             if not future.done():

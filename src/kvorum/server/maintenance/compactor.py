@@ -65,16 +65,16 @@ class Periodic:
 
     def __init__(self, period_ns: int, clock_ns: Callable[[], int]) -> None:
         interval_ns = min(period_ns, LONG_PERIOD_NS)
-        look_ns = interval_ns // POLLS_PER_INTERVAL
-        assert look_ns > 0, period_ns
-        self.poll_interval_s = look_ns / NS_PER_S
+        poll_ns = interval_ns // POLLS_PER_INTERVAL
+        assert poll_ns > 0, period_ns
+        self.poll_interval_s = poll_ns / NS_PER_S
         self._clock_ns = clock_ns
         self._period_ns = period_ns
         self._interval_ns = interval_ns
         self._wait_ns = period_ns
         """The delay from the last success, or from startup, to the next compaction."""
         self._since_ns = clock_ns()
-        self._notes: deque[tuple[int, int]] = deque(maxlen=period_ns // look_ns + 1)
+        self._notes: deque[tuple[int, int]] = deque(maxlen=period_ns // poll_ns + 1)
         """Samples of the revision, with their times."""
         self._aged = 0
         """The newest sample that is older than the retention period."""

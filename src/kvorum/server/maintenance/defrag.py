@@ -167,7 +167,7 @@ class Defragmenter:
     async def _round(self, rewrite: Rewrite) -> int:
         """Replay the pending changes onto the copy. Returns the number of rows."""
         count = 0
-        for chunk in self._backend.pieces(rewrite):
+        for chunk in self._backend.chunks(rewrite):
             if rewrite.cancelled:
                 raise RewriteCancelledError
             count += len(chunk)

@@ -170,9 +170,9 @@ class IndexSaver:
         """Write the file, unless the store is replaced meanwhile."""
         file = await asyncio.to_thread(_create, work)
         with file:
-            pieces, waiting = saving.pieces(), bytearray()
+            chunks, waiting = saving.chunks(), bytearray()
             while not saving.is_void:
-                chunk = next(pieces, None)
+                chunk = next(chunks, None)
                 if chunk is None:
                     break
                 waiting += chunk

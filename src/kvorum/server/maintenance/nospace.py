@@ -125,7 +125,9 @@ class NospaceRecovery:
             if not self._is_leader():
                 return  # the next leader continues
             if not await self._databases.defragment(member, DefragReason.FULL):
-                self._log_once(f"{member.name} runs without --kvorum-nospace-cure", _BY_HAND)
+                self._log_once(
+                    f"{member.name} runs without --kvorum-nospace-auto-recovery", _BY_HAND
+                )
         self._tried_s = monotonic_s()
 
     async def _disarm_all(self) -> None:

@@ -159,9 +159,9 @@ class Reconfiguration:
         member = self._cluster.member(member_id)
         if member is None:
             raise MemberNotFoundError
-        give_up_s = monotonic_s() + IN_SYNC_S_MAX
+        deadline_s = monotonic_s() + IN_SYNC_S_MAX
         while not self._is_in_sync(member_id):
-            just_started = member.is_learner and member.is_started and monotonic_s() < give_up_s
+            just_started = member.is_learner and member.is_started and monotonic_s() < deadline_s
             if not just_started:
                 raise LearnerNotReadyError
             await asyncio.sleep(RETRY_S)

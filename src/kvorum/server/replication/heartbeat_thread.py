@@ -97,7 +97,7 @@ class HeartbeatThread:
     def start(self) -> None:
         """Start the thread. It exits one interval after `stopping` is set."""
         self._beat_s = monotonic_s()
-        threading.Thread(target=self._run, name="pulse", daemon=True).start()
+        threading.Thread(target=self._run, name="raft-heartbeat", daemon=True).start()
 
     def beat(self) -> None:
         """Record a tick of the loop, and report a stall if it came late."""
@@ -108,9 +108,9 @@ class HeartbeatThread:
         late_s = now_s - self._beat_s - self._interval_s
         self._beat_s = now_s
         if late_s >= self._report_threshold_s:
-            looked_s = len(seen) * self._interval_s
+            polled_s = len(seen) * self._interval_s
             is_seen = (
-                looked_s > min(late_s, STALL_S_MAX) / 4
+                polled_s > min(late_s, STALL_S_MAX) / 4
             )  # the thread may have been delayed too
             self._on_stall(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
 

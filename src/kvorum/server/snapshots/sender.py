@@ -41,7 +41,7 @@ CHUNK_BYTES: Final = 128 * 1024
 PACE_BYTES: Final = 1024 * 1024
 PACE_S: Final = 60.0
 """A reader that takes less than `PACE_BYTES` in this time is dropped, unless it is waiting."""
-assert CHUNK_BYTES <= PACE_BYTES, "a reader that takes one piece would count as too slow"
+assert CHUNK_BYTES <= PACE_BYTES, "a reader that takes one chunk would count as too slow"
 LOG_RETENTION_S: Final = 30.0
 """How long the Raft log stays uncompacted after a snapshot, so that its receiver can catch up.
 

@@ -60,7 +60,7 @@ def _write(source: LmdbFile) -> None:
     membership = _membership(source)
     _write_all(HEAD.pack(stream.size_bytes, index, term, len(conf_state), len(membership)))
     _write_all(conf_state + membership)
-    for chunk in stream.pieces():
+    for chunk in stream.chunks():
         _write_all(chunk)
 
 

@@ -14,7 +14,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.fast_path import parse_fast_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
-from kvorum.server.interfaces.read_scheduler import answered
+from kvorum.server.interfaces.read_scheduler import await_response
 from kvorum.server.metrics.request_text import request_text
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.server.members import put, rows, running
@@ -36,7 +36,9 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, k
 
         responses = [read() for _ in range(60)]
         assert 0 < sum(isinstance(response, bytes) for response in responses) < 20
-        answers = await asyncio.gather(*(answered(response, "client") for response in responses))
+        answers = await asyncio.gather(
+            *(await_response(response, "client") for response in responses)
+        )
         assert all(bytes(answer) == responses[0] for answer in answers)
         assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
 

@@ -84,7 +84,7 @@ async def test_a_refused_request_is_no_success(tmp_path: Path) -> None:
 async def test_disk_writes_are_timed(tmp_path: Path) -> None:
     async with running(tmp_path, unsafe_no_fsync=False) as server:
         await put(server, b"k")
-        await eventually(lambda: sum(server.state.backend.figures.commits_s.counts) > 0)
+        await eventually(lambda: sum(server.state.backend.metrics.commits_s.counts) > 0)
         values = server.api.metrics()
         for name in (
             "etcd_disk_wal_fsync_duration_seconds",

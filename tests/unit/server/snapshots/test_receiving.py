@@ -188,7 +188,7 @@ async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path
         metadata = snapshot.metadata
         metadata.index = server.state.applied.index + 10
         server.installer.save(snapshot)
-        assert server._disk._wal.figures.bytes_written
+        assert server._disk._wal.metrics.bytes_written
     async with running(tmp_path / "data", **OLD) as server:
         assert server.state.applied.index < metadata.index
         await put_many(server, 20)

@@ -76,11 +76,11 @@ async def wait_until(condition: Callable[[], bool]) -> None:
 
 
 async def read_all(source: SnapshotSource) -> bytes:
-    pieces = []
+    chunks = []
     while piece := await source.read():
         assert len(piece) <= CHUNK_BYTES
-        pieces.append(piece)
-    return b"".join(pieces)
+        chunks.append(piece)
+    return b"".join(chunks)
 
 
 async def read_at_pace(source: SnapshotSource, piece_s: float) -> int:

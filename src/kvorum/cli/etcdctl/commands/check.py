@@ -145,19 +145,19 @@ async def _check_prefix_empty(client: Client, prefix: bytes, quotes: str = "") -
 
 def _paced(per_second: int) -> Iterator[float]:
     """Yield evenly spaced start times for the puts until the run is over."""
-    begun_s = perf_counter()
+    started_s = perf_counter()
     for number in range(SECONDS * per_second):
-        if perf_counter() - begun_s >= SECONDS:
+        if perf_counter() - started_s >= SECONDS:
             return
-        yield begun_s + number / per_second
+        yield started_s + number / per_second
 
 
 async def _tick(bar: Bar) -> None:
     """Advance the progress bar once per second."""
-    begun_s = perf_counter()
+    started_s = perf_counter()
     while bar.done < SECONDS - 1:
         await asyncio.sleep(REFRESH_S)
-        if perf_counter() - begun_s >= bar.done + 1:
+        if perf_counter() - started_s >= bar.done + 1:
             bar.add()
         bar.refresh()
 

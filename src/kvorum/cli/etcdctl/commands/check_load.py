@@ -71,7 +71,7 @@ async def put_all(
 ) -> Results:
     """Send one put for each of the ascending start times in `turns`."""
     results = Results()
-    begun_s = perf_counter()
+    started_s = perf_counter()
 
     async def send(client: Client) -> None:
         for turn_s in turns:
@@ -88,7 +88,7 @@ async def put_all(
             done()
 
     await asyncio.gather(*map(send, senders))
-    results.seconds = perf_counter() - begun_s
+    results.seconds = perf_counter() - started_s
     return results
 
 
@@ -100,7 +100,7 @@ class Bar:
 
     def __init__(self, total: int) -> None:
         self._total = total
-        self._begun_s = self._drawn_s = perf_counter()
+        self._started_s = self._drawn_s = perf_counter()
         self.done = 0
         self._draw("")
 
@@ -113,13 +113,13 @@ class Bar:
         now_s = perf_counter()
         if now_s - self._drawn_s >= REDRAW_S and self.done < self._total:
             self._drawn_s = now_s
-            left_s = (now_s - self._begun_s) / max(self.done, 1) * (self._total - self.done)
+            left_s = (now_s - self._started_s) / max(self.done, 1) * (self._total - self.done)
             self._draw(f" {_time(left_s)}" if self.done and left_s >= 1 else "")
 
     def finish(self) -> None:
         """Draw the full bar with the elapsed time, and end the line."""
         self.done = self._total
-        took_s = round(perf_counter() - self._begun_s)
+        took_s = round(perf_counter() - self._started_s)
         minutes, seconds = divmod(took_s, 60)
         self._draw(f" {minutes}m{seconds}s\n" if minutes else f" {seconds}s\n")
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvorum.cli.etcdctl.session import Session, log_in, make_client, run_with
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.connection import ask_password
+from kvorum.cli.shared.connection import resolve_password
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRING, UINT64
 from kvorum.cli.shared.settings import Settings, load_settings
@@ -76,7 +76,7 @@ def make_mirror(call: Context) -> None:
         )
     keeps = not their_prefix and not call.get_bool("no-dest-prefix")
     settings = load_settings(call, own_flags=_DESTINATION_FLAGS)
-    theirs = ask_password(_destination(call, settings), "Destination Password: ")
+    theirs = resolve_password(_destination(call, settings), "Destination Password: ")
 
     async def body(session: Session) -> None:
         async with make_client(theirs, theirs.endpoints) as destination:

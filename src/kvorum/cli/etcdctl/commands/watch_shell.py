@@ -53,7 +53,7 @@ class WatchShell:
         try:
             while True:
                 await asyncio.wait({next_line, *self._tasks}, return_when=asyncio.FIRST_COMPLETED)
-                self._look_at_tasks()
+                self._poll_tasks()
                 if next_line.done():
                     self._do(next_line.result())
                     next_line = asyncio.create_task(lines.next())
@@ -62,7 +62,7 @@ class WatchShell:
                 task.cancel()
             await asyncio.gather(next_line, *self._tasks, return_exceptions=True)
 
-    def _look_at_tasks(self) -> None:
+    def _poll_tasks(self) -> None:
         for task in [task for task in self._tasks if task.done()]:
             self._tasks.remove(task)
             task.result()

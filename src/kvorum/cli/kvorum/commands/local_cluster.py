@@ -139,12 +139,12 @@ def _interrupt(_: int, __: FrameType | None) -> NoReturn:
 
 def _welcome(call: Context, cluster: LocalCluster) -> str:
     endpoints = ",".join(cluster.endpoints)
-    folder = call.get_str("dir")
+    directory = call.get_str("dir")
     again = "kvorum local-cluster"
-    if folder != DEFAULT_DIR:
-        again += f" --dir={folder}"
+    if directory != DEFAULT_DIR:
+        again += f" --dir={directory}"
     running = cluster.running()
-    lines = [f"Kvorum is ready: {len(running)} members (data and logs: {folder})."]
+    lines = [f"Kvorum is ready: {len(running)} members (data and logs: {directory})."]
     rows = [(member.name, member.client_url, member.pid()) for member in running]
     lines += [f"  {row}" for row in format_table(("NAME", "CLIENT URL", "PID"), rows).splitlines()]
     for one in cluster.removed:

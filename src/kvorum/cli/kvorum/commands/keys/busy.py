@@ -49,7 +49,7 @@ async def _busy(operation: Operation) -> None:
         operation.report_progress(
             "stock etcd members do not report reads or clients: showing writes only"
         )
-    parts = {"keys": busiest.keys, "prefixes": busiest.folders, "clients": busiest.clients}
+    parts = {"keys": busiest.keys, "prefixes": busiest.prefixes, "clients": busiest.clients}
     document = {
         name: [
             {"name": format_key(row.name), "reads": row.reads, "writes": row.writes}

@@ -46,16 +46,16 @@ enforce it with --client-crl-file and --peer-crl-file.
 @_ca_days_flag
 @output_flag
 def init(call: Context) -> None:
-    folder = Path(call.get_str("dir"))
+    directory = Path(call.get_str("dir"))
     with translate_errors(call):
         authority = Authority.create(
-            folder, common_name=call.get_str("common-name"), days=call.get_int("days")
+            directory, common_name=call.get_str("common-name"), days=call.get_int("days")
         )
         authority.revoke([])
         show_files(
             call,
             [authority.cert_path],
-            f"Next: kvorum pki issue server NAME=ADDRESS --dir={folder}",
+            f"Next: kvorum pki issue server NAME=ADDRESS --dir={directory}",
         )
 
 
@@ -144,9 +144,9 @@ def rotate_ca(call: Context) -> None:
         raise bad_args("expected a step: trust, renew [FILE...] or finish")
     with translate_errors(call):
         authority = open_authority(call)
-        rotation = Rotation(authority.folder)
+        rotation = Rotation(authority.directory)
         ca = authority.cert_path
-        again = shlex.join(["kvorum", "pki", "rotate-ca", f"--dir={authority.folder}"])
+        again = shlex.join(["kvorum", "pki", "rotate-ca", f"--dir={authority.directory}"])
         match step:
             case "trust":
                 rotation.trust(days=call.get_int("days"))

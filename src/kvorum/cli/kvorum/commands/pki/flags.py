@@ -47,13 +47,13 @@ def translate_errors(call: Context) -> Iterator[None]:
 
 def open_authority(call: Context) -> Authority:
     """Open the CA in `--dir`."""
-    folder = Path(call.get_str("dir"))
-    if not (folder / "ca.key").exists():
+    directory = Path(call.get_str("dir"))
+    if not (directory / "ca.key").exists():
         raise CommandError(
             Exit.ERROR,
-            f"no CA in {folder}; create one with `kvorum pki init --dir={folder}`",
+            f"no CA in {directory}; create one with `kvorum pki init --dir={directory}`",
         )
-    return Authority.open(folder)
+    return Authority.open(directory)
 
 
 def inspect_file(path: Path, ca: Path | None = None) -> list[Certificate]:

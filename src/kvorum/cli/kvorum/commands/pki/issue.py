@@ -84,25 +84,25 @@ def issue(call: Context) -> None:
         show_files(call, [pair.cert for pair in pairs])
 
 
-def _pairs(kind: str, words: list[str], folder: Path) -> Iterator[_Pair]:
+def _pairs(kind: str, words: list[str], directory: Path) -> Iterator[_Pair]:
     match kind, words:
         case "server" | "peer" | "client" | "proxy", [_, *_]:
             for word in words:
                 name, hosts = _parse_name(word)
                 yield _Pair(
-                    cert=folder / f"{name}.crt",
+                    cert=directory / f"{name}.crt",
                     common_name="" if kind == "proxy" else name,
                     hosts=hosts if kind in {"server", "peer"} else (),
                 )
         case "kubeadm", [word]:
             name, hosts = _parse_name(word)
             for file in ("server", "peer"):
-                yield _Pair(cert=folder / f"{file}.crt", common_name=name, hosts=hosts)
+                yield _Pair(cert=directory / f"{file}.crt", common_name=name, hosts=hosts)
             health = "healthcheck-client"
-            yield _Pair(cert=folder / f"{health}.crt", common_name=f"kube-etcd-{health}")
-            yield _Pair(cert=folder.parent / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
+            yield _Pair(cert=directory / f"{health}.crt", common_name=f"kube-etcd-{health}")
+            yield _Pair(cert=directory.parent / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
         case "apiserver", []:
-            yield _Pair(cert=folder / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
+            yield _Pair(cert=directory / f"{APISERVER}.crt", common_name=f"kube-{APISERVER}")
         case _:
             raise bad_args(
                 "expected one of: server NAME..., peer NAME..., client NAME..., proxy NAME..., "
