@@ -51,7 +51,17 @@ class Code(IntEnum):
 
 
 class KvorumError(Exception):
-    """The base class of Kvorum's exceptions."""
+    """The base class of Kvorum's exceptions. All of them can be pickled."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default calls `__init__` with `args`, which most subclasses do not accept.
+        return _unpickle, (type(self), self.args), self.__dict__
+
+
+def _unpickle(cls: type[KvorumError], args: tuple[object, ...]) -> KvorumError:
+    error = cls.__new__(cls)
+    error.args = args
+    return error
 
 
 class WireError(KvorumError):

@@ -19,10 +19,12 @@ from kvorum.client.concurrency.mutex import Mutex
 from kvorum.client.concurrency.session import Session
 from kvorum.client.errors import (
     ClientClosedError,
+    ClusterRestoredError,
     ConnectDeadlineError,
     ConnectionFailedError,
     ConnectionLostError,
     DeadlineExceededError,
+    LockLostError,
     TransportError,
     describe,
     describe_status,
@@ -50,6 +52,7 @@ __all__ = [
     "Client",
     "ClientClosedError",
     "ClientOptions",
+    "ClusterRestoredError",
     "ConnectDeadlineError",
     "ConnectionFailedError",
     "ConnectionLostError",
@@ -58,6 +61,7 @@ __all__ = [
     "Endpoint",
     "Failure",
     "KeepAlive",
+    "LockLostError",
     "Mirror",
     "Mutex",
     "Session",

@@ -4,10 +4,12 @@
     └── TransportError             carries the endpoint and the reason
         ├── ConnectionFailedError  could not connect; the request was not sent
         ├── ConnectionLostError    the connection broke before the response arrived
-        └── DeadlineExceededError  the request timed out
+        └── DeadlineExceededError  the request timed out; also a `TimeoutError`
             └── ConnectDeadlineError   timed out without ever connecting
     RequestError
-    └── ClientClosedError          the client was closed
+    ├── ClientClosedError          the client was closed
+    ├── LockLostError              a lock's key was deleted before its release
+    └── ClusterRestoredError       the cluster's history is not the one that a watch followed
 
 `maybe_done` says whether a write may have been applied.
 """
@@ -16,7 +18,15 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from kvorum.errors import Code, RequestError, StatusError, UnavailableError, WireError, status_of
+from kvorum.errors import (
+    Code,
+    CompactedError,
+    RequestError,
+    StatusError,
+    UnavailableError,
+    WireError,
+    status_of,
+)
 
 
 class TransportError(UnavailableError):
@@ -42,7 +52,7 @@ class ConnectionLostError(TransportError):
     maybe_done: ClassVar[bool] = True
 
 
-class DeadlineExceededError(TransportError):
+class DeadlineExceededError(TransportError, TimeoutError):
     """The request timed out. A write may have been applied."""
 
     code: ClassVar[Code] = Code.DEADLINE_EXCEEDED
@@ -76,6 +86,22 @@ class ClientClosedError(RequestError):
 
     code: ClassVar[Code] = Code.CANCELLED
     text: ClassVar[str] = "the client connection is closing"
+
+
+class LockLostError(RequestError):
+    """The lock's lease expired or its key was deleted, so another program may have held it."""
+
+    code: ClassVar[Code] = Code.ABORTED
+    text: ClassVar[str] = "the lock was lost before its release"
+
+
+class ClusterRestoredError(CompactedError):  # type: ignore[valid-type, misc]
+    """The cluster was restored from a backup or replaced, so a watch cannot resume.
+
+    It is a `CompactedError` because the remedy is the same: list again, and start a new watch.
+    """
+
+    text: ClassVar[str] = "the cluster was restored or replaced, and the watch cannot resume"
 
 
 def is_refusal(error: WireError) -> bool:

@@ -110,6 +110,11 @@ class Leases(Service):
             try:
                 async with asyncio.timeout(attempt_timeout_s if is_cut else left_s):
                     response = await self._keep_alive_attempt(lease_id)
+            except WireError as error:
+                is_rejection = not isinstance(error, TransportError)
+                if len(ring) == 1 and is_rejection and not self._transport.renews_token(error):
+                    raise  # like Go's client: the member has already waited for a leader
+                raised = await retry.after(endpoint, error)
             except TimeoutError:
                 if not is_cut:
                     raise DeadlineExceededError(endpoint.text) from None
@@ -118,11 +123,6 @@ class Leases(Service):
                 )
                 raised = await retry.after(endpoint, lost)
                 attempt_timeout_s *= 2
-            except WireError as error:
-                is_rejection = not isinstance(error, TransportError)
-                if len(ring) == 1 and is_rejection and not self._transport.renews_token(error):
-                    raise  # like Go's client: the member has already waited for a leader
-                raised = await retry.after(endpoint, error)
             else:
                 if response.TTL <= 0:
                     raise LeaseNotFoundError

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
@@ -152,13 +152,16 @@ class LeaseClaims:
         def interrupt() -> None:
             timeout.reschedule(0)
 
-        with suppress(TimeoutError):
+        try:
             async with timeout:
                 callbacks.add(interrupt)
                 try:
                     yield
                 finally:
                     callbacks.discard(interrupt)
+        except TimeoutError:
+            if not timeout.expired():
+                raise  # a request's own timeout
         if self.is_done:
             raise ClientClosedError if self.registry.is_closed else SessionExpiredError
 
@@ -220,10 +223,20 @@ class Claim:
         """The revision at which the key was last seen."""
         self.is_held = False
         self.is_withdrawn = False
+        self._is_lost = True
+        """Cleared by a delete that finds the key, or once the loss has been reported."""
+        self._may_have_deleted = False
 
     @property
     def is_releasing(self) -> bool:
         return self._release is not None
+
+    def take_loss(self) -> bool:
+        """Return True, once, if the claim has ended and its key did not last until then."""
+        if not (self._is_lost and self._ended.is_set()):
+            return False
+        self._is_lost = False
+        return True
 
     async def enqueue(self, value: bytes) -> bool:
         """Put the key, and return whether it is the oldest."""
@@ -324,7 +337,14 @@ class Claim:
             self.created = found[0].create_revision
         # Without the compare, an attempt that arrives late would delete the next holder's key.
         txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
-        await txn.then(op_delete(self.key)).commit(timeout_s=CLEAN_UP_TIMEOUT_S)
+        try:
+            response = await txn.then(op_delete(self.key)).commit(timeout_s=CLEAN_UP_TIMEOUT_S)
+        except UnavailableError as error:
+            self._may_have_deleted |= error.maybe_done
+            raise
+        # After an attempt with an unknown outcome, only the lease tells who deleted the key.
+        if response.succeeded or (self._may_have_deleted and not self._lease.is_done):
+            self._is_lost = False
 
 
 async def _result(task: asyncio.Task[T]) -> T:

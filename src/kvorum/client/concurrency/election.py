@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Coroutine
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from kvorum.client.client import Client
 
 __all__ = ["CLEAN_UP_TIMEOUT_S", "Election"]
+
+_log = logging.getLogger("kvorum.client")
 
 
 class Election:
@@ -114,6 +117,8 @@ class Election:
         claim = self._claims.current.get(self.key)
         if claim is not None and created and claim.created == created:
             await (claim.release() if claim.is_held else claim.withdraw())
+            if claim.is_held and claim.take_loss():
+                _log.warning("the leadership of %r was lost before resigning", self._name)
         self._forget(created)
 
     def _forget(self, created: int) -> None:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Self
 
 from kvorum.client.concurrency.callers import Callers, calling_task
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queue import key_of
+from kvorum.client.errors import LockLostError
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
 
 __all__ = ["CLEAN_UP_TIMEOUT_S", "Mutex"]
+
+_log = logging.getLogger("kvorum.client")
 
 
 class Mutex:
@@ -23,7 +27,10 @@ class Mutex:
     The task that holds the lock may acquire it again.
     """
 
-    def __init__(self, client: Client, lease_id: int, name: bytes) -> None:
+    def __init__(
+        self, client: Client, lease_id: int, name: bytes, *, raise_if_lost: bool = False
+    ) -> None:
+        self._raise_if_lost = raise_if_lost
         self._claims = client.claims.of_lease(lease_id)
         self._name = name
         self._claim: Claim | None = None
@@ -44,7 +51,14 @@ class Mutex:
         self._blocks.append((asyncio.current_task(), self._claim, held is self._claim))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, *exc_info: object) -> None:
+        try:
+            await self._exit_block()
+        except LockLostError:
+            if not any(exc_info):  # do not replace the block's own exception or cancellation
+                raise
+
+    async def _exit_block(self) -> None:
         if not self._blocks:
             await self.release()
             return
@@ -52,12 +66,22 @@ class Mutex:
         own = [index for index, block in enumerate(self._blocks) if block[0] is task]
         _task, entered, is_nested = self._blocks.pop(own[-1] if own else -1)
         claim = self._claims.current.get(self.key)
-        if claim is None or not claim.is_held:
-            return
-        # The block may have released the lock, and may have acquired it again.
-        is_ours = claim is entered or task in (claim.task, claim.caller)
-        if is_ours and not (is_nested and claim is entered):
-            await claim.release()
+        if claim is not None and claim.is_held:
+            # The block may have released the lock, and may have acquired it again.
+            is_ours = claim is entered or task in (claim.task, claim.caller)
+            if is_ours and not (is_nested and claim is entered):
+                await self._release_held(claim)
+        self._report_loss(entered)
+
+    async def _release_held(self, claim: Claim) -> None:
+        await claim.release()
+        self._report_loss(claim)
+
+    def _report_loss(self, claim: Claim | None) -> None:
+        if claim is not None and claim.take_loss():
+            _log.warning("the lock %r was lost before its release", self._name)
+            if self._raise_if_lost:
+                raise LockLostError
 
     def acquire(self) -> Coroutine[Any, Any, None]:
         """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
@@ -78,6 +102,9 @@ class Mutex:
         """Release the lock. If the call is cancelled, the release completes in the background.
 
         A repeated release, or one after a failed acquire, does not affect another holder.
+
+        Raises:
+            LockLostError: With `raise_if_lost`: the key was already gone.
         """
         return self._release(calling_task())
 
@@ -91,4 +118,4 @@ class Mutex:
         elif claim is not None and claim.is_held:
             is_ours = claim is self._claim or claim.task is caller
             if is_ours or not self._is_used:
-                await claim.release()
+                await self._release_held(claim)

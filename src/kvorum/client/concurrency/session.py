@@ -85,9 +85,13 @@ class Session:
         with contextlib.suppress(WireError):
             await self._client.leases.revoke(self.lease_id, timeout_s=REVOKE_TIMEOUT_S)
 
-    def lock(self, name: bytes) -> Mutex:
-        """Return the lock `name` for this session, without acquiring it."""
-        return Mutex(self._client, self.lease_id, name)
+    def lock(self, name: bytes, *, raise_if_lost: bool = False) -> Mutex:
+        """Return the lock `name` for this session, without acquiring it.
+
+        Releasing a lock that was lost logs a warning, and with `raise_if_lost` also raises
+        `LockLostError`.
+        """
+        return Mutex(self._client, self.lease_id, name, raise_if_lost=raise_if_lost)
 
     def election(self, name: bytes) -> Election:
         """Return the election `name` for this session, without campaigning."""

@@ -28,6 +28,7 @@ from kvorum.clock import unix_ms
 from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
+from kvorum.errors import WireError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog import (
     FORMAT,
@@ -312,6 +313,8 @@ async def receive_snapshot(source: Client, path: Path) -> int:
                     part = await asyncio.wait_for(anext(parts), SILENCE_S_MAX)
                 except StopAsyncIteration:
                     return started_ms
+                except WireError:
+                    raise  # a request's timeout is a TimeoutError too
                 except TimeoutError:
                     raise OperationError(
                         f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was aborted"

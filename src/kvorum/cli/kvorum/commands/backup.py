@@ -211,6 +211,8 @@ async def _once(operation: Operation) -> None:
             taken = await take_backup(
                 operation.client, stores, packer, work_dir.directory, operation.report_progress
             )
+        except KvorumError:
+            raise  # a request's timeout is an OSError too
         except OSError as error:
             raise OperationError(
                 f"{error.filename or work_dir.directory}: {error.strerror}"

@@ -1,0 +1,72 @@
+"""A lock or a leadership that ends before its release is reported."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+
+import pytest
+
+from kvorum.client import Client, DeadlineExceededError, LockLostError
+from tests.servers import Server, start_server
+
+
+@pytest.fixture(scope="module")
+def member() -> Iterator[Server]:
+    with start_server() as server:
+        yield server
+
+
+@pytest.fixture
+async def client(member: Server) -> AsyncIterator[Client]:
+    async with Client([member.target]) as connected:
+        yield connected
+
+
+async def test_release_raises_once_if_the_key_is_gone(client: Client) -> None:
+    async with client.session() as session:
+        lock = session.lock(b"job", raise_if_lost=True)
+        await lock.acquire()
+        await client.kv.delete(lock.key)
+        with pytest.raises(LockLostError):
+            await lock.release()
+        await lock.release()
+        async with lock, lock:  # the next hold is intact
+            pass
+
+
+async def test_block_raises_if_the_lease_is_gone(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.raises(LockLostError):
+            async with session.lock(b"job", raise_if_lost=True):
+                await client.leases.revoke(session.lease_id)
+
+
+async def test_loss_does_not_replace_the_exception_of_the_block(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.raises(KeyError):  # noqa: PT012 - the block is the subject
+            async with session.lock(b"job", raise_if_lost=True) as lock:
+                await client.kv.delete(lock.key)
+                raise KeyError
+
+
+async def test_loss_is_logged_by_default(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    async with client.session() as session:
+        election = session.election(b"chief")
+        async with session.lock(b"job"):
+            await election.campaign(b"a")
+            await election.resign()
+        async with session.lock(b"job"):
+            await election.campaign(b"a")
+            await client.leases.revoke(session.lease_id)
+            await election.resign()
+    assert [text for name, _, text in caplog.record_tuples if name == "kvorum.client"] == [
+        "the leadership of b'chief' was lost before resigning",
+        "the lock b'job' was lost before its release",
+    ]
+
+
+async def test_request_timeout_is_not_taken_for_the_end_of_the_session(client: Client) -> None:
+    async with client.session() as session:
+        with pytest.raises(DeadlineExceededError):
+            async with client.claims.of_lease(session.lease_id).while_alive():
+                raise DeadlineExceededError
