@@ -1,6 +1,64 @@
-"""Kvorum: etcd in Python."""
+"""Kvorum: etcd in Python.
+
+from kvorum import Etcd
+
+Etcd("127.0.0.1").put("greeting", "hello")
+"""
 
 __version__ = "0.2.0"
 
 ETCD_VERSION = "3.6.16"
 """The etcd version that Kvorum emulates by default."""
+
+# Every command imports this module, so the clients are loaded on first use, and `typing` never.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from kvorum.facade import (
+        AsyncElection,
+        AsyncEtcd,
+        AsyncLease,
+        AsyncLock,
+        AsyncWatch,
+        Election,
+        Entry,
+        Etcd,
+        Event,
+        Lease,
+        Lock,
+        LockLostError,
+        LockTimeoutError,
+        Settings,
+        TransactionResult,
+        Transactions,
+        Watch,
+    )
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from importlib import import_module  # noqa: PLC0415
+
+        return getattr(import_module("kvorum.facade"), name)
+
+
+__all__ = [
+    "ETCD_VERSION",
+    "AsyncElection",
+    "AsyncEtcd",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncWatch",
+    "Election",
+    "Entry",
+    "Etcd",
+    "Event",
+    "Lease",
+    "Lock",
+    "LockLostError",
+    "LockTimeoutError",
+    "Settings",
+    "TransactionResult",
+    "Transactions",
+    "Watch",
+]

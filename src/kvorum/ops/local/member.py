@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,8 @@ from typing import Any
 from kvorum.ops.local.pki import Certificates
 
 HOST = "127.0.0.1"
+KVORUM = (sys.executable, "-P", "-m", "kvorum.cli.etcd")
+"""With -P, no module is imported from the working directory."""
 REMOVED_TEXT = "permanently removed from the cluster"
 READY_LINE = b'"msg":"ready to serve client requests"'
 STOP_S_MAX = 20.0
@@ -60,6 +62,8 @@ class LocalMember:
     extra_flags: tuple[str, ...] = ()
     is_secured: bool = False
     """Whether it uses TLS, with the cluster's certificates."""
+    program: tuple[str, ...] = KVORUM
+    """The command without its flags. Not stored."""
 
     @classmethod
     def from_record(cls, folder: Path, record: dict[str, Any]) -> LocalMember:
@@ -113,10 +117,7 @@ class LocalMember:
     def command(self) -> list[str]:
         secured = Certificates(self.folder).member_flags() if self.is_secured else []
         return [
-            sys.executable,
-            "-P",  # do not import modules from the working directory
-            "-m",
-            "kvorum.cli.etcd",
+            *self.program,
             f"--name={self.name}",
             f"--data-dir={self.data_dir}",
             f"--listen-client-urls={self.client_url}",
@@ -140,7 +141,7 @@ class LocalMember:
             return None
         return pid if f"--data-dir={self.data_dir}".encode() in args else None
 
-    def start(self) -> Starting:
+    def start(self, env: Mapping[str, str] | None = None) -> Starting:
         """Start the process. Raises LocalClusterError if it is already running."""
         if self.pid() is not None:
             raise LocalClusterError(f"{self.name} is already running")
@@ -152,6 +153,7 @@ class LocalMember:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                env=env,
                 start_new_session=True,
             )
         self._pid_path.write_text(str(process.pid))

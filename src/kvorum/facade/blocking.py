@@ -1,0 +1,245 @@
+"""Runs the asynchronous classes for blocking callers, on one background loop per process.
+
+No lock is used here: one could be held during a `fork`, or be created before gevent's patching.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import queue
+import selectors
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, ClassVar, Self
+
+from kvorum.client.calls.retry import Deadline
+from kvorum.facade.resource import R, log
+
+_loops: dict[int, _Loop] = {}
+"""By process ID. A child keeps its parent's objects: finalizers could write to shared sockets."""
+_inbox: ContextVar[queue.SimpleQueue[Any]] = ContextVar("inbox")
+"""The queue on which the current task's blocking caller waits."""
+
+
+class _Loop:
+    """An event loop in a daemon thread, which under gevent is a greenlet."""
+
+    def __init__(self) -> None:
+        # Not epoll or kqueue, whose state a forked child would share.
+        selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
+        selector.select = partial(self._select, selector.select)
+        self.loop = asyncio.SelectorEventLoop(selector)
+        self.thread_id = 0
+        self.kept: set[object] = set()
+        """Tasks and clients that nothing else refers to."""
+        self._pid = os.getpid()
+        self._outer: asyncio.AbstractEventLoop | None = None
+
+    @staticmethod
+    def current() -> _Loop:
+        if (found := _loops.get(os.getpid())) is None:
+            new = _Loop()
+            found = _loops.setdefault(os.getpid(), new)
+            if found is new:
+                threading.Thread(target=new._run, name="kvorum-client", daemon=True).start()
+            else:
+                new.loop.close()
+        return found
+
+    def _run(self) -> None:
+        self.thread_id = threading.get_ident()
+        self._outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(None)
+        self.loop.run_forever()
+
+    def _select(self, select: Callable[[float | None], R], timeout: float | None) -> R:
+        # Greenlets share the running loop, and Django refuses blocking calls if it sees one.
+        asyncio._set_running_loop(self._outer)
+        ready = select(timeout)
+        if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our sockets
+            threading.Event().wait()
+        self._outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(self.loop)
+        return ready
+
+    def spawn(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Start `work` from any thread, without waiting for it."""
+
+        def start() -> None:
+            task = self.loop.create_task(work())
+            self.kept.add(task)
+            task.add_done_callback(self.kept.discard)
+
+        self.loop.call_soon_threadsafe(start)
+
+
+def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = None) -> R:
+    """Run `work` on the background loop, and wait for its result.
+
+    An exception in the waiting thread, such as KeyboardInterrupt, cancels the work. If it succeeds
+    nevertheless, `undo` is called on the loop.
+    """
+    background = _Loop.current()
+    if background.thread_id == threading.get_ident():
+        raise RuntimeError("a blocking call on the client's own event loop would never return")
+    loop = background.loop
+    inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    tasks: list[asyncio.Task[None]] = []
+    results: list[R] = []
+
+    async def main() -> None:
+        _inbox.set(inbox)
+        try:
+            results.append(await work())
+        except BaseException as error:
+            inbox.put(error)
+        else:
+            inbox.put(None)
+
+    def abandon() -> None:
+        for task in tasks:
+            loop.call_soon(task.cancel)  # after its first step, so that a release still happens
+            task.add_done_callback(lambda _: results and undo and undo())
+
+    try:
+        loop.call_soon_threadsafe(lambda: tasks.append(loop.create_task(main())))
+        while isinstance(message := inbox.get(), tuple):
+            function, future = message
+            loop.call_soon_threadsafe(_resolve, future, function())
+    except BaseException:
+        loop.call_soon_threadsafe(abandon)
+        raise
+    if message is not None:
+        raise message
+    return results[0]
+
+
+def _resolve(future: asyncio.Future[R], result: R) -> None:
+    if not future.done():
+        future.set_result(result)
+
+
+def in_caller(function: Callable[[Any], object]) -> Callable[[Any], Awaitable[Any]]:
+    """Wrap `function`, so that it runs in the thread that waits for the current call."""
+
+    def call(argument: object) -> Awaitable[Any]:
+        future = asyncio.get_running_loop().create_future()
+        _inbox.get().put((partial(function, argument), future))
+        return future
+
+    return call
+
+
+def in_thread(callback: Callable[[Any], object] | None) -> Callable[[Any], Awaitable[Any]] | None:
+    """Wrap `callback`, so that it runs in its own thread, where it may block and use the client."""
+    if callback is None:
+        return None
+    calls: queue.SimpleQueue[tuple[object, asyncio.Future[None]] | None] = queue.SimpleQueue()
+
+    def serve() -> None:
+        while (item := calls.get()) is not None:
+            argument, future = item
+            try:
+                callback(argument)
+            except BaseException:
+                log.exception("callback failed")
+            future.get_loop().call_soon_threadsafe(_resolve, future, None)
+
+    def call(argument: object) -> Awaitable[None]:
+        future = asyncio.get_running_loop().create_future()
+        calls.put((argument, future))
+        return future
+
+    threading.Thread(target=serve, name="kvorum-callback", daemon=True).start()
+    weakref.finalize(call, calls.put, None).atexit = False
+    return call
+
+
+class Blocking:
+    """The base of a blocking class. Its methods call those of an asynchronous twin."""
+
+    _survives_fork: ClassVar[bool] = True
+    """Whether a forked child gets a new twin. Otherwise it cannot use the object."""
+
+    def __init__(self, new_twin: Callable[[], Any]) -> None:
+        self._new_twin = new_twin
+        self._twins = {os.getpid(): new_twin()}
+
+    def __enter__(self) -> Self:
+        self._acquire("__aenter__")
+        return self
+
+    def __exit__(self, *details: object) -> None:
+        if os.getpid() in self._twins:  # a child must not end what its parent holds
+            self._call("__aexit__", *details)
+
+    @property
+    def _twin(self) -> Any:
+        if (twin := self._twins.get(os.getpid())) is not None:
+            return twin
+        if not self._survives_fork:
+            raise RuntimeError(f"this {type(self).__name__} belongs to the parent process")
+        return self._twins.setdefault(os.getpid(), self._new_twin())
+
+    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        return run(partial(getattr(self._twin, name), *args, **kwargs))
+
+    def _acquire(self, name: str) -> None:
+        """Call a method whose effect must be undone if the caller is interrupted."""
+        run(getattr(self._twin, name), self._twin._abandon)
+
+
+class BlockingClient(Blocking):
+    """The base of `Etcd`."""
+
+    _opened = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        return run(partial(getattr(self._open(), name), *args, **kwargs))
+
+    def _open(self) -> Any:
+        """Return the twin, which from its first use lives as long as this object."""
+        twin = self._twin
+        if self._opened is not twin:
+            self._opened = twin
+            _Loop.current().spawn(twin.__aenter__)
+            weakref.finalize(self, _close, twin, os.getpid()).atexit = False
+        return twin
+
+
+def _close(twin: Any, pid: int) -> None:
+    """Close a collected client, unless that would end a lease, a lock or a watch."""
+    if pid == os.getpid() and not twin._context.resources:
+        _Loop.current().spawn(twin.close)
+    else:
+        _loops[pid].kept.add(twin)
+
+
+class BlockingWatch(Blocking):
+    """The base of `Watch`. The caller takes events itself, so an interruption cannot lose one."""
+
+    _survives_fork = False
+
+    def _poll(self, timeout_s: float | None) -> Any:
+        twin = self._twin
+        deadline = None
+        while True:
+            if twin._callback is None:
+                with suppress(IndexError):
+                    return twin._events.popleft()
+            if twin._is_cancelled or (deadline and deadline.passed):
+                return None
+            deadline = deadline or Deadline(timeout_s)
+            self._call("_fill", deadline.left_s())
+
+
+def twin_of(argument: object) -> Any:
+    return argument._twin if isinstance(argument, Blocking) else argument

@@ -1,0 +1,312 @@
+"""`AsyncEtcd`. `tools/gen_sync.py` derives `Etcd` from it."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Generic, Self, Unpack, overload
+
+from kvorum.client import Client, op_delete, prefix_range
+from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.concurrency.queue import first_request
+from kvorum.facade.lease import AsyncLease, checked_ttl
+from kvorum.facade.lock import AsyncElection, AsyncLock
+from kvorum.facade.resource import Context, R
+from kvorum.facade.settings import DEFAULT_ENDPOINT, Settings, new_client, read_environment
+from kvorum.facade.transactions import Transactions, lease_id
+from kvorum.facade.values import Codec, Data, Entry, Event, T, TransactionResult
+from kvorum.facade.watch import AsyncWatch
+from kvorum.proto.rpc_pb2 import Compare, RequestOp, StatusResponse, TxnRequest, TxnResponse
+
+
+class AsyncEtcd(Generic[T]):
+    """A client for an etcd cluster. It connects on first use.
+
+    Keys and values may be `str` or `bytes`. `timeout_s` limits each request that a method sends.
+    A write with `guard` is applied only while that lock is held, and raises `LockLostError`
+    otherwise.
+
+    Args:
+        endpoints: Member addresses, as a sequence or separated by commas. The default port is 2379.
+        encoding: The encoding of text. With None, results are `bytes`.
+        **settings: See `Settings`.
+
+    Raises:
+        ConfigError: An endpoint is invalid, or a TLS file is unusable.
+    """
+
+    @overload
+    def __init__(
+        self: AsyncEtcd[str],
+        endpoints: Sequence[str] = ...,
+        *,
+        encoding: str = ...,
+        **settings: Unpack[Settings],
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: AsyncEtcd[bytes],
+        endpoints: Sequence[str] = ...,
+        *,
+        encoding: None,
+        **settings: Unpack[Settings],
+    ) -> None: ...
+    def __init__(
+        self,
+        endpoints: Sequence[str] = DEFAULT_ENDPOINT,
+        *,
+        encoding: str | None = "utf-8",
+        **settings: Unpack[Settings],
+    ) -> None:
+        self._codec: Codec[T] = Codec(encoding)
+        self.client = new_client(endpoints, settings)
+        """The underlying `kvorum.client.Client`."""
+        self._context = Context(self.client, self._codec)
+        self._transactions = Transactions(self._codec)
+        self._is_entered = False
+
+    @overload
+    @classmethod
+    def from_env(cls, *, encoding: str = ..., **settings: Unpack[Settings]) -> AsyncEtcd[str]: ...
+    @overload
+    @classmethod
+    def from_env(cls, *, encoding: None, **settings: Unpack[Settings]) -> AsyncEtcd[bytes]: ...
+    @classmethod
+    def from_env(
+        cls, *, encoding: str | None = "utf-8", **settings: Unpack[Settings]
+    ) -> AsyncEtcd[Any]:
+        """Read `ETCDCTL_ENDPOINTS`, `_USER`, `_PASSWORD`, `_CACERT`, `_CERT` and `_KEY`.
+
+        Arguments override the variables.
+        """
+        endpoints, merged = read_environment(settings)
+        new: Callable[..., AsyncEtcd[Any]] = cls
+        return new(endpoints, encoding=encoding, **merged)
+
+    async def __aenter__(self) -> Self:
+        if not self._is_entered:
+            self._is_entered = True
+            await self.client.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Cancel the watches, release the locks, revoke the leases and disconnect."""
+        await self._context.close()
+
+    @overload
+    async def get(self, key: Data, *, timeout_s: Timeout = ...) -> T | None: ...
+    @overload
+    async def get(self, key: Data, default: R, *, timeout_s: Timeout = ...) -> T | R: ...
+    async def get(self, key: Data, default: Any = None, *, timeout_s: Timeout = DEFAULT) -> Any:
+        """Return the value of a key, or `default` if it is missing."""
+        kvs = (await self.client.kv.get(self._codec.encode(key), timeout_s=timeout_s)).kvs
+        return self._codec.decode(kvs[0].value) if kvs else default
+
+    async def get_entry(self, key: Data, *, timeout_s: Timeout = DEFAULT) -> Entry[T] | None:
+        """Return a key with its metadata, or None if it is missing."""
+        kvs = (await self.client.kv.get(self._codec.encode(key), timeout_s=timeout_s)).kvs
+        return self._codec.entry(kvs[0]) if kvs else None
+
+    async def get_prefix(self, prefix: Data, *, timeout_s: Timeout = DEFAULT) -> dict[T, T]:
+        """Return the keys with a prefix and their values, in key order and at one revision."""
+        keys, decode = prefix_range(self._codec.encode(prefix)), self._codec.decode
+        kvs, _ = await self._context.read(*keys, timeout_s=timeout_s)
+        return {decode(kv.key): decode(kv.value) for kv in kvs}
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl_s: int | None = None,
+        lease: AsyncLease | int | None = None,
+        guard: AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> int:
+        """Write a key, and return the revision. It expires after `ttl_s`, or with `lease`."""
+        key, value = self._codec.encode(key), self._codec.encode(value)
+        lease = await self._lease_for(ttl_s, lease, timeout_s)
+        if guard is None:
+            response = await self.client.kv.put(key, value, lease=lease, timeout_s=timeout_s)
+            return response.header.revision
+        put = self._transactions.put(key, value, lease=lease)
+        return (await self._commit([], put, guard, timeout_s)).header.revision
+
+    async def put_if_not_exists(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl_s: int | None = None,
+        lease: AsyncLease | int | None = None,
+        guard: AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> bool:
+        """Create a key, and return whether it was missing."""
+        put = self._transactions.put(key, value)
+        put.request_put.lease = await self._lease_for(ttl_s, lease, timeout_s)
+        is_missing = self._transactions.create(key) == 0
+        return (await self._commit([is_missing], put, guard, timeout_s)).succeeded
+
+    async def replace(
+        self,
+        key: Data,
+        old: Data,
+        new: Data,
+        *,
+        guard: AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> bool:
+        """Write `new` if the value is `old`, and return whether it was. The key keeps its lease."""
+        put = self._transactions.put(key, new)
+        put.request_put.ignore_lease = True
+        is_old = self._transactions.value(key) == old
+        return (await self._commit([is_old], put, guard, timeout_s)).succeeded
+
+    async def update(
+        self,
+        key: Data,
+        function: Callable[[T | None], Data | Awaitable[Data]],
+        *,
+        guard: AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> T:
+        """Replace the value with `function(value)` atomically, and return the new value.
+
+        `function` gets None for a missing key, and is called again after a concurrent write. The
+        key keeps its lease.
+        """
+        while True:
+            old = await self.get_entry(key, timeout_s=timeout_s)
+            new = function(old.value if old else None)
+            put = self._transactions.put(key, await new if inspect.isawaitable(new) else new)
+            put.request_put.ignore_lease = old is not None
+            is_same = self._transactions.mod(key) == (old.mod_revision if old else 0)
+            if (await self._commit([is_same], put, guard, timeout_s)).succeeded:
+                return self._codec.decode(put.request_put.value)
+
+    async def delete(
+        self, key: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
+    ) -> bool:
+        """Delete a key, and return whether it existed."""
+        return bool(await self._delete(op_delete(self._codec.encode(key)), guard, timeout_s))
+
+    async def delete_prefix(
+        self, prefix: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
+    ) -> int:
+        """Delete the keys with a prefix, and return their number."""
+        return await self._delete(self._transactions.delete_prefix(prefix), guard, timeout_s)
+
+    @property
+    def transactions(self) -> Transactions:
+        """Builders for the arguments of `transaction`."""
+        return self._transactions
+
+    async def transaction(
+        self,
+        compare: Sequence[Compare] = (),
+        success: Sequence[RequestOp] = (),
+        failure: Sequence[RequestOp] = (),
+        *,
+        guard: AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
+    ) -> TransactionResult[T]:
+        """Apply `success` if all comparisons are true, and otherwise `failure`, atomically."""
+        request = TxnRequest(compare=compare, success=success, failure=failure)
+        response = await self._send(request, guard, timeout_s)
+        reads = [r.response_range.kvs for r in response.responses if r.HasField("response_range")]
+        entries = [self._codec.entry(kvs[0]) if kvs else None for kvs in reads]
+        return TransactionResult(response.succeeded, response.header.revision, entries)
+
+    def lease(self, ttl_s: int) -> AsyncLease:
+        """Grant a lease, which expires `ttl_s` seconds after this client stops renewing it."""
+        return AsyncLease(self._context, ttl_s)
+
+    def lock(self, name: Data, *, ttl_s: int = 60, timeout_s: float | None = None) -> AsyncLock:
+        """Return a lock, without acquiring it.
+
+        Args:
+            name: The prefix of the lock's keys.
+            ttl_s: How long the lock outlives a holder that has crashed.
+            timeout_s: How long to wait for other holders. 0 tries once, and None has no limit.
+        """
+        return AsyncLock(self._context, name, ttl_s, timeout_s)
+
+    def election(
+        self, name: Data, value: Data, *, ttl_s: int = 60, timeout_s: float | None = None
+    ) -> AsyncElection:
+        """Return a candidacy with `value`. Acquire it like a lock to become the leader."""
+        return AsyncElection(self._context, name, ttl_s, timeout_s, value)
+
+    async def leader(self, name: Data, *, timeout_s: Timeout = DEFAULT) -> T | None:
+        """Return the value of an election's leader, or None if there is no candidate."""
+        request = first_request(self._codec.encode(name))
+        kvs = (await self.client.kv.range(request, timeout_s=timeout_s)).kvs
+        return self._codec.decode(kvs[0].value) if kvs else None
+
+    def watch(
+        self,
+        key: Data,
+        *,
+        initial: bool = False,
+        start_revision: int = 0,
+        callback: Callable[[Event[T]], object] | None = None,
+    ) -> AsyncWatch[T]:
+        """Watch one key. The options are those of `watch_prefix`."""
+        keys = self._codec.encode(key), b""
+        return AsyncWatch(self._context, keys, initial, start_revision, callback)
+
+    def watch_prefix(
+        self,
+        prefix: Data,
+        *,
+        initial: bool = False,
+        start_revision: int = 0,
+        callback: Callable[[Event[T]], object] | None = None,
+    ) -> AsyncWatch[T]:
+        """Watch the keys with a prefix.
+
+        Args:
+            prefix: The prefix. If it is empty, all keys are watched.
+            initial: Begin with an event for each existing key.
+            start_revision: Begin with the events of this revision, not with the next change.
+            callback: Pass each event to this function, one at a time. Its exceptions are logged.
+        """
+        keys = prefix_range(self._codec.encode(prefix))
+        return AsyncWatch(self._context, keys, initial, start_revision, callback)
+
+    async def status(self, *, timeout_s: Timeout = DEFAULT) -> StatusResponse:
+        """Return one member's version, database size and leader."""
+        return await self.client.maintenance.status(timeout_s=timeout_s)
+
+    async def call(self, request: Callable[[Client], Awaitable[R]]) -> R:
+        """Run `request` with the underlying client, for the rest of etcd's API."""
+        return await request(self.client)
+
+    async def _lease_for(
+        self, ttl_s: int | None, lease: AsyncLease | int | None, timeout_s: Timeout
+    ) -> int:
+        if ttl_s is None:
+            return lease_id(lease)
+        if lease is not None:
+            raise ValueError("ttl_s and lease exclude each other")
+        return (await self.client.leases.grant(checked_ttl(ttl_s), timeout_s=timeout_s)).ID
+
+    async def _delete(self, delete: RequestOp, guard: AsyncLock | None, timeout_s: Timeout) -> int:
+        response = await self._commit([], delete, guard, timeout_s)
+        return response.responses[0].response_delete_range.deleted
+
+    async def _commit(
+        self, compare: list[Compare], write: RequestOp, guard: AsyncLock | None, timeout_s: Timeout
+    ) -> TxnResponse:
+        return await self._send(TxnRequest(compare=compare, success=[write]), guard, timeout_s)
+
+    async def _send(
+        self, request: TxnRequest, guard: AsyncLock | None, timeout_s: Timeout
+    ) -> TxnResponse:
+        if guard is None:
+            return await self.client.kv.commit(request, timeout_s=timeout_s)
+        return await guard._commit(self.client, request, timeout_s)

@@ -1,0 +1,128 @@
+"""What leases, locks, watches and caches share: their client, and how they start and end."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from contextlib import asynccontextmanager
+from typing import Any, Generic, Self, TypeVar
+
+from kvorum.client import Client, DeadlineExceededError
+from kvorum.errors import CompactedError
+from kvorum.facade.values import Codec, T
+from kvorum.proto.kv_pb2 import KeyValue
+
+R = TypeVar("R")
+PAGE_KEYS = 1000
+
+log = logging.getLogger("kvorum.client")
+
+
+class Context(Generic[T]):
+    """The state of one `AsyncEtcd`."""
+
+    def __init__(self, client: Client, codec: Codec[T]) -> None:
+        self.client = client
+        self.codec = codec
+        self.resources: set[Resource] = set()
+        self._cleanups: set[asyncio.Task[None]] = set()
+
+    def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work` in the background, so that cancelling the caller does not interrupt it."""
+        task = asyncio.create_task(work, name="kvorum-clean-up")
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
+        return task
+
+    async def close(self) -> None:
+        try:
+            for resource in list(self.resources):
+                resource._abandon()
+            await asyncio.gather(*self._cleanups)
+        finally:
+            await self.client.close()
+
+    @asynccontextmanager
+    async def time_limit(self) -> AsyncIterator[None]:
+        """Apply the default request timeout to the block."""
+        limit = asyncio.timeout(self.client.transport.options.timeout_s)
+        try:
+            async with limit:
+                yield
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise DeadlineExceededError(",".join(self.client.endpoints)) from None
+
+    async def read(self, key: bytes, end: bytes, **options: Any) -> tuple[list[KeyValue], int]:
+        """Read a range in pages, and return it with the revision that all were read at."""
+        kvs: list[KeyValue] = []
+        revision = 0
+        while True:
+            start = kvs[-1].key + b"\0" if kvs else key
+            try:
+                page = await self.client.kv.get(
+                    start, end, limit=PAGE_KEYS, revision=revision, **options
+                )
+            except CompactedError:
+                kvs, revision = [], 0
+                continue
+            kvs += page.kvs
+            revision = revision or page.header.revision
+            if not page.more:
+                return kvs, revision
+
+
+class Resource:
+    """Starts on `await` or `async with`, and ends with the block or with its client."""
+
+    def __init__(self, context: Context[Any]) -> None:
+        self._context = context
+        self._is_started = False
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        if not self._is_started:
+            self._is_started = True
+            self._context.resources.add(self)
+            try:
+                await self._start()
+            except BaseException:
+                self._abandon()
+                raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if (task := self._abandon()) is not None:
+            await asyncio.shield(task)
+
+    def _abandon(self) -> asyncio.Task[None] | None:
+        """End the resource in the background, unless it has ended."""
+        if self not in self._context.resources:
+            return None
+        self._context.resources.remove(self)
+        return self._context.clean_up(self._stop())
+
+    def _started(self, state: R | None) -> R:
+        if state is None:
+            raise RuntimeError(f"{type(self).__name__} has not started: use await or async with")
+        return state
+
+    async def _start(self) -> None:
+        raise NotImplementedError
+
+    async def _stop(self) -> None:
+        raise NotImplementedError
+
+
+async def notify(callback: Callable[[R], object], argument: R) -> None:
+    """Call a function or a coroutine function, and log its exception."""
+    try:
+        if inspect.isawaitable(result := callback(argument)):
+            await result
+    except Exception:
+        log.exception("callback failed")

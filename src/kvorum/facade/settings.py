@@ -1,0 +1,68 @@
+"""The arguments of `Etcd` and `AsyncEtcd`, and the `ETCDCTL_*` variables."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypedDict
+
+from kvorum.client import Client, ClientOptions, TlsOptions, parse_endpoint
+from kvorum.errors import ConfigError
+from kvorum.option import listed
+
+DEFAULT_ENDPOINT = "127.0.0.1:2379"
+
+
+class Settings(TypedDict, total=False):
+    """The keyword arguments of `Etcd` and `AsyncEtcd`."""
+
+    user: str | None
+    password: str | None
+    token: str | None
+    """An auth token obtained elsewhere, instead of `user` and `password`."""
+    tls: TlsOptions | None
+    timeout_s: float | None
+    """The default timeout of a request: 5 s unless set here or in `options`."""
+    options: ClientOptions | None
+
+
+def new_client(endpoints: Sequence[str], settings: Settings) -> Client:
+    """Return a client that has not connected yet."""
+    if unknown := settings.keys() - Settings.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    options = settings.get("options") or ClientOptions()
+    if "timeout_s" in settings:
+        options = replace(options, timeout_s=settings["timeout_s"])
+    return Client(
+        [_with_port(text.strip()) for text in listed(endpoints)],
+        user=settings.get("user"),
+        password=settings.get("password"),
+        token=settings.get("token"),
+        tls=settings.get("tls"),
+        options=options,
+    )
+
+
+def _with_port(text: str) -> str:
+    problem = parse_endpoint(text).problem
+    if not problem:
+        return text
+    completed = f"{text.rstrip('/')}:2379"
+    if not text or parse_endpoint(completed).problem:
+        raise ConfigError(f"invalid endpoint {text!r}: {problem}")
+    return completed
+
+
+def read_environment(overrides: Settings) -> tuple[str, Settings]:
+    """Return the endpoints and settings that `etcdctl` would take from the environment."""
+
+    def read(name: str) -> str | None:
+        return os.environ.get(f"ETCDCTL_{name}") or None
+
+    user, password = read("USER"), read("PASSWORD")
+    if user and password is None and ":" in user:
+        user, _, password = user.partition(":")
+    tls = TlsOptions(ca_file=read("CACERT"), cert_file=read("CERT"), key_file=read("KEY"))
+    settings = Settings(user=user, password=password, tls=None if tls == TlsOptions() else tls)
+    return read("ENDPOINTS") or DEFAULT_ENDPOINT, settings | overrides

@@ -1,0 +1,101 @@
+"""The blocking and the asynchronous classes have one interface, and it is typed."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tools import gen_sync
+
+import kvorum
+from kvorum import Etcd, LockTimeoutError, facade
+from kvorum.errors import ConfigError
+
+
+def members(kind: type) -> dict[str, str]:
+    found = {}
+    for name, member in inspect.getmembers(kind):
+        if not name.startswith("_") or (name == "__init__" and "Etcd" in kind.__name__):
+            text = f"{inspect.signature(getattr(member, 'fget', member))}"
+            found[name] = text.replace("Async", "").replace("Data | Awaitable[Data]", "Data")
+    return found
+
+
+@pytest.mark.parametrize("name", gen_sync.BASES)
+def test_signatures_are_equal(name: str) -> None:
+    assert members(getattr(kvorum, name)) == members(getattr(kvorum, f"Async{name}")) != {}
+
+
+def test_the_generated_module_is_current() -> None:
+    assert gen_sync.TARGET.read_text() == gen_sync.generate(), "run tools/gen_sync.py"
+
+
+def test_the_clients_are_exported_and_loaded_lazily() -> None:
+    assert set(kvorum.__all__) == {"ETCD_VERSION", *facade.__all__}
+    program = "import kvorum, sys; assert not [m for m in sys.modules if m.startswith('kvorum.')]"
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_lock_timeout_can_be_pickled() -> None:
+    error = pickle.loads(pickle.dumps(LockTimeoutError("late")))
+    assert (type(error), str(error)) == (LockTimeoutError, "late")
+
+
+def test_endpoints_get_the_default_port() -> None:
+    client = kvorum.AsyncEtcd("a, b:1,[::1],http://c/,unix://d").client
+    assert client.endpoints == ("a:2379", "b:1", "[::1]:2379", "http://c:2379", "unix://d")
+
+
+def test_bad_arguments_raise_at_once(etcd: Etcd) -> None:
+    for endpoints in ("", "a:b:c", "a:99999"):
+        with pytest.raises(ConfigError):
+            Etcd(endpoints)
+    with pytest.raises(TypeError, match="'host'"):
+        Etcd(host="a")
+    with pytest.raises(LookupError):
+        Etcd(encoding="none")
+    with pytest.raises(TypeError, match="not int"):
+        etcd.put("a", 1)
+    with pytest.raises(ValueError, match="exclude"):
+        etcd.put("a", "1", ttl_s=5, lease=7)
+    with pytest.raises(ValueError, match="positive"):
+        etcd.put("a", "1", ttl_s=0)
+    with pytest.raises(ValueError, match="exclude"):
+        etcd.watch("a", initial=True, start_revision=3)
+    with pytest.raises(RuntimeError, match="not acquired"):
+        etcd.lock("a").release()
+
+
+TYPED = """
+from typing import assert_type
+from kvorum import AsyncEtcd, Entry, Etcd, Event
+
+def blocking(plain: Etcd) -> None:
+    assert_type(plain.get("a"), str | None)
+    assert_type(Etcd().get("a", 0), str | int)
+    assert_type(Etcd(encoding=None).get_prefix("a"), dict[bytes, bytes])
+    assert_type(Etcd.from_env(encoding=None).get_entry("a"), Entry[bytes] | None)
+    with Etcd.from_env(user="a") as etcd, etcd.lock("a") as lock, etcd.watch("a") as events:
+        assert_type(next(events), Event[str])
+        assert_type(etcd.update("a", lambda old: (old or "") + "1", guard=lock), str)
+        etcd.transaction([etcd.transactions.version("a") > 0])
+        etcd.put("a", 1)  # type: ignore[arg-type]
+
+async def asynchronous() -> None:
+    async with AsyncEtcd(encoding=None) as etcd, etcd.lease(5) as lease:
+        assert_type(await etcd.put("a", "1", lease=lease), int)
+        async for event in await etcd.watch("a"):
+            assert_type(event.value, bytes)
+"""
+
+
+@pytest.mark.soak
+def test_type_checkers_know_the_results(tmp_path: Path) -> None:
+    (tmp_path / "program.py").write_text(TYPED)
+    command = [sys.executable, "-m", "mypy", str(tmp_path / "program.py")]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout

@@ -1,0 +1,220 @@
+"""Leases, locks, elections and watches of `Etcd` and `AsyncEtcd`."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import queue
+import random
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
+from kvorum.client import ClientClosedError
+from kvorum.errors import CompactedError
+from kvorum.facade import blocking
+from tests.servers import free_port
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.005)
+
+
+def test_a_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
+    with etcd.lease(60) as lease:
+        etcd.put("a", "1", lease=lease)
+        etcd.replace("a", "1", "2")
+        etcd.update("a", lambda old: old + "3")
+        assert (etcd.get_entry("a").lease, lease.is_alive) == (lease.id, True)
+    lease.wait_lost()
+    assert (etcd.get("a"), lease.is_alive, lease.remaining_ttl_s()) == (None, False, -1)
+    etcd.put_if_not_exists("b", "1", ttl_s=77)
+    lease_id = etcd.get_entry("b").lease
+    assert etcd.call(lambda client: client.leases.time_to_live(lease_id)).grantedTTL == 77
+
+
+def test_closing_ends_everything(etcd: Etcd, endpoint: str) -> None:
+    with Etcd(endpoint) as other:
+        other.put("a", "1", lease=other.lease(60))
+        other.lock("job").acquire()
+        watch = other.watch("b")
+    assert (etcd.get_prefix(""), list(watch)) == ({}, [])
+    with pytest.raises(ClientClosedError):
+        other.get("a")
+
+
+def test_a_collected_client_is_closed_unless_it_holds_something(etcd: Etcd, endpoint: str) -> None:
+    async def own(client: object) -> object:
+        return client
+
+    holder = Etcd(endpoint)
+    holder.lock("job").acquire()
+    twin = holder._twin
+    client = Etcd(endpoint).call(own)
+    del holder
+    gc.collect()
+    with pytest.raises(ClientClosedError):
+        wait_until(lambda: not blocking.run(lambda: client.kv.get(b"a")))
+    assert etcd.get_prefix("job/")
+    blocking.run(twin.close)
+
+
+def test_threads_exclude_each_other_and_updates_are_atomic(etcd: Etcd) -> None:
+    shared = etcd.lock("job")
+    tokens = []
+
+    def work(number: int) -> None:
+        with shared if number % 2 else etcd.lock("job") as lock:
+            tokens.append(lock.token)
+            etcd.put("locked", str(int(etcd.get("locked", "0")) + 1), guard=lock)
+        thread = threading.current_thread()
+
+        def increment(old: str | None) -> str:
+            assert threading.current_thread() is thread
+            etcd.get("locked")
+            return str(int(old or 0) + 1)
+
+        etcd.update("updated", increment)
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(work, range(24)))
+    assert etcd.get_prefix("") == {"locked": "24", "updated": "24"}
+    assert tokens == sorted(set(tokens))
+
+
+async def test_tasks_exclude_each_other_whenever_they_are_cancelled(
+    etcd: Etcd, endpoint: str
+) -> None:
+    rng, inside = random.Random(1), []
+    async with AsyncEtcd(endpoint, timeout_s=30) as client:
+        shared = client.lock("job")
+
+        async def work(number: int) -> None:
+            async with shared if number % 2 else client.lock("job"):
+                inside.append(number)
+                try:
+                    await client.get("a")
+                    assert inside == [number]
+                finally:
+                    inside.remove(number)
+
+        tasks = [asyncio.create_task(work(number)) for number in range(40)]
+        for task in rng.sample(tasks, 25):
+            task.cancel()
+            await client.get("a")
+        results = await asyncio.gather(*tasks, return_exceptions=True)
+        assert not [result for result in results if isinstance(result, Exception)]
+        await asyncio.to_thread(wait_until, lambda: not etcd.get_prefix("job/"))
+
+
+def test_a_lock_times_out(etcd: Etcd) -> None:
+    with etcd.lock("job", timeout_s=0) as lock:
+        for other in (lock, etcd.lock("job", timeout_s=0), etcd.lock("job", timeout_s=0.05)):
+            with pytest.raises(LockTimeoutError):
+                other.acquire()
+        assert len(etcd.get_prefix("job/")) == 1
+
+
+def test_a_lost_lock_fences_every_write_and_raises(etcd: Etcd) -> None:
+    etcd.put("a", "1")
+    lock = etcd.lock("job").__enter__()
+    etcd.delete_prefix("job/")
+    with etcd.lock("job"):
+        for write in (
+            lambda: etcd.put("a", "2", guard=lock),
+            lambda: etcd.put_if_not_exists("b", "2", guard=lock),
+            lambda: etcd.replace("a", "1", "2", guard=lock),
+            lambda: etcd.update("a", lambda _: "2", guard=lock),
+            lambda: etcd.delete("a", guard=lock),
+            lambda: etcd.delete_prefix("a", guard=lock),
+            lambda: etcd.transaction(success=[etcd.transactions.delete("a")], guard=lock),
+            lock.release,
+            lambda: etcd.put("a", "2", guard=lock),
+        ):
+            with pytest.raises(LockLostError):
+                write()
+    with pytest.raises(LockLostError), lock:
+        etcd.delete_prefix("job/")
+    with pytest.raises(ZeroDivisionError), lock:
+        etcd.delete_prefix("job/") / 0
+    assert etcd.get_prefix("") == {"a": "1"}
+
+
+def test_a_waiter_whose_key_is_gone_does_not_get_the_lock(etcd: Etcd) -> None:
+    with ThreadPoolExecutor() as pool:
+        with etcd.lock("job"):
+            held = etcd.get_prefix("job/").keys()
+            waiter = pool.submit(etcd.lock("job").acquire)
+            wait_until(lambda: len(etcd.get_prefix("job/")) == 2)
+            etcd.delete(*etcd.get_prefix("job/").keys() - held)
+        assert isinstance(waiter.exception(30), LockLostError)
+
+
+def test_an_election(etcd: Etcd) -> None:
+    assert etcd.leader("boss") is None
+    first, second = etcd.election("boss", "a"), etcd.election("boss", "b")
+    with ThreadPoolExecutor() as pool:
+        with first:
+            elected = pool.submit(second.acquire)
+            first.proclaim("a2")
+            assert (etcd.leader("boss"), second.is_held) == ("a2", False)
+        elected.result(30)
+        assert (etcd.leader("boss"), second.is_held) == ("b", True)
+        lost = pool.submit(second.wait_lost)
+        etcd.delete_prefix("boss/")
+        lost.result(30)
+    assert not second.is_held
+    with pytest.raises(LockLostError):
+        second.proclaim("b2")
+
+
+def test_a_callback_may_block_fail_and_cancel(etcd: Etcd, caplog: pytest.LogCaptureFixture) -> None:
+    seen: queue.SimpleQueue[tuple[str, str | None]] = queue.SimpleQueue()
+
+    def callback(event: Event) -> None:
+        seen.put((event.value, etcd.get("other")))
+        if event.value == "1":
+            raise ValueError("mine")
+        watch.cancel()
+
+    etcd.put("other", "x")
+    watch = etcd.watch("a", callback=callback)
+    for value in "123":
+        etcd.put("a", value)
+    watch.wait()
+    assert [seen.get() for _ in range(seen.qsize())] == [("1", "x"), ("2", "x")]
+    assert "ValueError: mine" in caplog.text
+
+
+def test_a_watch_raises_when_its_history_is_gone(etcd: Etcd) -> None:
+    first, last = etcd.put("a", "1"), etcd.put("a", "2")
+    assert next(etcd.watch("a", start_revision=first)).value == "1"
+    etcd.call(lambda client: client.kv.compact(last))
+    with pytest.raises(CompactedError):
+        next(etcd.watch("a", start_revision=first))
+    with pytest.raises(CompactedError):
+        etcd.watch("a", start_revision=first, callback=print).wait()
+
+
+def test_cancelling_ends_an_iteration_in_another_thread(etcd: Etcd) -> None:
+    with ThreadPoolExecutor() as pool:
+        with etcd.watch("a") as watch:
+            events = pool.submit(list, watch)
+            assert watch.poll(0.01) is None
+        assert events.result(30) == []
+
+
+def test_everything_times_out_without_a_member() -> None:
+    with Etcd(f"127.0.0.1:{free_port()}", timeout_s=0.05) as etcd:
+        lock = etcd.lock("job")
+        calls = etcd.status, lock.acquire, lock.acquire, lambda: etcd.lease(5)
+        for call in (*calls, lambda: etcd.watch("a")):
+            with pytest.raises(TimeoutError):
+                call()
