@@ -56,6 +56,9 @@ class DiscoveryOptions(Options):
         "given.",
         Section.CLUSTERING,
     )
+    discovery_insecure_skip_tls_verify: bool = option(
+        False, "Do not verify the certificate of the discovery service.", Section.CLUSTERING
+    )
     discovery_cert: str = option(
         "", "Client certificate for the discovery service.", Section.CLUSTERING
     )
@@ -81,13 +84,6 @@ class DiscoveryOptions(Options):
         kind=Kind.CHOICE,
         choices=("exit", "proxy"),
         refusal='v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "{}"',
-    )
-    discovery_insecure_skip_tls_verify = unsupported(
-        "false",
-        Section.CLUSTERING,
-        kind=Kind.BOOL,
-        refusal="--discovery-insecure-skip-tls-verify is not supported: gRPC for Python always "
-        "verifies certificates; pass the CA with --discovery-cacert",
     )
 
 

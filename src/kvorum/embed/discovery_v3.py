@@ -92,5 +92,6 @@ def _client(config: Config) -> Client:
             dial_timeout_s=config.discovery_dial_timeout_s,
             keepalive_time_s=config.discovery_keepalive_time_s,
             keepalive_timeout_s=config.discovery_keepalive_timeout_s,
+            verify_tls=not config.discovery_insecure_skip_tls_verify,
         ),
     )

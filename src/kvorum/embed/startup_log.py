@@ -158,7 +158,7 @@ def _discovery(config: Config) -> dict[str, Any]:
         "discovery_keepalive_time": duration_text(config.discovery_keepalive_time_s),
         "discovery_keepalive_timeout": duration_text(config.discovery_keepalive_timeout_s),
         "discovery_insecure_transport": config.discovery_insecure_transport,
-        "discovery_insecure_skip_tls_verify": False,
+        "discovery_insecure_skip_tls_verify": config.discovery_insecure_skip_tls_verify,
         "discovery_cert": config.discovery_cert,
         "discovery_key": config.discovery_key,
         "discovery_cacert": config.discovery_cacert,

@@ -20,8 +20,8 @@ from kvorum.errors import Code, ConfigError
 
 if TYPE_CHECKING:
     from kvorum.config.config import Config
+    from kvorum.http2.headers import Headers
     from kvorum.logs.logger import Logger
-    from kvorum.rpc.http2.headers import Headers
 
 EXPORT_TIMEOUT_S: Final = 5
 CLOSE_TIMEOUT_S: Final = 3.0

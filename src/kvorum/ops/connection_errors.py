@@ -1,40 +1,34 @@
-"""Translates gRPC and OpenSSL connection errors into messages that name the flag to fix.
-
-Common errors are replaced; any other is passed on unchanged.
-
-Source: grpcio 1.66 to 1.85 for the matched texts.
-"""
+"""Translates common connection errors into messages that name the flag to fix."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
+from kvorum.client.calls.dial import CLOSED, HANDSHAKE_FAILED
 from kvorum.errors import WireError
 
 _WANTS_CERTIFICATE: Final = (
     "it requires a valid client certificate from its CA: pass --cert and --key"
 )
 _REASONS: Final = (
-    ("Connection refused", "connection refused"),
-    ("errors resolving", "no such host"),
-    ("DNS resolution failed", "no such host"),
-    ("WRONG_VERSION_NUMBER", "it does not use TLS: write http:// instead of https://"),
-    ("certificate has expired", "its certificate has expired: renew it"),
+    ("connect: connection refused", "connection refused"),
+    ("no such host", "no such host"),
+    ("not look like a TLS handshake", "it does not use TLS: write http:// instead of https://"),
+    ("x509: certificate has expired", "its certificate has expired: renew it"),
     (
-        "Hostname Verification Check failed",
+        "x509: certificate is valid for",
         "its certificate is not valid for this host name or address",
     ),
     (
-        "CERTIFICATE_VERIFY_FAILED",
+        "x509: certificate signed by unknown authority",
         "its certificate is not trusted: pass its CA certificate with --cacert",
     ),
-    # With TLS 1.3 the member rejects the client after the client's side of the handshake.
-    ("Unwrap failed", _WANTS_CERTIFICATE),
-    ("CERTIFICATE_REQUIRED", _WANTS_CERTIFICATE),
-    ("ALERT_BAD_CERTIFICATE", _WANTS_CERTIFICATE),
+    ("remote error: tls: certificate required", _WANTS_CERTIFICATE),
+    ("remote error: tls: bad certificate", _WANTS_CERTIFICATE),
+    ("remote error: tls: unknown certificate", _WANTS_CERTIFICATE),
+    ("remote error: tls: expired certificate", _WANTS_CERTIFICATE),
 )
-_CONNECTION_CLOSED: Final = ("Socket closed", "Connection reset by peer")
 
 
 def reason_of(error: WireError) -> str:
@@ -49,7 +43,9 @@ def explain(failure: ConnectionFailedError) -> str:
     for mark, reason in _REASONS:
         if mark in failure.message:
             return reason
-    if any(mark in failure.message for mark in _CONNECTION_CLOSED):
+    if failure.message == f"{HANDSHAKE_FAILED}EOF":
+        return "it closed the connection in the TLS handshake: if it has no TLS, write http://"
+    if failure.message == CLOSED:
         if failure.endpoint.startswith("https://"):
             return _WANTS_CERTIFICATE
         return "it closed the connection: if it uses TLS, write https:// before its address"

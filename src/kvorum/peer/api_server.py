@@ -23,6 +23,7 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.golang.text import read_digits
+from kvorum.http2.streams import Receiver
 from kvorum.logs.logger import Logger
 from kvorum.peer.bodies import BodyHandler, BodyReceiver
 from kvorum.peer.checks import method_not_allowed, reject
@@ -37,7 +38,6 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 from kvorum.server.interfaces.peers import DefragReason, PeerApiHandler
 
 PROTOBUF: Final = "application/protobuf"

@@ -14,6 +14,7 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError, DecodeError
+from kvorum.http2.streams import Receiver
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_server import PeerApiService
 from kvorum.peer.bodies import (
@@ -40,7 +41,6 @@ from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import JSON, TEXT, HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 from kvorum.server.interfaces.peers import (
     PeerApiHandler,
     RaftHandler,

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.calls.transport import Transport
+from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.auth import token_of
-from kvorum.rpc.http2.headers import Headers
 
 if TYPE_CHECKING:
     from kvorum.proxy.forward import UnaryHandler

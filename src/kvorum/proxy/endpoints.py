@@ -109,7 +109,7 @@ class ProxyEndpoints:
         """Return the metrics of the first member that responds."""
         problem = ""
         for endpoint in self._transport.ring.endpoints:
-            if endpoint.target.startswith("unix:"):
+            if endpoint.is_unix:
                 problem = "metrics cannot be fetched from Unix socket endpoints"
                 continue
             try:

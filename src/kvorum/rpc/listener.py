@@ -18,6 +18,12 @@ from typing import Final, Protocol, cast
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError, StoppedError
+from kvorum.http2.connection import Connection
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import PREFACE, WINDOW_MAX, Limits
+from kvorum.http2.headers import DecodedHeaders
+from kvorum.http2.pings import PING_ACK_DELAY_S, KeepAlive, PingPolicy
+from kvorum.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.logs.logger import Logger
 from kvorum.resolving import listening_socket
 from kvorum.rpc.acceptor import BACKLOG, Acceptor
@@ -28,12 +34,6 @@ from kvorum.rpc.http.http1 import Http1Connection
 from kvorum.rpc.http.messages import HttpApp
 from kvorum.rpc.http.on_http2 import Http2Exchange
 from kvorum.rpc.http.router import PathService, Router
-from kvorum.rpc.http2.connection import Connection
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import PREFACE, WINDOW_MAX, Limits
-from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.pings import PING_ACK_DELAY_S, KeepAlive, PingPolicy
-from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address

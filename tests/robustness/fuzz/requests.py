@@ -24,9 +24,9 @@ from typing import Any, Final
 import hpack
 from google.protobuf.json_format import MessageToJson
 
+from kvorum.http2.frames import PREFACE
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 from kvorum.rpc.gateway.routes import routes
-from kvorum.rpc.http2.frames import PREFACE
 from tests.certificates import Certificates
 from tests.robustness.fuzz.harness import damage_bytes, masked
 from tests.servers import Server, start_server

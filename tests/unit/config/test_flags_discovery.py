@@ -98,6 +98,5 @@ def test_a_proxy_is_for_the_version_2_protocol_alone() -> None:
         load(**both)
 
 
-def test_unchecked_certificates_are_refused_with_the_reason() -> None:
-    with pytest.raises(ConfigError, match="always verifies certificates"):
-        load(discovery_insecure_skip_tls_verify="true")
+def test_certificate_verification_can_be_skipped() -> None:
+    assert load(discovery_insecure_skip_tls_verify="true").discovery_insecure_skip_tls_verify

@@ -16,13 +16,13 @@ import hpack
 
 from kvorum.config.config import Config
 from kvorum.errors import EmptyKeyError
+from kvorum.http2.connection import Connection
+from kvorum.http2.frames import PREFACE, Limits
+from kvorum.http2.headers import DecodedHeaders
+from kvorum.http2.pings import KeepAlive, PingPolicy
+from kvorum.http2.streams import Receiver, Stream
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest, WatchRequest
 from kvorum.rpc.grpc.routing import Call, GrpcApp
-from kvorum.rpc.http2.connection import Connection
-from kvorum.rpc.http2.frames import PREFACE, Limits
-from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.pings import KeepAlive, PingPolicy
-from kvorum.rpc.http2.streams import Receiver, Stream
 
 ECHO = "/t.T/Echo"
 FAIL = "/t.T/Fail"

@@ -14,10 +14,10 @@ import pytest
 
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
+from kvorum.http2.frames import PREFACE, Limits
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc import listener as module
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.http2.frames import PREFACE, Limits
 from kvorum.rpc.listener import ClientConnection, Listener, bind
 from tests.unit.rpc.peer import (
     DATA,

@@ -23,7 +23,7 @@ import pytest
 from cryptography import x509
 from OpenSSL import SSL
 
-from kvorum.client.calls.tls import TlsOptions, load_context, load_credentials
+from kvorum.client.calls.tls import ClientTls, TlsOptions, load_context
 from kvorum.config.config import Config
 from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.embed.tls import find_tls_error
@@ -315,7 +315,7 @@ def test_pem_forms_are_read_from_pipes_by_members_and_clients() -> None:
             "ca",
         ]
         options = TlsOptions(ca_file=ca, cert_file=cert, key_file=key)
-        load_credentials(options)
+        ClientTls(options, verify=True)
         assert load_context(options).get_ca_certs(binary_form=True) == case.trusted
         for pipe in pipes:
             os.close(pipe)

@@ -93,7 +93,7 @@ def _remotes(call: Context, log: Logger) -> list[Remote]:
 
 def _remote(text: str, priority: int) -> Remote:
     endpoint = parse_endpoint(text)
-    if endpoint.problem or endpoint.target.startswith("unix:"):
+    if endpoint.problem or endpoint.is_unix:
         raise ConfigError(f'error parsing endpoint "{endpoint.address}"')
     host, port = split_host_port(endpoint.address)
     return Remote(host, int(port), priority)

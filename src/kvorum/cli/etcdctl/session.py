@@ -13,7 +13,6 @@ from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
     new_client,
     resolve_password,
-    start_transport_log,
     with_discovered,
 )
 from kvorum.cli.shared.exits import CommandError, Exit
@@ -83,7 +82,6 @@ def run_with(settings: Settings, body: Body) -> None:
     settings = with_discovered(settings)
     display = display_of(settings)
     settings = resolve_password(settings)
-    start_transport_log(settings)
     try:
         asyncio.run(_run(settings, display, body))
     except UnicodeEncodeError:

@@ -30,7 +30,6 @@ from kvorum.cli.shared.connection import (
     http_get,
     new_client,
     resolve_password,
-    start_transport_log,
     with_discovered,
 )
 from kvorum.cli.shared.exits import CommandError
@@ -175,7 +174,6 @@ def run_operation(call: Context, work: Work) -> None:
         CommandError: the operation failed; the code is an `Outcome`.
     """
     settings = resolve_password(with_discovered(_settings(call)))
-    start_transport_log(settings)
     try:
         asyncio.run(_run(call, settings, work))
     except RefusedError as error:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -129,8 +128,3 @@ def resolve_password(settings: Settings, prompt: str = "Password: ") -> Settings
     if separator:
         return settings.replace(user=user, password=password)
     return settings.replace(password=prompt_password(prompt))
-
-
-def start_transport_log(settings: Settings) -> None:
-    """Silence gRPC's own log unless --debug is set. gRPC reads the level at import."""
-    os.environ.setdefault("GRPC_VERBOSITY", "DEBUG" if settings.debug else "NONE")

@@ -56,6 +56,15 @@ class Endpoint:
     tls: TlsUse
     problem: str = ""
 
+    @property
+    def is_unix(self) -> bool:
+        return self.target.startswith("unix:")
+
+    @property
+    def host(self) -> str:
+        """The name that the server's certificate must be valid for."""
+        return "localhost" if self.is_unix else self.address.rpartition(":")[0].strip("[]")
+
 
 _WEB_SCHEMES = {"http": TlsUse.NEVER, "https": TlsUse.ALWAYS}
 _SOCKET_SCHEMES = {"unix": TlsUse.IF_CONFIGURED, "unixs": TlsUse.ALWAYS}

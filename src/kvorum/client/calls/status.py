@@ -1,59 +1,100 @@
-"""Translation of gRPC failures to Kvorum's errors.
+"""The headers of gRPC requests, and the status of responses.
 
-A status from the server is looked up in `kvorum.errors`. For a status that gRPC core generated
-locally, retry safety depends on whether the request was sent. Only the texts listed here prove that
-it was not.
+Source: gRPC over HTTP/2; gRPC's "HTTP to gRPC Status Code Mapping"; texts: grpc-go.
 """
 
 from __future__ import annotations
 
-import re
-from typing import TYPE_CHECKING
+from functools import lru_cache
+from math import ceil
+from typing import Final, NamedTuple
+from urllib.parse import unquote_to_bytes
 
-from kvorum.client.errors import (
-    ClientClosedError,
-    ConnectionFailedError,
-    ConnectionLostError,
-    DeadlineExceededError,
-)
+from kvorum.client.calls.token import Metadata
+from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError, from_wire
+from kvorum.http2.headers import DecodedHeaders
+from kvorum.http2.hpack import literal
 
-if TYPE_CHECKING:
-    import grpc.aio
-
-# Source: grpc core 1.66 to 1.85. The first means that no connection attempt has succeeded; the
-# others come from name resolution.
-NOT_SENT_TEXTS = (
-    "failed to connect to all addresses",
-    "errors resolving ",
-    "DNS resolution failed",
-    "empty address list",
-)
-
-# gRPC reports a torn-down stream with the code UNKNOWN.
-LOST_TEXTS = ("Stream removed",)
+_TIMEOUT_MAX: Final = 99_999_999
+_HTTP_CODES: Final = {
+    b"400": Code.INTERNAL,
+    b"401": Code.UNAUTHENTICATED,
+    b"403": Code.PERMISSION_DENIED,
+    b"404": Code.UNIMPLEMENTED,
+    **dict.fromkeys((b"429", b"502", b"503", b"504"), Code.UNAVAILABLE),
+}
+_CODES: Final = {b"%d" % code: code for code in Code}
 
 
-# The wording of Go's client. Some gRPC versions wrap it in another message.
-_TOO_LARGE = re.compile(r"received message larger than max \(\d+ vs\. \d+\)", re.IGNORECASE)
+@lru_cache(maxsize=256)
+def _fixed_headers(authority: str, is_secure: bool, path: str) -> bytes:
+    return b"".join(
+        (
+            b"\x83\x87" if is_secure else b"\x83\x86",  # :method POST and :scheme, by static index
+            literal(b":path", path.encode()),
+            literal(b":authority", authority.encode()),
+            literal(b"content-type", b"application/grpc"),
+            literal(b"te", b"trailers"),
+            literal(b"user-agent", b"kvorum"),
+        )
+    )
 
 
-def wire_error(failure: grpc.aio.AioRpcError, endpoint: str) -> WireError:
-    """Convert a failed call on `endpoint` to a `WireError`."""
-    code, text = Code(failure.code().value[0]), failure.details() or ""
+def request_headers(
+    authority: str, is_secure: bool, path: str, metadata: Metadata, timeout_s: float | None
+) -> bytes:
+    """Encode the header block of a call."""
+    block = _fixed_headers(authority, is_secure, path)
+    for name, value in metadata:
+        block += literal(name.encode(), value.encode(errors="surrogateescape"))
+    # Rounded up, so that our own deadline passes first. Beyond 27 hours only ours applies.
+    if timeout_s is not None and timeout_s * 1000 <= _TIMEOUT_MAX:
+        block += literal(b"grpc-timeout", b"%dm" % max(1, ceil(timeout_s * 1000)))
+    return block
+
+
+class Head(NamedTuple):
+    """The meaning of a response's headers or trailers.
+
+    Attributes:
+        is_grpc: As the first block of a response, it announces gRPC messages.
+        code: The status, if the block ends the call.
+        text: The status message.
+    """
+
+    is_grpc: bool
+    code: Code
+    text: str
+
+
+def read_head(headers: DecodedHeaders) -> Head:
+    """Interpret a header block. The result is cached with the block."""
+    head: Head | None = headers.parsed
+    if head is None:
+        head = headers.parsed = _parse(dict(headers))
+    return head
+
+
+def _parse(fields: dict[bytes, bytes]) -> Head:
+    http_status, kind = fields.get(b":status", b"200"), fields.get(b"content-type", b"")
+    is_grpc = http_status == b"200" and kind.startswith(b"application/grpc")
+    if b"grpc-status" in fields:
+        text = unquote_to_bytes(fields.get(b"grpc-message", b"")).decode(errors="replace")
+        return Head(is_grpc, _CODES.get(fields[b"grpc-status"], Code.UNKNOWN), text)
+    if http_status != b"200":
+        text = f"unexpected HTTP status code received from server: {repr(http_status)[2:-1]}"
+        return Head(False, _HTTP_CODES.get(http_status, Code.UNKNOWN), text)
+    if b":status" in fields and not is_grpc:
+        return Head(False, Code.UNKNOWN, f'unexpected content-type "{repr(kind)[2:-1]}"')
+    return Head(is_grpc, Code.UNAVAILABLE, "server closed the stream without sending a status")
+
+
+def wire_error(code: Code, text: str, endpoint: str) -> WireError:
+    """Return the error for a status from `endpoint`."""
     if code is Code.DEADLINE_EXCEEDED:
         return DeadlineExceededError(endpoint)  # whichever side noticed first
-    if code is Code.RESOURCE_EXHAUSTED and (found := _TOO_LARGE.search(text)):
-        text = f"grpc: {found[0].lower()}"
     error = from_wire(code, text)
-    if not isinstance(error, StatusError):
-        return error
-    if code is Code.UNAVAILABLE:
-        if text.startswith(NOT_SENT_TEXTS):
-            return ConnectionFailedError(text, endpoint)
-        return ConnectionLostError(text, endpoint)
-    if code is Code.UNKNOWN and text.startswith(LOST_TEXTS):
-        return ConnectionLostError(text, endpoint)
-    if code is Code.CANCELLED and "Channel closed" in text:
-        return ClientClosedError()
+    if code is Code.UNAVAILABLE and isinstance(error, StatusError):
+        return ConnectionLostError(text, endpoint)  # from a proxy, or a member that is stopping
     return error

@@ -2,30 +2,36 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from typing import Any, Generic
+from typing import Generic
+
+from google.protobuf.message import DecodeError
 
 from kvorum.client.calls.endpoint import Endpoint
-from kvorum.client.calls.methods import RequestT, ResponseT
-from kvorum.client.calls.status import wire_error
+from kvorum.client.calls.grpc_call import GrpcCall
+from kvorum.client.calls.methods import Method, RequestT, ResponseT
 from kvorum.client.calls.token import Metadata
-from kvorum.client.errors import ClientClosedError, ConnectionLostError
-from kvorum.errors import WireError
+from kvorum.client.errors import ConnectionLostError
+from kvorum.errors import Code, StatusError, WireError
 
 
 class Stream(Generic[RequestT, ResponseT]):
     """An open stream. At most one task may send, and one may receive."""
 
-    __slots__ = ("_call", "_on_error", "endpoint", "token")
+    __slots__ = ("_call", "_method", "_on_error", "endpoint", "token")
 
     def __init__(
-        self, endpoint: Endpoint, call: Any, token: Metadata, on_error: Callable[[WireError], None]
+        self,
+        endpoint: Endpoint,
+        method: Method[RequestT, ResponseT],
+        call: GrpcCall,
+        token: Metadata,
+        on_error: Callable[[WireError], None],
     ) -> None:
         self.endpoint = endpoint
         self.token = token
         """The auth metadata that the stream was opened with."""
-        self._call, self._on_error = call, on_error
+        self._method, self._call, self._on_error = method, call, on_error
 
     async def send(self, request: RequestT) -> None:
         """Send a message, waiting for flow control.
@@ -33,12 +39,7 @@ class Stream(Generic[RequestT, ResponseT]):
         Raises:
             ConnectionLostError: The stream is closed. `receive` raises the cause.
         """
-        import grpc.aio  # noqa: PLC0415 - see kvorum.client.calls.channels
-
-        try:
-            await self._call.write(request)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError, grpc.aio.UsageError):
-            raise ConnectionLostError("stream is closed", self.endpoint.text) from None
+        await self._call.send(request.SerializeToString())
 
     async def receive(self) -> ResponseT:
         """Return the next message of a stream that the server is not expected to close.
@@ -57,30 +58,27 @@ class Stream(Generic[RequestT, ResponseT]):
         Raises:
             WireError: The stream failed.
         """
-        import grpc.aio  # noqa: PLC0415
-
         try:
-            response = await self._call.read()
-        except grpc.aio.AioRpcError as failure:
-            error = wire_error(failure, self.endpoint.text)
+            message = await self._call.read()
+            return None if message is None else decode(self._method, message)
+        except WireError as error:
+            self._call.cancel()
             self._on_error(error)
-            raise error from None
-        except asyncio.CancelledError:
-            if cancelled_by_close():
-                raise ClientClosedError from None
             raise
-        message: ResponseT | None = None if response is grpc.aio.EOF else response
-        return message
 
     def cancel(self) -> None:
         """Cancel the RPC."""
         self._call.cancel()
 
 
-def cancelled_by_close() -> bool:
-    """Return whether a caught `CancelledError` came from gRPC and not from `Task.cancel`.
+def decode(method: Method[RequestT, ResponseT], message: bytes) -> ResponseT:
+    """Parse a response.
 
-    gRPC raises it in calls on a closed channel. Propagating it would look like task cancellation.
+    Raises:
+        StatusError: It is malformed. The text is grpc-go's.
     """
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() == 0
+    try:
+        return method.response.FromString(message)
+    except DecodeError as error:
+        text = f"grpc: failed to unmarshal the received message: {error}"
+        raise StatusError(Code.INTERNAL, text) from None

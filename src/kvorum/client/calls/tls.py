@@ -1,21 +1,19 @@
-"""Client TLS options, and the gRPC credentials built from them.
+"""Client TLS options and contexts.
 
-The files are validated with `ssl` when the client is created. gRPC would only fail each handshake
-later, and write the reason to its own log.
+The files are validated when the client is created, not at each handshake.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kvorum.errors import ConfigError
 
 if TYPE_CHECKING:
     import ssl
-
-    import grpc
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,79 +31,115 @@ class TlsOptions:
     key_file: str | None = None
 
 
-def load_credentials(options: TlsOptions) -> grpc.ChannelCredentials:
-    """Build gRPC channel credentials from `options`.
+class ClientTls:
+    """The TLS contexts of one client. The files are read once.
+
+    OpenSSL verifies first, because it is quick to load. A certificate that it rejects is verified
+    again by Go's rules, so the client reaches every member that etcd's client reaches.
 
     Raises:
         ConfigError: A file is unreadable or invalid.
     """
-    import grpc  # noqa: PLC0415 - loaded only by those who connect
 
-    if (options.cert_file is None) != (options.key_file is None):
-        raise ConfigError(
-            "KeyFile and CertFile must both be present"
-            f"[key: {options.key_file or ''}, cert: {options.cert_file or ''}]"
-        )
-    roots = _read_roots(options)
-    chain, key = _read_pair(options) if options.cert_file else (None, None)
-    load_context(options, verify=False)  # an error here is clearer than a failed handshake
-    return grpc.ssl_channel_credentials(
-        root_certificates=roots or None, private_key=key, certificate_chain=chain
-    )
+    def __init__(self, options: TlsOptions, *, verify: bool) -> None:
+        if (options.cert_file is None) != (options.key_file is None):
+            raise ConfigError(
+                "KeyFile and CertFile must both be present"
+                f"[key: {options.key_file or ''}, cert: {options.cert_file or ''}]"
+            )
+        self._roots = _read_roots(options) if verify or options.ca_file is not None else []
+        pair = _read_pair(options)
+        self.unverified_context = self.context = _new_context(options, None, pair)
+        if verify:
+            self.context = _new_context(options, self._roots, pair)
+        for context in (self.context, self.unverified_context):
+            context.set_alpn_protocols(["h2"])
 
+    def verify_as_go(self, session: Any, host: str) -> None:
+        """Verify the certificate of an `ssl.SSLObject`.
 
-def _read_roots(options: TlsOptions) -> bytes:
-    """Return the trusted CAs, by default the system's. gRPC would use its bundled list."""
-    from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
+        Raises:
+            PermissionError: It is rejected. Common causes have Go's text.
+        """
+        import ssl  # noqa: PLC0415
 
-    if options.ca_file is None:
-        return blocks.certificates_pem(blocks.system_certificates())
-    return blocks.certificates_pem(blocks.read_certificates(options.ca_file, any_label=True))
+        from kvorum.tls import alerts, der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
 
-
-def _read_pair(options: TlsOptions) -> tuple[bytes, bytes]:
-    """Return the chain and the key in the one form of PEM that gRPC and OpenSSL both read."""
-    from kvorum.tls import blocks  # noqa: PLC0415 - as above
-
-    cert_file = options.cert_file or ""
-    chain = blocks.certificates_pem(blocks.read_certificates(cert_file))
-    return chain, blocks.read_private_key(options.key_file or cert_file).encode()
-
-
-def _load_pair(context: ssl.SSLContext, options: TlsOptions) -> None:
-    """Load the key pair through an anonymous (in-memory) file, since `ssl` accepts only paths."""
-    import tempfile  # noqa: PLC0415 - as above
-
-    content = b"".join(_read_pair(options))
-    in_memory = hasattr(os, "memfd_create")
-    with open(os.memfd_create("pair"), "wb") if in_memory else tempfile.TemporaryFile() as file:
-        file.write(content)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        try:
+            roots = trust.Trust(map(der.Cert, self._roots))
+        except ValueError as error:
+            raise PermissionError(f"a CA certificate is malformed: {error}") from None
+        # Public since Python 3.13.
+        sent = session._sslobj.get_unverified_chain() or ()
+        chain = [ssl.PEM_cert_to_DER_cert(cert.public_bytes()) for cert in sent]
+        try:
+            holder, _ = verifier.Verifier(roots, trust.SERVER_AUTH).verify(chain, is_resumed=False)
+        except alerts.RejectedError as error:
+            texts = {
+                alerts.Alert.UNKNOWN_CA: "certificate signed by unknown authority",
+                alerts.Alert.EXPIRED_CERTIFICATE: "certificate has expired or is not yet valid",
+            }
+            raise PermissionError(texts.get(error.alert, str(error))) from None
+        holder.check_host(host)
 
 
 def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
-    """Build an `ssl.SSLContext` from `options`. Without `verify`, it accepts any certificate.
+    """Build an `ssl.SSLContext` for HTTP/1.1. Without `verify`, it accepts any certificate.
 
     Raises:
         ConfigError: A file is invalid.
     """
+    return _new_context(options, _read_roots(options) if verify else None, _read_pair(options))
+
+
+def _read_roots(options: TlsOptions) -> list[bytes]:
+    """Return the trusted CAs as DER, by default the system's."""
+    from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
+
+    if options.ca_file is None:
+        return list(blocks.system_certificates())
+    return list(blocks.read_certificates(options.ca_file, any_label=True))
+
+
+def _read_pair(options: TlsOptions) -> bytes:
+    """Return the chain and the key in the one form of PEM that OpenSSL reads, if there are any."""
+    from kvorum.tls import blocks  # noqa: PLC0415 - as above
+
+    if not options.cert_file:
+        return b""
+    chain = blocks.certificates_pem(blocks.read_certificates(options.cert_file))
+    return chain + blocks.read_private_key(options.key_file or options.cert_file).encode()
+
+
+def _load_pair(context: ssl.SSLContext, options: TlsOptions, pair: bytes) -> None:
+    """Load the key pair. `ssl` accepts only paths, and a copy of the key must not reach a disk."""
+    if sys.platform != "linux":
+        context.load_cert_chain(options.cert_file or "", options.key_file)
+        return
+    with open(os.memfd_create("pair"), "wb") as file:
+        file.write(pair)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+
+
+def _new_context(options: TlsOptions, roots: list[bytes] | None, pair: bytes) -> ssl.SSLContext:
+    """Build a context that trusts `roots`, or any certificate if that is None."""
     import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if not verify:
+    if roots is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    if (verify or options.ca_file is not None) and (roots := _read_roots(options)):
+    elif roots:
         try:
-            context.load_verify_locations(cadata=roots.decode())
+            context.load_verify_locations(cadata=b"".join(roots))
         except ssl.SSLError as error:
             raise ConfigError(
                 f"{options.ca_file}: no valid CA certificate found ({error})"
             ) from error
-    if options.cert_file is not None:
+    if pair:
         try:
-            _load_pair(context, options)
+            _load_pair(context, options, pair)
         except ssl.SSLError as error:
             if "KEY_VALUES_MISMATCH" in str(error):
                 raise ConfigError("tls: private key does not match public key") from error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
@@ -12,14 +11,13 @@ from typing import Any
 
 from kvorum.client.calls.channels import Channels
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
+from kvorum.client.calls.grpc_call import GrpcCall
 from kvorum.client.calls.methods import AUTHENTICATE, RANGE, Method, RequestT, ResponseT
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
-from kvorum.client.calls.status import wire_error
-from kvorum.client.calls.stream import Stream, cancelled_by_close
+from kvorum.client.calls.stream import Stream, decode
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource, is_old_revision
 from kvorum.client.errors import (
-    ClientClosedError,
     ConnectionLostError,
     DeadlineExceededError,
     TransportError,
@@ -111,7 +109,8 @@ class Transport:
             WireError: A class from `kvorum.errors` or `kvorum.client.errors`.
         """
         ring = self.ring if endpoint is None else EndpointRing([endpoint])
-        self._check_size(method, request, ring.current)
+        message = request.SerializeToString()
+        self._check_size(method, len(message), ring.current)
         deadline = Deadline(timeout_s)
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
@@ -120,7 +119,7 @@ class Transport:
             target = ring.next()
             attempt_s = attempt_timeout_s if method.is_read and len(ring) > 1 else None
             try:
-                return await self._attempt(target, method, request, deadline, attempt_s)
+                return await self._attempt(target, method, message, deadline, attempt_s)
             except WireError as error:
                 attempt_timeout_s *= 2
                 if retry is None:
@@ -139,7 +138,7 @@ class Transport:
         self,
         endpoint: Endpoint,
         method: Method[RequestT, ResponseT],
-        request: RequestT,
+        request: bytes,
         deadline: Deadline,
         attempt_s: float | None,
     ) -> ResponseT:
@@ -147,37 +146,35 @@ class Transport:
 
         If `attempt_s` expires before the deadline, treat the connection as lost.
         """
-        import grpc.aio  # noqa: PLC0415 - see kvorum.client.calls.channels
-
-        await self._channels.wait_connected(endpoint, deadline.left_s())
-        metadata = () if method is AUTHENTICATE else await self._token.metadata()
-        call = self._channels.unary(endpoint, method)
+        metadata: Metadata = ()
+        if method is not AUTHENTICATE:
+            metadata = await self._metadata_for(endpoint, deadline)
         left_s = deadline.left_s()
-        is_cut = attempt_s is not None and (left_s is None or attempt_s < left_s)
+        if attempt_s is not None and left_s is not None and attempt_s >= left_s:
+            attempt_s = None
+        call = await self._channels.start(
+            endpoint, method.path, request, (*metadata, *self._always), deadline, attempt_s
+        )
         try:
-            response: ResponseT = await call(
-                request,
-                timeout=attempt_s if is_cut else left_s,
-                metadata=(*metadata, *self._always),
-            )
-        except grpc.aio.AioRpcError as failure:
-            error = wire_error(failure, endpoint.text)
+            return decode(method, await call.read_only())
+        except WireError as error:
             self._token.on_error(metadata, error)
-            if is_cut and isinstance(error, DeadlineExceededError):
-                error = ConnectionLostError(f"no response within {attempt_s:g} s", endpoint.text)
-            raise error from None
-        except grpc.aio.UsageError:
-            raise ClientClosedError from None
-        except asyncio.CancelledError:
-            if cancelled_by_close():
-                raise ClientClosedError from None
+            if attempt_s is not None and isinstance(error, DeadlineExceededError):
+                text = f"no response within {attempt_s:g} s"
+                raise ConnectionLostError(text, endpoint.text) from None
             raise
-        return response
+        finally:
+            call.cancel()
+
+    async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
+        """Return the token. Connect before a login, so that an unreachable member is skipped."""
+        if self._token.has_user:
+            await self._channels.connect(endpoint, deadline)
+        return await self._token.metadata()
 
     def _check_size(
-        self, method: Method[RequestT, ResponseT], request: RequestT, endpoint: Endpoint
+        self, method: Method[RequestT, ResponseT], size_bytes: int, endpoint: Endpoint
     ) -> None:
-        size_bytes = request.ByteSize()
         if size_bytes > self.options.send_bytes_max:
             # Source: grpc-go, the error text of its send limit.
             error = StatusError(
@@ -213,25 +210,30 @@ class Transport:
         Raises:
             WireError: Could not connect (the client fails over) or could not get a token.
         """
-        endpoint = self.ring.current
+        endpoint, never = self.ring.current, Deadline(None)
         try:
-            await self._channels.wait_connected(endpoint, None)
-            token = await self._token.metadata()
+            token = await self._metadata_for(endpoint, never)
+            call = await self._channels.start(
+                endpoint, method.path, None, (*token, *metadata), never
+            )
         except TransportError:
             self.ring.failed(endpoint)
             raise
-        call = self._channels.stream(endpoint, method)
-        return self._stream(endpoint, call(metadata=(*token, *metadata)), token)
+        return self._stream(endpoint, method, call, token)
 
     def _stream(
-        self, endpoint: Endpoint, call: Any, token: Metadata
+        self,
+        endpoint: Endpoint,
+        method: Method[RequestT, ResponseT],
+        call: GrpcCall,
+        token: Metadata,
     ) -> Stream[RequestT, ResponseT]:
-        return Stream(endpoint, call, token, partial(self._token.on_error, token))
+        return Stream(endpoint, method, call, token, partial(self._token.on_error, token))
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
         """Replace the endpoints. Calls and streams in flight are not moved.
 
-        The channels of removed endpoints therefore stay open; idle ones cost almost nothing.
+        The connections to removed endpoints therefore stay open; idle ones cost almost nothing.
         """
         self.ring.replace(texts)
 
@@ -275,12 +277,10 @@ class Transport:
         request: RequestT,
         deadline: Deadline,
     ) -> tuple[Stream[RequestT, ResponseT], ResponseT | None]:
-        await self._channels.wait_connected(endpoint, deadline.left_s())
-        token = await self._token.metadata()
-        call = self._channels.server_stream(endpoint, method)
-        stream: Stream[RequestT, ResponseT] = self._stream(
-            endpoint, call(request, timeout=deadline.left_s(), metadata=token), token
-        )
+        token = await self._metadata_for(endpoint, deadline)
+        message = request.SerializeToString()
+        call = await self._channels.start(endpoint, method.path, message, token, deadline)
+        stream = self._stream(endpoint, method, call, token)
         try:
             return stream, await stream.next()
         except BaseException:

@@ -20,6 +20,7 @@ from kvorum.errors import (
     malformed,
     status_of,
 )
+from kvorum.http2.frames import Limits
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest
 from kvorum.rpc.frontend.records import (
@@ -42,7 +43,6 @@ from kvorum.rpc.frontend.records import (
 from kvorum.rpc.grpc.metadata import CallHead, head_of
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.grpc.unary import ALWAYS_SENT_BYTES
-from kvorum.rpc.http2.frames import Limits
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
 from kvorum.server.interfaces.clients import KvServer
 from kvorum.server.interfaces.proposal import Proposal

@@ -13,7 +13,7 @@ import json
 from struct import Struct
 from typing import Final, NamedTuple, cast
 
-from kvorum.rpc.http2.headers import DecodedHeaders
+from kvorum.http2.headers import DecodedHeaders
 from kvorum.rpc.listener import JOINED_BYTES_MAX
 
 REQUEST: Final = Struct("<III")

@@ -13,10 +13,8 @@ import asyncio
 import socket
 from typing import Final, cast
 
-from kvorum.rpc.frontend.handover import ClientOrigin
-from kvorum.rpc.http.http1 import LINGER_S
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import (
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import (
     ACK,
     CONTINUATION,
     DATA,
@@ -38,10 +36,12 @@ from kvorum.rpc.http2.frames import (
     frame,
     header_frames,
 )
-from kvorum.rpc.http2.headers import Headers
-from kvorum.rpc.http2.hpack import literal
-from kvorum.rpc.http2.sending import Sender
-from kvorum.rpc.http2.streams import TABLE_EMPTIED, Stream
+from kvorum.http2.headers import Headers
+from kvorum.http2.hpack import literal
+from kvorum.http2.sending import Sender
+from kvorum.http2.streams import TABLE_EMPTIED, Stream
+from kvorum.rpc.frontend.handover import ClientOrigin
+from kvorum.rpc.http.http1 import LINGER_S
 
 STREAM_WINDOW: Final = 256 * 1024
 """Receive window of a relayed stream."""

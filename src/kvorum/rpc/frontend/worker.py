@@ -23,6 +23,9 @@ import uvloop
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, TooManyRequestsError
+from kvorum.http2.frames import FRAME_BYTES_MAX
+from kvorum.http2.headers import DecodedHeaders
+from kvorum.http2.streams import Receiver, Stream
 from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.fast_path import parse_fast_get, parse_fast_put
 from kvorum.rpc.acceptor import Acceptor
@@ -61,9 +64,6 @@ from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.grpc.metadata import CallHead
 from kvorum.rpc.grpc.responses import trailers_only_block
 from kvorum.rpc.grpc.unary import send_response
-from kvorum.rpc.http2.frames import FRAME_BYTES_MAX
-from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.streams import Receiver, Stream
 from kvorum.rpc.listener import (
     ClientConnection,
     Listener,

@@ -6,6 +6,7 @@ import posixpath
 from typing import Final
 from urllib.parse import unquote
 
+from kvorum.http2.streams import Receiver
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.body import BODY_BYTES_PER_MESSAGE_BYTE, Budget
 from kvorum.rpc.gateway.decoder import Decoder
@@ -16,7 +17,6 @@ from kvorum.rpc.gateway.unary import UnaryRequest
 from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.http.exchange import Exchange, FixedReceiver
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 
 _POST: Final = "POST"
 _NO_CERTIFICATES: Final = HttpResponse(

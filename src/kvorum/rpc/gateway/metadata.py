@@ -11,7 +11,7 @@ import binascii
 from typing import Final
 
 from kvorum.errors import Code, StatusError
-from kvorum.rpc.http2.headers import Headers
+from kvorum.http2.headers import Headers
 
 _PREFIX: Final = b"grpc-metadata-"
 _MARK: Final = b"grpcgateway-"

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
+from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
-from kvorum.rpc.http2.headers import Headers
 from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, CallerResolver, GatedApi
 
 TOKEN: Final = b"token"

@@ -25,6 +25,8 @@ from kvorum.errors import (
     malformed,
     status_of,
 )
+from kvorum.http2.headers import Headers
+from kvorum.http2.streams import Stream
 from kvorum.logs.logger import Logger
 from kvorum.proto import strict
 from kvorum.proto.fast_path import FastParsers
@@ -37,8 +39,6 @@ from kvorum.rpc.grpc.metadata import (
     parse_timeout_s,
 )
 from kvorum.rpc.grpc.responses import ok_block, start_block, status_block, trailers_only_block
-from kvorum.rpc.http2.headers import Headers
-from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import CallMetrics, Client, MethodMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response

@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.clock import monotonic_s
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.streams import Stream
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
 UNSENT_BYTES_MAX: Final = 1024 * 1024

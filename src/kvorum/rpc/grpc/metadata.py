@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError, status_of
+from kvorum.http2.headers import DecodedHeaders, Headers
 from kvorum.rpc.grpc.frames import check_encoding
-from kvorum.rpc.http2.headers import DecodedHeaders, Headers
 
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_S_MIN: Final = 1e-6

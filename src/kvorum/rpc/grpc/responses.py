@@ -12,10 +12,10 @@ from functools import lru_cache
 from typing import Final
 
 from kvorum.errors import WireError, status_of
+from kvorum.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, HEADERS
+from kvorum.http2.hpack import indexed_literal, literal
+from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.frames import HEAD_BYTES
-from kvorum.rpc.http2.frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, HEADERS
-from kvorum.rpc.http2.hpack import indexed_literal, literal
-from kvorum.rpc.http2.streams import Stream
 
 _CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 _STATUS_OK: Final = (b"grpc-status", b"0")

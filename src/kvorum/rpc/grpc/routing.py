@@ -7,6 +7,9 @@ from functools import partial
 from typing import Any
 
 from kvorum.errors import Code, NoLeaderError, StatusError, WireError
+from kvorum.http2.headers import DecodedHeaders, Headers
+from kvorum.http2.hpack import literal
+from kvorum.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.logs.logger import Logger
 from kvorum.rpc.grpc.auth import CallersMethods, OpenStream
 from kvorum.rpc.grpc.calls import (
@@ -25,9 +28,6 @@ from kvorum.rpc.grpc.metadata import CallHead, Metadata, head_of
 from kvorum.rpc.grpc.responses import status_block, trailers_only_block
 from kvorum.rpc.grpc.tracing import TracedStreamCall, TracedUnaryCall, Tracer, traced_unary
 from kvorum.rpc.grpc.unary import UnaryCall
-from kvorum.rpc.http2.headers import DecodedHeaders, Headers
-from kvorum.rpc.http2.hpack import literal
-from kvorum.rpc.http2.streams import Receiver, RequestHandler, Stream
 from kvorum.rpc.metrics.calls import CallMetrics, Client
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState

@@ -12,10 +12,10 @@ from collections.abc import Awaitable
 from typing import Any, Protocol
 
 from kvorum.errors import Code, WireError, status_of
+from kvorum.http2.headers import DecodedHeaders, Headers
+from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.calls import CallServer, SettledMethod, StreamCall, UnaryMethod
 from kvorum.rpc.grpc.unary import UnaryCall
-from kvorum.rpc.http2.headers import DecodedHeaders, Headers
-from kvorum.rpc.http2.streams import Stream
 from kvorum.rpc.metrics.calls import MethodMetrics
 from kvorum.server.interfaces.read_scheduler import LongResponse
 

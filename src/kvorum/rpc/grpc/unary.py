@@ -18,14 +18,14 @@ from kvorum.errors import (
     malformed,
     status_of,
 )
+from kvorum.http2.headers import DecodedHeaders
+from kvorum.http2.streams import SMALL_BYTES, Stream
 from kvorum.proto import strict
 from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, buffer_limit_error, client_of
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
 from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
-from kvorum.rpc.http2.headers import DecodedHeaders
-from kvorum.rpc.http2.streams import SMALL_BYTES, Stream
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
+from kvorum.http2.streams import Receiver
 from kvorum.logs.logger import Logger
 from kvorum.rpc.http.messages import HttpApp, HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 """Limit for a request body that is discarded."""

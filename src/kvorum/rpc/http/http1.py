@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 import h11
 
+from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
 from kvorum.rpc.http.router import Router
-from kvorum.rpc.http2.streams import Receiver
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
-from kvorum.rpc.http2.headers import Headers
+from kvorum.http2.headers import Headers
 
 TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.headers import Headers
+from kvorum.http2.hpack import literal
+from kvorum.http2.streams import Receiver, Stream
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.http.router import Router
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.headers import Headers
-from kvorum.rpc.http2.hpack import literal
-from kvorum.rpc.http2.streams import Receiver, Stream
 
 REQUEST_S_MAX: Final = 60.0
 """Timeout for receiving a non-streaming request."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from kvorum.http2.streams import Receiver
 from kvorum.logs.logger import Logger
 from kvorum.rpc.http.access import Access, host_name
 from kvorum.rpc.http.exchange import AppReceiver, Exchange, FixedReceiver, HttpService
 from kvorum.rpc.http.messages import HttpApp, HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 
 
 class PathService(HttpService, Protocol):

@@ -24,9 +24,9 @@ from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
 from kvorum.clock import monotonic_s
+from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import TIME_SLICE_S, FixedReceiver, HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from kvorum.rpc.http2.streams import Receiver
 
 if TYPE_CHECKING:
     from kvorum.rpc.http.http1 import Http1Connection

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from kvorum.errors import Code, StatusError
 from kvorum.histogram import Histogram
+from kvorum.http2.headers import Headers
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
-from kvorum.rpc.http2.headers import Headers
 from kvorum.rpc.metrics.families import HANDLING_SECONDS
 from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.family import Labelled, Value, Values

@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from kvorum.errors import Code
+from kvorum.http2.headers import DecodedHeaders
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.frontend.member_side import FrontendDispatcher
 from kvorum.rpc.frontend.records import CANCEL, DEFINE, EXPIRE, FIRST_KIND, REQUEST, RESPONSE, Kind
-from kvorum.rpc.http2.headers import DecodedHeaders
 from tests.unit.rpc.peer import BUG, ECHO, FAIL, LATER, Methods
 
 MESSAGE = RangeRequest(key=b"k").SerializeToString()

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum.http2.errors import ErrorCode
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
-from kvorum.rpc.http2.errors import ErrorCode
 from kvorum.server.interfaces.read_scheduler import LongResponse
 from tests.unit.rpc.peer import LATER, H2Client, grpc_frame
 

@@ -15,7 +15,7 @@ from kvorum.cli.etcdctl.session import (
     settings_of,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.connection import resolve_password, start_transport_log
+from kvorum.cli.shared.connection import resolve_password
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import Stamp
 from kvorum.cli.shared.pflag import BOOL, INT64
@@ -86,7 +86,6 @@ def health(call: Context) -> None:
     settings = settings_of(call)
     display = display_of(settings)
     settings = resolve_password(settings)
-    start_transport_log(settings)
     healths = asyncio.run(_healths(call, settings))
     display.endpoint_health(healths)
     if any(health.error for health in healths):

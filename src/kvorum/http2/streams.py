@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import (
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import (
     DATA,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -19,10 +19,10 @@ from kvorum.rpc.http2.frames import (
     frame,
     header_frames,
 )
-from kvorum.rpc.http2.headers import DecodedHeaders
+from kvorum.http2.headers import DecodedHeaders
 
 if TYPE_CHECKING:
-    from kvorum.rpc.http2.sending import Sender
+    from kvorum.http2.sending import Sender
 
 TABLE_EMPTIED: Final = b"\x20"
 """Dynamic table size update to 0.

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.rpc.http2.errors import ErrorCode, Http2Error
+from kvorum.http2.errors import ErrorCode, Http2Error
 
 STRIKES_MAX: Final = 2
 """Early pings that are tolerated before the connection is closed."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
-from kvorum.rpc.http2.errors import ErrorCode, Http2Error
+from kvorum.http2.errors import ErrorCode, Http2Error
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

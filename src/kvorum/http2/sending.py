@@ -19,8 +19,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import (
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import (
     DATA,
     END_STREAM,
     FRAME_BYTES_MAX,
@@ -34,7 +34,7 @@ from kvorum.rpc.http2.frames import (
     Limits,
     frame,
 )
-from kvorum.rpc.http2.streams import Stream
+from kvorum.http2.streams import Stream
 
 LATE_STREAMS_MAX: Final = 1024
 """Streams that we closed first are remembered, because the client may still send trailers."""
@@ -43,7 +43,7 @@ RESUMED_AT_ONCE_MAX: Final = 256
 
 
 class Sender:
-    """The sending side of a connection. `connection.Connection` adds the receiving side."""
+    """The sending side of a connection. `receiving.Endpoint` adds the receiving side."""
 
     def __init__(self, wake: Callable[[], None], limits: Limits) -> None:
         self.limits = limits

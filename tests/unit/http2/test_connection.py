@@ -6,9 +6,9 @@ import struct
 
 import pytest
 
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import PREFACE, Limits
-from kvorum.rpc.http2.pings import SETTINGS_FRAMES_MAX
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import PREFACE, Limits
+from kvorum.http2.pings import SETTINGS_FRAMES_MAX
 from tests.unit.rpc.peer import (
     CONTINUATION,
     DATA,

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.rpc.http2 import hpack as ours
-from kvorum.rpc.http2.errors import ErrorCode, Http2Error
-from kvorum.rpc.http2.hpack import HeaderDecoder, indexed_literal, literal
+from kvorum.http2 import hpack as ours
+from kvorum.http2.errors import ErrorCode, Http2Error
+from kvorum.http2.hpack import HeaderDecoder, indexed_literal, literal
 
 NAMES = st.one_of(
     st.sampled_from([b":path", b":method", b"content-type", b"te", b"grpc-timeout", b"x"]),

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.rpc.http2.errors import ErrorCode, Http2Error
-from kvorum.rpc.http2.pings import (
+from kvorum.http2.errors import ErrorCode, Http2Error
+from kvorum.http2.pings import (
     IDLE_PING_INTERVAL_S,
     SETTINGS_FRAMES_MAX,
     SETTINGS_PERIOD_S,
     KeepAlive,
     PingPolicy,
 )
+from kvorum.proto.rpc_pb2 import RangeRequest
 from tests.unit.rpc.peer import (
     DATA,
     ECHO,

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvorum.rpc.http2.frames import PREFACE, Limits
+from kvorum.http2.frames import PREFACE, Limits
 from tests.unit.rpc.peer import (
     BUG,
     DATA,

@@ -18,9 +18,9 @@ from typing import Final
 from hpack.exceptions import HPACKDecodingError
 from hpack.table import HeaderTable
 
-from kvorum.rpc.http2.errors import ErrorCode, Http2Error
-from kvorum.rpc.http2.headers import DecodedHeaders, find_forbidden_byte, is_well_formed
-from kvorum.rpc.http2.huffman import decode_huffman
+from kvorum.http2.errors import ErrorCode, Http2Error
+from kvorum.http2.headers import DecodedHeaders, find_forbidden_byte, is_well_formed
+from kvorum.http2.huffman import decode_huffman
 
 TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""

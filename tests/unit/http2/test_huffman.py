@@ -10,7 +10,7 @@ from hpack.huffman_table import decode_huffman as library_decode
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.rpc.http2.huffman import decode_huffman
+from kvorum.http2.huffman import decode_huffman
 
 ENCODER = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
 

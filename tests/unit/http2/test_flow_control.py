@@ -7,10 +7,10 @@ import random
 import struct
 
 from kvorum.errors import AnswerDroppedError, Code
+from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import Limits
+from kvorum.http2.streams import Pending
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.rpc.http2.errors import ErrorCode
-from kvorum.rpc.http2.frames import Limits
-from kvorum.rpc.http2.streams import Pending
 from tests.seeds import seeds
 from tests.unit.rpc.peer import (
     DATA,

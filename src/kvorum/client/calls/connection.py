@@ -1,0 +1,174 @@
+"""An HTTP/2 connection to one endpoint, on the event loop.
+
+One task owns it: it dials, sends the keepalive pings, and closes the socket when it ends. So the
+connection also ends with `asyncio.run`, which cancels all tasks.
+
+Source: gRPC "Keepalive User Guide".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, cast
+
+from kvorum.client.calls.dial import CLOSED, DIAL_TIMED_OUT, describe_loss
+from kvorum.client.calls.endpoint import Endpoint
+from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
+from kvorum.http2.client import ClientConnection, ResponseReceiver
+from kvorum.http2.frames import Limits
+from kvorum.http2.streams import Stream
+
+LIMITS: Final = Limits(stream_buffer_bytes=256 * 1024)
+DIAL_S_MIN: Final = 5.0
+"""A dial outlasts its callers' timeouts by up to this, so that a slow handshake serves a retry."""
+UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Flow control bounds data, but not the ACKs for a server that pings and never reads."""
+
+Dial = Callable[[Endpoint, asyncio.Protocol], Awaitable[None]]
+"""Connects a protocol. Raises OSError with the reason as its text."""
+
+
+class Connection(asyncio.Protocol):
+    """A connection, from its dial to its close. It is never reopened."""
+
+    def __init__(self, endpoint: Endpoint, options: ClientOptions, dial: Dial) -> None:
+        self.endpoint = endpoint
+        self.receive_bytes_max = options.receive_bytes_max
+        self.is_closed_by_client = False
+        self.loop = asyncio.get_running_loop()
+        self._options = options
+        self._socket: asyncio.Transport | None = None
+        self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
+        self._received_s = self.loop.time()
+        self._greeted = asyncio.Event()
+        self._waiters: dict[asyncio.Future[None], None] = {}
+        self.http2 = ClientConnection(self._schedule_flush, LIMITS)
+        self.task = self.loop.create_task(self._run(dial), name="kvorum-connection")
+        self.task.add_done_callback(lambda _: self._close(CLOSED))
+
+    async def _run(self, dial: Dial) -> None:
+        try:
+            async with asyncio.timeout(max(self._options.dial_timeout_s, DIAL_S_MIN)):
+                await dial(self.endpoint, self)
+                await self._greeted.wait()
+        except OSError as error:
+            self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
+            return
+        await self._keep_alive()
+        self._close("keepalive ping failed to receive ACK within timeout")
+
+    async def _keep_alive(self) -> None:
+        """Ping a silent server, and return when it does not respond."""
+        options, now = self._options, self.loop.time
+        interval_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
+        while True:
+            received_s = self._received_s
+            if (left_s := received_s + interval_s - now()) > 0:
+                await asyncio.sleep(left_s)
+            elif self.http2.streams or self._awaits_reply or options.keepalive_without_calls:
+                self.http2.ping()
+                await asyncio.sleep(options.keepalive_timeout_s)
+                if self._received_s == received_s:
+                    return
+            else:  # members disconnect clients that ping without calls
+                await asyncio.sleep(interval_s)
+
+    async def changed(self) -> None:
+        """Wait until the connection may have become able to open a stream, or has ended."""
+        waiter = self.loop.create_future()
+        self._waiters[waiter] = None
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            self._waiters.pop(waiter, None)
+            self.loop.call_soon(self._settle)  # pass on a free stream that was meant for us
+            raise
+
+    def open(self, headers: bytes, body: bytes | None, receiver: ResponseReceiver) -> Stream:
+        """Open a stream. Requires `http2.can_open`."""
+        self._awaits_reply = True
+        if self.http2.streams or self._is_flush_scheduled:
+            return self.http2.open(headers, body, receiver)
+        self._is_flush_scheduled = True  # a lone request does not wait for others to join it
+        stream = self.http2.open(headers, body, receiver)
+        self._flush()
+        return stream
+
+    def cancel(self, stream: Stream) -> None:
+        """Reset a stream."""
+        self.http2.cancel(stream)
+
+    def close(self) -> None:
+        """Close the connection. Its calls raise `ClientClosedError`."""
+        self.is_closed_by_client = True
+        self._flush()
+        self._close(CLOSED)
+
+    def _close(self, reason: str) -> None:
+        self.http2.lost(reason)
+        self.task.cancel()
+        if self._socket is not None:
+            self._socket.abort()
+            self._socket = None
+        self._settle()
+
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_scheduled and self._socket is not None:
+            self._is_flush_scheduled = True
+            self.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        http2, socket = self.http2, self._socket
+        self._is_flush_scheduled = True
+        while socket is not None and not socket.is_closing():
+            if not self._is_paused:
+                http2.refill()
+            if not http2.output:
+                break
+            socket.write(b"".join(http2.take_output()))
+            if self._is_paused and socket.get_write_buffer_size() > UNSENT_BYTES_MAX:
+                self._close("the server does not read")
+        self._is_flush_scheduled = False
+        if socket is not None and (http2.closing or (http2.is_draining and not http2.streams)):
+            self._close(CLOSED)
+        elif self._waiters:
+            self._settle()
+
+    def _settle(self) -> None:
+        """Wake as many waiters as can proceed, oldest first."""
+        http2, waiters = self.http2, self._waiters
+        if http2.is_draining:
+            count = len(waiters)
+        else:
+            count = http2.streams_max - len(http2.streams) if http2.has_preface else 0
+        while waiters and count > 0:
+            waiter = next(iter(waiters))
+            del waiters[waiter]
+            if not waiter.done():
+                waiter.set_result(None)
+                count -= 1
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._socket = cast("asyncio.Transport", transport)
+        if self.http2.closing:  # closed in the last step of the dial
+            self._close(CLOSED)
+        self._flush()
+
+    def data_received(self, data: bytes) -> None:
+        self._received_s, self._awaits_reply = self.loop.time(), False
+        self.http2.receive(data)
+        if self.http2.has_preface:
+            self._greeted.set()
+        self._flush()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._socket = None
+        self._close(describe_loss(exc))
+
+    def pause_writing(self) -> None:
+        self._is_paused = True
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        self._schedule_flush()

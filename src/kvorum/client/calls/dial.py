@@ -1,0 +1,222 @@
+"""Opens the socket to an endpoint: name resolution, `HTTPS_PROXY` and TLS.
+
+Failures are `OSError`s with the text that Go's net package would give, which etcdctl prints.
+
+Source: RFC 8305 (Happy Eyeballs).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from kvorum.client.calls.endpoint import Endpoint, TlsUse
+from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
+from kvorum.client.calls.tls import ClientTls, TlsOptions
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+DIAL_TIMED_OUT: Final = "connection timed out"
+HANDSHAKE_FAILED: Final = "authentication handshake failed: "
+CLOSED: Final = "connection closed"
+STAGGER_S: Final = 0.25
+"""The head start of each address of a host name over the next."""
+_ALERTS: Final = {
+    "unknown ca": "unknown certificate authority",
+    "certificate expired": "expired certificate",
+    "certificate revoked": "revoked certificate",
+    "certificate unknown": "unknown certificate",
+}
+"""OpenSSL's names of alerts, where Go's differ."""
+
+
+class Dialer:
+    """Dials with the TLS settings of one client.
+
+    Raises:
+        ConfigError: A TLS file is unusable.
+    """
+
+    def __init__(self, tls: TlsOptions | None, *, verify: bool) -> None:
+        self._has_options, self._verify = tls is not None, verify
+        self._tls = None if tls is None else ClientTls(tls, verify=verify)
+        self._needs_go_rules: set[str] = set()
+
+    def is_secure(self, endpoint: Endpoint) -> bool:
+        use = endpoint.tls
+        return use is TlsUse.ALWAYS or (use is TlsUse.IF_CONFIGURED and self._has_options)
+
+    async def dial(self, endpoint: Endpoint, protocol: asyncio.Protocol) -> None:
+        """Connect `protocol` to a verified server.
+
+        Raises:
+            OSError
+        """
+        held = await self._open_verified(endpoint)
+        held.transport.set_protocol(protocol)
+        protocol.connection_made(held.transport)
+        if held.received:
+            protocol.data_received(held.received)
+
+    async def _open_verified(self, endpoint: Endpoint) -> _Held:
+        if not self.is_secure(endpoint):
+            return await _open(endpoint, None)
+        from ssl import SSLCertVerificationError  # noqa: PLC0415 - only TLS needs it
+
+        tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
+        if endpoint.text not in self._needs_go_rules:
+            try:
+                return await _open(endpoint, tls.context)
+            except SSLCertVerificationError:
+                pass  # Go accepts some certificates that OpenSSL rejects
+        held = await _open(endpoint, tls.unverified_context)
+        try:
+            tls.verify_as_go(held.transport.get_extra_info("ssl_object"), endpoint.host)
+        except PermissionError as error:
+            held.transport.abort()
+            self._needs_go_rules.discard(endpoint.text)
+            text = "".join(filter(str.isprintable, str(error)))  # it quotes the server's names
+            raise OSError(f"{HANDSHAKE_FAILED}x509: {text}") from None
+        self._needs_go_rules.add(endpoint.text)
+        return held
+
+
+class _Held(asyncio.Protocol):
+    """Holds a new transport until the server is verified."""
+
+    problem = ""
+    received = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        self.received += data
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.problem = describe_loss(exc)
+
+
+async def _open(endpoint: Endpoint, context: SSLContext | None) -> _Held:
+    loop, held = asyncio.get_running_loop(), _Held()
+    create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
+    sock = await _open_socket(endpoint)
+    tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
+    try:
+        await create(lambda: held, sock=sock, **tls)
+    except OSError as error:
+        if hasattr(error, "verify_code") or context is None:
+            raise
+        reason = describe_loss(error)
+        raise OSError(HANDSHAKE_FAILED + ("EOF" if reason == CLOSED else reason)) from None
+    if held.problem:
+        raise OSError(held.problem)
+    return held
+
+
+async def _open_socket(endpoint: Endpoint) -> socket.socket:
+    if endpoint.is_unix:
+        if not hasattr(socket, "AF_UNIX"):
+            raise OSError(f"dial unix {endpoint.address}: this system has no Unix sockets")
+        return await _connect(socket.AF_UNIX, endpoint.address)
+    host, port = endpoint.host, int(endpoint.address.rpartition(":")[2])
+    proxy = proxy_for(host, port, os.environ)
+    if proxy is None:
+        return await _connect_to_any(host, port)
+    sock = await _connect_to_any(proxy.host, proxy.port)
+    with _closed_on_error(sock):
+        await open_tunnel(sock, proxy, endpoint.address)
+    return sock
+
+
+async def _connect_to_any(host: str, port: int) -> socket.socket:
+    """Try all addresses of a host, staggered, and return the first that connects."""
+    addresses = await _resolve(host, port)
+    if len(addresses) == 1:
+        return await _connect(*addresses[0])
+    attempts: list[asyncio.Task[socket.socket]] = []
+    winner = None
+    try:
+        while True:
+            if addresses:
+                attempts.append(asyncio.create_task(_connect(*addresses.pop(0))))
+            if running := [task for task in attempts if not task.done()]:
+                stagger_s = STAGGER_S if addresses else None
+                await asyncio.wait(running, timeout=stagger_s, return_when=asyncio.FIRST_COMPLETED)
+            winner = next((task for task in attempts if _has_connected(task)), None)
+            if winner or not (addresses or running):
+                return (winner or attempts[0]).result()  # like Go, report the first failure
+    finally:
+        for task in attempts:
+            if task is not winner and not task.cancel() and _has_connected(task):
+                task.result().close()
+
+
+def _has_connected(task: asyncio.Task[socket.socket]) -> bool:
+    return task.done() and not task.cancelled() and task.exception() is None
+
+
+async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
+    name = host.encode()  # a str would load the IDNA codec
+    try:
+        found = socket.getaddrinfo(name, port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
+    except OSError:
+        try:
+            found = await asyncio.get_running_loop().getaddrinfo(
+                name, port, type=socket.SOCK_STREAM
+            )
+        except OSError:
+            raise OSError(f"dial tcp: lookup {host}: no such host") from None
+    return list(dict.fromkeys((entry[0], entry[4]) for entry in found))
+
+
+async def _connect(family: int, address: Any) -> socket.socket:
+    try:
+        sock = socket.socket(family)
+        with _closed_on_error(sock):
+            sock.setblocking(False)
+            if isinstance(address, str):
+                sock.connect(address)  # never waits; a full backlog fails, as in Go
+            else:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                await asyncio.get_running_loop().sock_connect(sock, address)
+    except OSError as error:
+        if isinstance(address, str):
+            target = f"unix {address}"
+        else:
+            host, port = address[:2]
+            target = f"tcp [{host}]:{port}" if ":" in host else f"tcp {host}:{port}"
+        raise OSError(f"dial {target}: connect: {_go_text(error)}") from None
+    return sock
+
+
+@contextmanager
+def _closed_on_error(sock: socket.socket) -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        sock.close()
+        raise
+
+
+def describe_loss(error: Exception | None) -> str:
+    """Return why a connection ended."""
+    if reason := getattr(error, "reason", None):  # an `ssl.SSLError`
+        _, is_alert, alert = reason.lower().replace("_", " ").partition(" alert ")
+        if is_alert:
+            return f"remote error: tls: {_ALERTS.get(alert, alert)}"
+        if reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
+            return "tls: first record does not look like a TLS handshake"
+        return f"tls: {reason.lower().replace('_', ' ')}"
+    return CLOSED if error is None or isinstance(error, ConnectionError) else _go_text(error)
+
+
+def _go_text(error: Exception) -> str:
+    number = getattr(error, "errno", None)
+    text = os.strerror(number) if number else str(error)
+    return text[:1].lower() + text[1:]
