@@ -2,7 +2,7 @@
 
 Every route (gRPC, the gateway, frontend workers, locks and elections) passes a request through
 `guarded` or `admits` before its method runs, so a denied request reads nothing and is never
-proposed. `policy` lists what each RPC requires.
+proposed. `rbac_policy` lists what each RPC requires.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest
 from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.api.policy import RANGE, TXN, WATCH, LongCheck, rule_of
+from kvorum.server.api.rbac_policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import AuthGate, Caller, ReadResponse
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
@@ -128,7 +128,7 @@ class CallerAccess:
         self._parts = parts
         self._caller = caller
 
-    # The caller: see `policy.Subject`.
+    # The caller: see `rbac_policy.Subject`.
 
     def auth_info(self) -> AuthInfo:
         user, revision, is_known = self._caller()

@@ -24,8 +24,8 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
-from kvorum.server.api.policy import RANGE_STREAM, TXN
-from kvorum.server.api.preflight import Preflight
+from kvorum.server.api.rbac_policy import RANGE_STREAM, TXN
+from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
@@ -58,7 +58,7 @@ class KvApi:
         self._read = access.read
         self._propose_batch = parts.proposals.propose_batch
         self._range_reader = parts.range_reader
-        self._preflight = Preflight(state.store, parts.range_reader)
+        self._txn_checker = TxnChecker(state.store, parts.range_reader)
         self._get_now = parts.range_reader.get
         self._put_fast = state.applier.put_fast
         self._is_stopping = parts.is_stopping
@@ -127,7 +127,7 @@ class KvApi:
             serializable = transactions.is_serializable(request)
             return self._read(serializable, self._range_reader.txn, request)
         if does == checks.UNCHECKED or (
-            lookups and not self._preflight.passes_inline(request, lookups)
+            lookups and not self._txn_checker.passes_inline(request, lookups)
         ):
             admitted_at = self._state.auth.revision
             return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
@@ -143,8 +143,8 @@ class KvApi:
             does = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups)
             return self._txn_entry(request, raw, does)
 
-        entry = await self._preflight.on_thread(prepare)
-        await self._preflight.check_read_work(request, lookups)
+        entry = await self._txn_checker.on_thread(prepare)
+        await self._txn_checker.check_read_work(request, lookups)
         if self._state.auth.revision != admitted_at:
             await self._access.admit(TXN, request)
         if not self._within_quota_for(request, raw):

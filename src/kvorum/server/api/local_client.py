@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kvorum.server.api.policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN
+from kvorum.server.api.rbac_policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN
 
 if TYPE_CHECKING:
     from kvorum.server.api.member import MemberApi

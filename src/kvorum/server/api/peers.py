@@ -8,7 +8,7 @@ from __future__ import annotations
 from kvorum.errors import NotLeaderError
 from kvorum.server.api.authentication import Authenticator
 from kvorum.server.api.member import MemberApi
-from kvorum.server.api.policy import MEMBER_PROMOTE
+from kvorum.server.api.rbac_policy import MEMBER_PROMOTE
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason

@@ -48,8 +48,8 @@ class RangeReader:
         self._ranges_s = counters.ranges_s
         self._failed_s = counters.ranges_failed_s
         self._turn_work = 0
-        self.preflight_lock = asyncio.Lock()
-        """Shared by the `Preflight` objects of all callers."""
+        self.txn_check_lock = asyncio.Lock()
+        """Shared by the `TxnChecker` objects of all callers."""
 
     @property
     def is_busy(self) -> bool:

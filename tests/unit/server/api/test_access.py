@@ -24,7 +24,7 @@ from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.versions import Version
 from kvorum.rpc.app import client_services
-from kvorum.server.api import policy
+from kvorum.server.api import rbac_policy
 from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import Caller
 from tests.random_requests import METHODS, Requests
@@ -66,15 +66,19 @@ def gated(server, user, path, name):
 async def test_policy_lists_exactly_the_rpcs_that_are_served(tmp_path):
     async with running(tmp_path) as server:
         app = services(server)
-        assert {path.decode() for path in (*app.unary_methods, *app._streams)} == set(policy.POLICY)
+        assert {path.decode() for path in (*app.unary_methods, *app._streams)} == set(
+            rbac_policy.POLICY
+        )
 
 
 async def test_rpc_missing_from_the_policy_is_denied_even_to_root(tmp_path, monkeypatch):
-    monkeypatch.delitem(policy.POLICY, policy.RANGE)
+    monkeypatch.delitem(rbac_policy.POLICY, rbac_policy.RANGE)
     async with running(tmp_path) as server:
         await enable_auth(server)
         with pytest.raises(PermissionDeniedError):
-            await ask(gated(server, b"root", policy.RANGE, "range"), rpc.RangeRequest(key=b"a"))
+            await ask(
+                gated(server, b"root", rbac_policy.RANGE, "range"), rpc.RangeRequest(key=b"a")
+            )
 
 
 async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(tmp_path):
@@ -153,7 +157,7 @@ async def test_waiting_read_is_denied_when_its_permission_ends(tmp_path, monkeyp
     async with running(tmp_path) as server:
         await enable_auth(server)
         lag(server, monkeypatch)
-        waiting = gated(server, b"ann", policy.RANGE, "range")(rpc.RangeRequest(key=b"a"))
+        waiting = gated(server, b"ann", rbac_policy.RANGE, "range")(rpc.RangeRequest(key=b"a"))
         deletion = auth.AuthRoleDeleteRequest(role=b"ann")
         await server.state.propose(entries.tag_of("auth_role_delete"), deletion)
         with pytest.raises(PermissionDeniedError):
@@ -177,7 +181,7 @@ async def test_empty_txn_with_a_stale_token_is_denied(tmp_path):
         await enable_auth(server)
         api = server.callers.api(lambda: Caller(b"ann", server.state.auth.revision - 1))
         with pytest.raises(AuthOldRevisionError):
-            api.access.check(policy.TXN, rpc.TxnRequest())
+            api.access.check(rbac_policy.TXN, rpc.TxnRequest())
 
 
 @pytest.mark.parametrize("emulated", ["3.5", "3.6"])
@@ -269,8 +273,8 @@ async def test_large_nested_txn_is_authorized_in_steps(tmp_path, user, last_key,
     async with running(tmp_path) as server:
         await enable_auth(server)
         access = server.callers.api(lambda: Caller(user)).access
-        assert not access.admits(policy.TXN, request)
-        task, turns = asyncio.ensure_future(access.admit(policy.TXN, request)), 0
+        assert not access.admits(rbac_policy.TXN, request)
+        task, turns = asyncio.ensure_future(access.admit(rbac_policy.TXN, request)), 0
         while not task.done():
             turns += 1
             await asyncio.sleep(0)

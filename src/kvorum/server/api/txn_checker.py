@@ -16,7 +16,7 @@ from kvorum.server.api.range import RangeReader
 _T = TypeVar("_T")
 
 
-class Preflight:
+class TxnChecker:
     """Checks one transaction at a time, so that a burst of them costs the loop no more than one."""
 
     def __init__(self, store: Store, range_reader: RangeReader) -> None:
@@ -25,7 +25,7 @@ class Preflight:
 
     async def on_thread(self, check: Callable[[], _T]) -> _T:
         """Run a check that reads only the request."""
-        async with self._range_reader.preflight_lock:
+        async with self._range_reader.txn_check_lock:
             return await asyncio.to_thread(check)
 
     def passes_inline(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> bool:
@@ -51,7 +51,7 @@ class Preflight:
         Raises:
             TooManyKeysError
         """
-        async with self._range_reader.preflight_lock:
+        async with self._range_reader.txn_check_lock:
             with closing(DryRun(self._store, request, lookups)) as dry_run:
                 passed = not lookups
                 while not passed:
