@@ -66,7 +66,7 @@ def test_only_our_commands_lose_pythons_handler(name: str, is_lost: str) -> None
 
 IN_A_CALLBACK = """
 import asyncio, os, signal
-from kvorum.cli.shared.interrupts import cleaning_up
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 
 async def work():
     try:
@@ -76,7 +76,7 @@ async def work():
     finally:
         print("cleaned up", flush=True)
 
-with cleaning_up():
+with cleanup_on_signal():
     asyncio.run(work())
 """
 
