@@ -249,7 +249,9 @@ def test_a_member_that_needs_the_others_says_so(tmp_path: Path) -> None:
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
         assert act(tmp_path, "stop", "1") == "m1 has stopped\n"
-        assert "a quorum of the 3 members must run" in act_refused(tmp_path, "replace", "2")
+        assert "a quorum must run without it (1 of 3 running)" in act_refused(
+            tmp_path, "replace", "2"
+        )
         assert is_healthy(ports[1])
         act(tmp_path, "stop")
         told = act_refused(tmp_path, "restart", "1")

@@ -1,5 +1,6 @@
 """`kvorum migrate`, as docs/migrating.md describes it: to Kvorum and back, under load."""
 
+import json
 import os
 import signal
 from random import Random
@@ -15,7 +16,7 @@ from tests.interop.test_v2_data import v2
 from tests.runbook.changing import runs_in
 from tests.runbook.commands import is_well, wait_until
 from tests.runbook.machine import start_machine
-from tests.runbook.operating import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.operating import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
 from tests.runbook.test_upgrade_exchange import QUICK, local_cluster
 from tests.runbook.writer import Writer
@@ -51,8 +52,9 @@ def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
     with local_cluster([f"stock{version}"] * 3) as cluster:
         cluster.wait_version(0, version)
         before = [one.args() for one in processes(cluster)]
-        plan = answer_of(*migrate(cluster, "--local", "--dry-run"))
-        assert sorted(plan["here"]) == ["m1", "m2", "m3"]
+        done = kvorum(*migrate(cluster, "--local", "--dry-run"), "--output=json")
+        assert (done.returncode, "the preflight checks passed" in done.stderr) == (DONE, True)
+        assert sorted(json.loads(done.stdout)["here"]) == ["m1", "m2", "m3"]
         assert cluster.running() == [0, 1, 2]
         with Writer(cluster.endpoints) as writer:
             assert len(answer_of(*migrate(cluster, "--local"))["moved"]) == 3
@@ -79,6 +81,7 @@ def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
                     forward = random.choice([True] * (count < 3) + [False] * (count > 0))
                     run = begin(*migrate(cluster, *ways[forward]))
                     assert run.wait_told("local member: will"), run.text
+                    assert "stop it, and" not in run.text
                     wait_until(
                         lambda before=before: not all(map(is_running, before)), "a member stops"
                     )
@@ -269,5 +272,9 @@ def test_a_unit_moves_there_and_back(tmp_path):
             "kvorum migrate --to=etcd --local --binary=/var/tmp/etcd --wait=60s\n"
             "etcdctl get key --print-value-only"
         )
-    lines = {"All members run Kvorum 3.6.", "All members run stock etcd 3.6.", "value"}
+    lines = {
+        "All members run Kvorum (emulating etcd 3.6).",
+        "All members run stock etcd 3.6.",
+        "value",
+    }
     assert lines <= set(done.stdout.splitlines()), done.stdout

@@ -43,7 +43,7 @@ def test_version_2_data_is_found_in_snapshot_and_log() -> None:
         for key in "abcd":
             put_v2(member, key, "value")
         told = kvorum("upgrade", "check", at(cluster)).stdout
-        assert "BLOCKS: 3.6 does not start with v2 data: 4 keys (/a, /b, /c, /d)" in told
+        assert "blocker: 3.6 does not start with v2 data: 4 keys (/a, /b, /c, /d)" in told
         cluster.stop(0)
         assert list(member.data_dir.rglob("*.snap"))
         assert "v2 keys, and it has 4" in kvorum("doctor", f"--data-dir={member.data_dir}").stdout

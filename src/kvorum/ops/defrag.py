@@ -117,7 +117,7 @@ async def defragment(
     if problems := _problems(view, checked):
         raise RefusedError(
             f"a member is unavailable while it is defragmented, and {problems[0]}",
-            "Repair that first; see `kvorum doctor`.",
+            "repair that first; see `kvorum doctor`",
         )
     revision = view.revision - options.keep_revisions
     if chosen and options.compaction and revision > 0:
@@ -166,7 +166,7 @@ async def _select_members(
             ids[status.header.member_id] = None
         except WireError as error:
             raise RefusedError(
-                f"{endpoint} is unreachable: {reason_of(error)}", "Repair it, or leave it out."
+                f"{endpoint} is unreachable: {reason_of(error)}", "repair it, or leave it out"
             ) from None
     return [member for member in view.members if member.id in ids]
 

@@ -19,9 +19,9 @@ class RefusedError(KvorumError):
 
     Args:
         reason: what would happen.
-        instead: what to do instead.
+        instead: what to do instead; like `reason`, in lower case and without a final period.
     """
 
     def __init__(self, reason: str, instead: str) -> None:
-        super().__init__(f"{reason}. {instead}" if instead else reason)
+        super().__init__(f"{reason}; {instead}" if instead else reason)
         self.reason, self.instead = reason, instead

@@ -11,7 +11,7 @@ from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.evidence import Evidence, Hashes
-from kvorum.ops.doctor.findings import Severity
+from kvorum.ops.doctor.findings import Check, Severity
 from kvorum.ops.doctor.http_probes import HttpProbe, parse_metrics, quantile_s
 from kvorum.proto.rpc_pb2 import ResponseHeader, StatusResponse
 
@@ -102,6 +102,16 @@ def test_versions_that_lose_data_or_do_not_fit_are_told() -> None:
     near = evidence(member(1, "3.5.30"), member(2, "3.6.1"))
     ((severity, text),) = found(near, "versions")
     assert (severity, "an upgrade is not finished" in text) == (Severity.WARNING, True)
+
+
+def test_quorum_remediation_suggests_adding_only_if_all_members_are_healthy() -> None:
+    def remediation(*members: MemberView) -> str:
+        findings = run_checks(evidence(*members))
+        return next(each.remediation for each in findings if each.check is Check.QUORUM)
+
+    assert remediation(member(1), member(2)).startswith("Add a member")
+    down = replace(member(3), status=None, peer_urls=("http://m3:2380",))
+    assert remediation(member(1), member(2), down).startswith("Start, replace or remove")
 
 
 def test_histograms_are_read() -> None:

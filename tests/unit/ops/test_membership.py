@@ -99,7 +99,7 @@ def test_a_member_that_lost_its_disk_keeps_name_and_url(third: list[str], steps:
 
 
 def test_a_place_must_be_free_for_a_member_of_another_name() -> None:
-    with pytest.raises(RefusedError, match=r"m3 still runs at http://m3:2380\. Stop it first"):
+    with pytest.raises(RefusedError, match=r"m3 still runs at http://m3:2380; stop it first"):
         plan_replace(cluster("m1", "m2", "m3"), "m3", new("m4", at="m3"))
     steps = plan_replace(cluster("m1", "m2", "m3 gone"), "m3", new("m4", at="m3"))
     assert told(steps) == ["remove m3", *JOIN]
@@ -146,7 +146,7 @@ def test_a_cluster_grows_by_those_that_are_named() -> None:
     assert told(plan_scale(cluster("m1", "m2", "m3"), 5, two)) == both
     assert told(plan_scale(cluster("m1", "m2", "m3", "m4 learner"), 5, two)) == both[1:]
     assert told(plan_scale(cluster("m1", "m2", "m3", "m4"), 5, two)) == both[3:]
-    with pytest.raises(ConfigError, match="name 2 new ones"):
+    with pytest.raises(ConfigError, match="for 5 name 2 new members"):
         plan_scale(cluster("m1", "m2", "m3"), 5, two[:1])
     with pytest.raises(ConfigError, match="name 2 new members"):
         plan_scale(cluster("m1", "m2", "m3"), 5, [])
@@ -157,7 +157,7 @@ def test_a_cluster_shrinks_by_those_that_are_gone_first_and_the_leader_last() ->
     assert told(plan_scale(five, 3, [])) == ["remove m2", "remove m5"]
     assert told(plan_scale(five, 1, []))[-1] == "remove m3"
     assert told(plan_scale(five, 3, [], ["m3", "m4"])) == ["remove m3", "remove m4"]
-    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 are named"):
+    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 is named"):
         plan_scale(five, 3, [], ["m3"])
     with pytest.raises(ConfigError, match="at least one member"):
         plan_scale(five, 0, [])
@@ -259,5 +259,5 @@ def test_scale_with_name_or_url_in_use_is_refused(two: tuple[NewMember, NewMembe
 
 
 def test_scale_counts_a_member_named_twice_once() -> None:
-    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 are named"):
+    with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 is named"):
         plan_scale(cluster("m1", "m2", "m3"), 1, [], ["m3", url("m3")])

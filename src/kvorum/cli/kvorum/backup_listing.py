@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from kvorum.cli.kvorum.table import format_table
 from kvorum.ops.backup.catalog import Backup, Catalog, format_time
 from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.implementation import KVORUM
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.plural import pluralize
 
 
 def backup_document(backup: Backup) -> dict[str, object]:
@@ -71,8 +73,9 @@ def catalog_text(catalog: Catalog) -> str:
 
 def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
     last = lineage.last
-    source = f", {last.implementation} {last.server_version}" if last.server_version else ""
-    size = f", {last.member_count} member{'s' * (last.member_count > 1)}" * bool(last.member_count)
+    name = "Kvorum emulating etcd" if last.implementation == KVORUM else "etcd"
+    source = f", {name} {last.server_version}" if last.server_version else ""
+    size = f", {pluralize(last.member_count, 'member')}" * bool(last.member_count)
     yield f"lineage {lineage.id}{' (newest)' * is_newest}: cluster {last.cluster_id}{source}{size}"
     yield f"restorable revisions: {format_ranges(lineage.ranges)}"
     if lineage.gaps:

@@ -56,7 +56,7 @@ DEPLOY = Group(
 
 KEYS = Group(
     "keys",
-    "Inspect key sizes, traffic and history; roll back or undelete keys",
+    "Inspect key sizes, hot keys and history; roll back or undelete keys",
     {
         "busy": f"{_COMMANDS}.keys.busy:busy",
         "diff": f"{_COMMANDS}.keys.inspect:diff",

@@ -186,6 +186,8 @@ def run_operation(call: Context, work: Work) -> None:
     except ConnectDeadlineError as error:
         failure = error.connection_error
         text = f"no endpoint is reachable; last tried {failure.endpoint}: {explain(failure)}"
+        if "endpoints" not in call.flag_set.changed:
+            text += "\nThat is the default endpoint; for another, pass --endpoints."
         raise CommandError(Outcome.FAILED, text) from None
     except WireError as error:
         # 3.4 members report their own deadline with the code Unknown.

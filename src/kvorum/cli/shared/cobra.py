@@ -144,7 +144,7 @@ def command(
         usage: its arguments. Completion offers files for `FILE` and `DIR`, and the choices for
             `one|other`.
         summary: one line for command lists.
-        text: the long description in its help.
+        text: the long description in its help; `{program}` stands for the program's name.
         args_count: the number of arguments; None if the command checks that itself.
         hidden: omit it from command lists.
     """

@@ -170,9 +170,14 @@ def _format_lines(offer: Candidates) -> Iterator[str]:
     "completion",
     "bash|zsh|fish|powershell",
     "Print a shell completion script",
-    "bash: source <(PROGRAM completion bash); zsh: the same with zsh, after compinit; fish:"
-    " PROGRAM completion fish | source; PowerShell: PROGRAM completion powershell | Out-String |"
-    " Invoke-Expression.",
+    """\
+To load it into the current shell:
+
+  source <({program} completion bash)
+  source <({program} completion zsh)    # after compinit
+  {program} completion fish | source
+  {program} completion powershell | Out-String | Invoke-Expression
+""",
     args_count=1,
 )
 def completion(call: Context) -> None:

@@ -28,7 +28,7 @@ def help_of(root: Group, found: ResolvedCommand) -> str:
         rows = _children(command) if root.is_own else _leaves(command, "")
         commands = _section("Commands", sorted(rows))
     else:
-        text = [f"{command.summary}.", *command.text.split("\n\n")]
+        text = [f"{command.summary}.", *command.text.replace("{program}", root.name).split("\n\n")]
         commands = ""
     parts = [
         usage_of(command, name),

@@ -21,6 +21,7 @@ from kvorum.ops.backup.fetch import fetch_full, fetch_segments, revisions_of
 from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.backup.store import Store, open_private
 from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.plural import pluralize
 from kvorum.storage.snapshot_stream import SnapshotStream
 
 NAMED_MAX: Final = 5
@@ -201,8 +202,8 @@ def _build_from(
 ) -> tuple[Path, int]:
     segments = [segment for segment in backup.segments if _is_needed(backup, segment, target)]
     report_progress(
-        f"fetching {backup.directory} of {format_time(backup.time_ms)}, and {len(segments)} "
-        "segments"
+        f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
+        f"{pluralize(len(segments), 'segment')}"
     )
     full, changes = directory / "full.db", directory / "changes"
     fetch_full(store, backup, unpacker, full)
@@ -251,7 +252,8 @@ def snapshot_at_revision(
         continued = PointInTimeView(source, changes, revision)
         if unknown := continued.add_missing_leases():
             report_progress(
-                f"{unknown} leases expired before their TTL was recorded; they get {LEASE_TTL_S} s"
+                f"{pluralize(unknown, 'lease')} expired before the TTL was recorded; restored with "
+                f"a TTL of {LEASE_TTL_S} s"
             )
         with open(snapshot, "xb", opener=open_private) as file:
             file.writelines(SnapshotStream(continued).chunks())

@@ -12,6 +12,7 @@ from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.fetch import download, fetch_full, fetch_segments
 from kvorum.ops.backup.store import Store
 from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.plural import pluralize
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,9 @@ def verify_store(
     listed = read_catalog(store)
     backups, unusable, damage = [], list(listed.unusable), list[str]()
     for backup in listed.backups:
-        report_progress(f"verifying {backup.directory} and {len(backup.segments)} segments")
+        report_progress(
+            f"verifying {backup.directory} and {pluralize(len(backup.segments), 'segment')}"
+        )
         try:
             backups.append(_verify(store, backup, unpacker, directory / "file", damage))
         except (StoreError, CorruptionError) as error:

@@ -16,6 +16,7 @@ from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
 from kvorum.ops.doctor.http_probes import HttpProbe, days_until, quantile_s
 from kvorum.ops.members.plan import remove_command, replace_command
+from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
@@ -94,7 +95,10 @@ def _quorum(evidence: Evidence) -> Findings:
     elif count > 1 and healthy == view.quorum:
         severity = WARNING if count > view.quorum else NOTE
         text += ", so one more failure loses it"
-        yield Finding(severity, Check.QUORUM, CLUSTER, value, text, "Repair or add a member.")
+        fix = "Add a member: `kvorum member add`."
+        if healthy < count:
+            fix = "Start, replace or remove the unhealthy members; until then none can be added."
+        yield Finding(severity, Check.QUORUM, CLUSTER, value, text, fix)
     else:
         yield Finding(OK, Check.QUORUM, CLUSTER, value, text)
     if count > 1 and count % 2 == 0:
@@ -144,7 +148,7 @@ def _corruption(evidence: Evidence) -> Findings:
         return
     counts = Counter(hashes.by_member.values())
     if len(counts) <= 1:
-        text = f"equal on {len(hashes.by_member)} members ({hashes.method})"
+        text = f"equal on {pluralize(len(hashes.by_member), 'member')} ({hashes.method})"
         yield Finding(OK, Check.HASH, CLUSTER, text, text)
         return
     (common, count), *_ = counts.most_common()
@@ -260,7 +264,8 @@ def _growth(label: str, sizes: Sizes, probe: HttpProbe) -> Findings:
     hours = hours_until_full(sizes, probe, unix_ms() / 1000)
     if hours is None or hours > 100 * 365 * 24:
         return
-    text = f"{label}: at the current write rate, the quota lasts at least {hours:.0f} hours"
+    duration = pluralize(round(hours), "hour")
+    text = f"{label}: at the current write rate, the quota lasts at least {duration}"
     is_compacted = probe.values.get("etcd_debugging_mvcc_db_compaction_keys_total", 0)
     fix = ""
     if hours < HOURS_WARNED and not is_compacted:
@@ -426,7 +431,8 @@ def certificate_finding(
 ) -> Finding:
     """Return the finding on a certificate's remaining lifetime."""
     days, date = days_until(expiry), f"{expiry.astimezone(UTC):%Y-%m-%d}"
-    value, text = f"{date} ({days} days)", f"{what} is valid until {date}, {days} days"
+    left = pluralize(days, "day")
+    value, text = f"{date} ({left})", f"{what} is valid until {date}, {left}"
     if days >= EXPIRY_WARNING_DAYS:
         return Finding(OK, check, target, value, text)
     severity = PROBLEM if days < EXPIRY_PROBLEM_DAYS else WARNING

@@ -13,6 +13,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.checks import alarm_findings
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
+from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
@@ -51,7 +52,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         value = version.decode()
         yield Finding(Severity.OK, Check.VERSION, target, value, f"the cluster version is {value}")
     if v2_keys:
-        value = f"{len(v2_keys)} v2 keys"
+        value = pluralize(len(v2_keys), "v2 key")
         text = f"neither etcd 3.6 nor Kvorum starts with v2 keys, and it has {len(v2_keys)}"
         yield Finding(
             Severity.WARNING, Check.UPGRADE, target, value, text, f"{V2_DATA_REMEDIATION}."

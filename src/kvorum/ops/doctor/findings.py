@@ -26,7 +26,7 @@ class Severity(StrEnum):
 
 
 class Check(Enum):
-    """Every check with its subject and its title, in the order of the report."""
+    """Every check with its subject (only in JSON) and its title, in the order of the report."""
 
     ENDPOINTS = "endpoints", "endpoints"
     FILES = "files", "file integrity"

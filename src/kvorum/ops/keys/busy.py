@@ -56,7 +56,7 @@ async def find_busiest(client: Client, prefix: bytes, seconds: float) -> Busiest
         if member.status is not None
     ]
     if not members:
-        raise RefusedError("no member is reachable", "See `kvorum doctor`.")
+        raise RefusedError("no member is reachable", "see `kvorum doctor`")
     requests = (
         member_client(client, member).maintenance.busiest(seconds, prefix, limit=NAMES_PER_MEMBER)
         for member in members

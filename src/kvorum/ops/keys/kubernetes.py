@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kvorum.ops.keys.kubernetes_schema import MAGIC, UnknownFields, as_text, decode_object, to_json
+from kvorum.ops.plural import pluralize
 
 ENCRYPTED: Final = b"k8s:enc:"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
@@ -100,7 +101,7 @@ def decode(value: bytes) -> dict[str, Any]:
         provider, version, key = (value.split(b":", 5) + [b""] * 3)[2:5]
         return {"encrypted": b" ".join((provider, version, key)).decode(errors="replace")}
     if value.startswith((MAGIC, b"{")):
-        return {"unreadable": f"{len(value)} bytes"}
+        return {"unreadable": pluralize(len(value), "byte")}
     return {"value": _bytes_as_text(value)}
 
 
@@ -148,7 +149,9 @@ def _bytes_as_text(value: Any) -> Any:
     if not isinstance(value, bytes):
         return value
     text = as_text(value)
-    return f"({len(value)} bytes) {base64.b64encode(value).decode()}" if text is None else text
+    if text is None:
+        return f"({pluralize(len(value), 'byte')}) {base64.b64encode(value).decode()}"
+    return text
 
 
 def has_unknown_fields(value: Any) -> bool:

@@ -137,11 +137,11 @@ class _Restore:
         current = await self._after_plan(parent)
         if current is not None:
             if is_terminating(parse_object(current.value)):
-                instead = "Wait until it is gone, and run the command again."
+                instead = "wait until it is gone, and run the command again"
                 raise RefusedError(f"{needs}, which is being deleted", instead)
             return
         if parent in self._changes:
-            raise RefusedError(f"{needs}, which the rollback deletes", "Choose another revision.")
+            raise RefusedError(f"{needs}, which the rollback deletes", "choose another revision")
         if versions := await self._versions(parent, self._plan.revision):
             self._changes[parent] = Difference(parent, None, versions[-1])
             self._note(parent, f"it is restored too, because {quote(child)} needs it")
@@ -149,7 +149,7 @@ class _Restore:
             return
         siblings = prefix_range(parent[: parent.rindex(b"/") + 1])
         if (await self._client.kv.get(*siblings, count_only=True)).count:
-            instead = "Create it with kubectl, and run the command again."
+            instead = "create it with kubectl, and run the command again"
             raise RefusedError(f"{needs}, which is gone and compacted", instead)
         # --etcd-servers-overrides puts a resource into a cluster of its own.
         self._note(parent, "this cluster stores no such objects; check that it exists")
@@ -234,7 +234,7 @@ class _Restore:
             raise RefusedError(
                 f"{quote(restored.key)} is terminating or lacks its owner, and it cannot be "
                 "edited: it has fields that this release of Kvorum does not know",
-                "Upgrade Kvorum, or omit --kubernetes to restore the value as it was.",
+                "upgrade Kvorum, or omit --kubernetes to restore the value as it was",
             )
         self._set(_with_value(restored, to_json(document)))
 

@@ -40,7 +40,7 @@ CHANGES_BYTES_MAX = 1_400_000
 DELETED_MAX = 100_000
 """The most deleted keys that an undelete considers."""
 
-_NARROWER = "Use several longer prefixes in turn, or restore a backup."
+_NARROWER = "use several longer prefixes in turn, or restore a backup"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ async def _as_of(client: Client, change: Difference, now: int, since: int) -> Di
     if [(kv.value, kv.lease) for kv in current] != expected:
         raise RefusedError(
             f"{quote(change.key)} has changed since revision {since}",
-            "Omit --from-revision to roll back all later changes too.",
+            "omit --from-revision to roll back all later changes too",
         )
     return Difference(change.key, current[0] if current else None, change.after)
 
@@ -189,7 +189,7 @@ def _unchanged(change: Difference) -> Compare:
 
 
 def _conflict_error() -> RefusedError:
-    return RefusedError("these keys were modified concurrently", "Run it again.")
+    return RefusedError("these keys were modified concurrently", "run it again")
 
 
 class _PlanBuilder:
@@ -245,7 +245,7 @@ async def _compacted_error(client: Client, keys: Range, what: str) -> RefusedErr
     oldest = await oldest_revision(client, keys)
     return RefusedError(
         f"no history of {what}: the oldest uncompacted revision is {oldest}",
-        "Restore a backup into a separate cluster and copy the keys from there.",
+        "restore a backup into a separate cluster and copy the keys from there",
     )
 
 

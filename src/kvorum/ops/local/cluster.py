@@ -40,6 +40,7 @@ from kvorum.ops.local.member import (
 from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
+from kvorum.ops.plural import pluralize
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)
@@ -91,8 +92,8 @@ class LocalCluster:
             self.members = _read(self.folder)
             if len(self.members) != size:
                 raise LocalClusterError(
-                    f"{folder} holds a cluster of {len(self.members)} members; start it with "
-                    f"--size={len(self.members)}, or use another --dir"
+                    f"{folder} holds a cluster of {pluralize(len(self.members), 'member')}; "
+                    f"start it with --size={len(self.members)}, or use another --dir"
                 )
             _check_same(
                 "client", client_ports, [member.client_port for member in self.members], folder
@@ -272,8 +273,8 @@ class LocalCluster:
         others = [other for other in self.running() if other is not member]
         if not self._is_majority(len(others)):
             raise LocalClusterError(
-                f"to replace {member.name}, a quorum of the {len(self.members)} members must run "
-                f"without it, and {len(others)} do: start others first (`restart N`)"
+                f"to replace {member.name}, a quorum must run without it ({len(others)} of "
+                f"{len(self.members)} running): start others first (`restart N`)"
             )
         if member.pid() is not None:
             self.kill(number)
@@ -398,7 +399,8 @@ def _new_members(
         )
     if len(clients) != size or len(peers) != size or len({*clients, *peers}) != 2 * size:
         raise LocalClusterError(
-            f"{size} members need {size} distinct client ports and {size} distinct peer ports"
+            f"--size={size} needs {pluralize(size, 'client port')} and "
+            f"{pluralize(size, 'peer port')}, all distinct"
         )
     for port in (*clients, *peers):
         _check_free(port)

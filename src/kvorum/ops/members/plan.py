@@ -21,6 +21,7 @@ from enum import Enum
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.plural import pluralize
 
 
 @dataclass(frozen=True)
@@ -135,7 +136,7 @@ def plan_replace(
     if new.is_at(old) and old.status is not None:
         raise RefusedError(
             f"{old.label} still runs at {', '.join(old.peer_urls)}",
-            "Stop it first, unless it is the replacement already",
+            "stop it first, unless it is the replacement already",
         )
     if old in view.healthy:
         steps = plan_add(view, new)
@@ -193,20 +194,25 @@ def plan_scale(
     if new:
         if len(staying) + len(new) != size:
             raise ConfigError(
-                f"{size} members are wanted: there are {len(staying)}, so name "
-                f"{max(size - len(staying), 0)} new ones (NAME=PEER-URL), not {len(new)}"
+                f"the cluster has {pluralize(len(staying), 'voting member')}, so for {size} name "
+                f"{pluralize(max(size - len(staying), 0), 'new member')} (NAME=PEER-URL), "
+                f"not {len(new)}"
             )
         return plan_add(view, *new)
     surplus = len(staying) - size
     if surplus < 0:
         raise ConfigError(
-            f"name {-surplus} new members (NAME=PEER-URL): there are {len(staying)} of {size}"
+            f"name {pluralize(-surplus, 'new member')} (NAME=PEER-URL): the cluster has "
+            f"{len(staying)} of {size}"
         )
     chosen = [_single_match(view, view.named(word), word) for word in leaving]
     chosen = list({member.id: member for member in chosen}.values())
     voters_count = sum(not member.is_learner for member in chosen)
     if chosen and voters_count != surplus:
-        raise ConfigError(f"{surplus} voting members must be removed, but {voters_count} are named")
+        raise ConfigError(
+            f"{pluralize(surplus, 'voting member')} must be removed, but "
+            f"{pluralize(voters_count, 'is', 'are')} named"
+        )
     # Unhealthy members first, the leader last; ties in reverse name order.
     order = sorted(staying, key=lambda member: member.name, reverse=True)
     order.sort(key=lambda one: (one in view.healthy, one.id == view.leader_id))

@@ -35,6 +35,7 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.plural import pluralize
 from kvorum.proto.versions import NEWEST_STOCK, parse_version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.wal import read_wal, valid_snapshot_entries
@@ -159,7 +160,8 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
     """
     if wal_dirs and len(wal_dirs) != len(data_dirs):
         raise ConfigError(
-            f"{len(data_dirs)} data directories and {len(wal_dirs)} WAL directories: "
+            f"{pluralize(len(data_dirs), 'data directory', 'data directories')} and "
+            f"{pluralize(len(wal_dirs), 'WAL directory', 'WAL directories')}: "
             "name one WAL directory for each, in the same order"
         )
     survivors = [Survivor.read(*pair) for pair in zip_longest(data_dirs, wal_dirs)]

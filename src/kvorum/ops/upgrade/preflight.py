@@ -59,7 +59,7 @@ class Finding:
     def text(self) -> str:
         """The finding as one line."""
         place = f"{self.member}: " if self.member else ""
-        return f"{'BLOCKS' if self.blocks else 'note'}: {place}{self.problem}. {self.remediation}"
+        return f"{'blocker' if self.blocks else 'note'}: {place}{self.problem}. {self.remediation}"
 
     def to_json(self) -> dict[str, object]:
         """Return the public JSON form."""

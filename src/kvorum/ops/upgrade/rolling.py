@@ -16,7 +16,7 @@ from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError, ProgressCallback
-from kvorum.ops.implementation import NAMES, implementation_of
+from kvorum.ops.implementation import KVORUM, NAMES, implementation_of
 from kvorum.ops.members.execute import transfer_leadership
 from kvorum.ops.upgrade.preflight import minor_version
 from kvorum.ops.upgrade.replace_binary import BinarySwap
@@ -47,6 +47,8 @@ class Target:
     """Empty: either implementation."""
 
     def __str__(self) -> str:
+        if self.implementation == KVORUM:
+            return f"Kvorum (emulating etcd {self.version.short})"
         return f"{NAMES.get(self.implementation, '')} {self.version.short}".lstrip()
 
     async def is_run_by(self, client: Client, member: MemberView) -> bool:
@@ -98,7 +100,6 @@ class RollingRestart:
         old = Target(minor_version(member) or self.target.version)
         if self.target.implementation:
             old = Target(old.version, await implementation_of(self.client, member.endpoint))
-        self.report_progress(f"{member.label}: stop it, and start {self.target} on the same data")
         swap = await self.restart_member(member)
         failure = f"{member.label} did not come back with {self.target}"
         try:

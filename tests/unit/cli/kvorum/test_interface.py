@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from kvorum.ops.backup.catalog import Backup
 from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.local.member import LocalMember
+from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade import preflight
 from kvorum.tls.inspection import Certificate
 
@@ -103,6 +105,45 @@ def test_pki_renew_with_nothing_due_says_so(
     assert capfd.readouterr().out == "No certificate is due for renewal.\n"
 
 
+def test_proxy_certificate_has_no_blank_subject(
+    capfd: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    assert run(["pki", "init", f"--dir={tmp_path}"]) == 0
+    assert run(["pki", "issue", "proxy", "web", f"--dir={tmp_path}"]) == 0
+    text = capfd.readouterr().out
+    assert "  subject    no common name (client)\n" in text
+
+
+def test_only_a_count_of_one_is_singular() -> None:
+    assert [pluralize(n, "segment") for n in range(3)] == ["0 segments", "1 segment", "2 segments"]
+    assert [pluralize(n, "prefix", "prefixes") for n in (1, 2)] == ["1 prefix", "2 prefixes"]
+
+
+def test_unreachable_endpoint_hints_at_the_flag_only_if_it_is_the_default(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def has_hint(*flags: str) -> bool:
+        assert (
+            run(["member", "list", "--dial-timeout=200ms", "--command-timeout=200ms", *flags]) == 1
+        )
+        error = capfd.readouterr().err
+        assert f"last tried {endpoint}" in error
+        return "pass --endpoints" in error
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        endpoint = f"127.0.0.1:{closed.getsockname()[1]}"
+        command = find(ROOT, ["member", "list"]).command
+        flag = next(flag for flag in command.flags if flag.name == "endpoints")
+        monkeypatch.setattr(flag, "default", [endpoint])
+        monkeypatch.delenv("ETCDCTL_ENDPOINTS", raising=False)
+        assert flag_set_of(command, ()).values["endpoints"] == [endpoint]
+        assert has_hint()
+        assert not has_hint(f"--endpoints={endpoint}")
+        monkeypatch.setenv("ETCDCTL_ENDPOINTS", endpoint)
+        assert not has_hint()
+
+
 def test_doctor_report_has_checks_remediations_and_verdict() -> None:
     findings = [
         Finding(Severity.WARNING, Check.WAL_FSYNC, "m1", "<= 64 ms", "m1 is slow", "Use an SSD."),
@@ -113,12 +154,12 @@ def test_doctor_report_has_checks_remediations_and_verdict() -> None:
         "leader         cluster  m1        OK",
         "WAL fsync p99  m1       <= 64 ms  WARNING",
         "",
-        "WARNING  disk: m1 is slow",
+        "WARNING  WAL fsync p99: m1 is slow",
         "         Remediation: Use an SSD.",
         "",
         "Verdict: degraded (1 warning, 1 check passed)",
     ]
-    assert "OK       quorum: the leader is m1" in format_report(findings, show_passed=True)
+    assert "OK       leader: the leader is m1" in format_report(findings, show_passed=True)
 
 
 def test_finding_fields_include_the_former_names_and_values() -> None:

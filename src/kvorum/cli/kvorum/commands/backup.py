@@ -42,6 +42,7 @@ from kvorum.ops.backup.verification import verify_store
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.plural import pluralize
 from kvorum.rules.schedule import Schedule
 
 SECOND_NS: Final = 10**9
@@ -150,8 +151,8 @@ def _verify(call: Context) -> None:
     problems += [] if catalog.backups else ["no complete backup"]
     text = catalog_text(catalog)
     if result.not_decrypted:
-        text += f"\n\n{len(result.not_decrypted)} backups are encrypted, and only their checksums"
-        text += " were verified; pass --age-identity"
+        encrypted = pluralize(len(result.not_decrypted), "backup is", "backups are")
+        text += f"\n\n{encrypted} encrypted, and only checksums were verified; pass --age-identity"
     document = {"problems": problems, "not_decrypted": result.not_decrypted}
     show_result(call, catalog_document(catalog) | document, text)
     if problems:

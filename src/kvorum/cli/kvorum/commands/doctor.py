@@ -25,6 +25,7 @@ from kvorum.ops.doctor.checks import certificate_finding, run_checks
 from kvorum.ops.doctor.directory import check_data_dir
 from kvorum.ops.doctor.evidence import Evidence, collect_evidence
 from kvorum.ops.doctor.findings import Check, Finding, Severity, overall_verdict, worst_first
+from kvorum.ops.plural import pluralize
 from kvorum.tls.pem import read_chain
 
 NS = 1_000_000_000
@@ -126,17 +127,17 @@ def format_report(findings: list[Finding], *, show_passed: bool = False) -> str:
     ]
     counts = Counter(finding.severity for finding in findings)
     totals = [
-        _pluralize(counts[severity], severity)
+        pluralize(counts[severity], severity)
         for severity in (Severity.PROBLEM, Severity.WARNING, Severity.NOTE)
         if counts[severity]
     ]
-    totals.append(f"{_pluralize(counts[Severity.OK], 'check')} passed")
+    totals.append(f"{pluralize(counts[Severity.OK], 'check')} passed")
     verdict = f"Verdict: {overall_verdict(findings)} ({', '.join(totals)})"
     return "\n\n".join(filter(None, [table, "\n".join(details), verdict]))
 
 
 def _format_details(finding: Finding) -> str:
-    text = f"{finding.severity.upper():8} {finding.check.subject}: {finding.text}"
+    text = f"{finding.severity.upper():8} {finding.check.title}: {finding.text}"
     return f"{text}\n{'':8} Remediation: {finding.remediation}" if finding.remediation else text
 
 
@@ -155,7 +156,3 @@ def _own_certificate(path: str) -> Finding:
     """Check the certificate in a --cert or --cacert file that expires first."""
     until = min(cert.valid_until for cert in read_chain(path, any_label=True))
     return certificate_finding(Path(path).name, path, until)
-
-
-def _pluralize(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"

@@ -19,6 +19,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
 from kvorum.golang.text import read_digits
+from kvorum.ops.plural import pluralize
 
 if TYPE_CHECKING:
     from kvorum.ops.local.cluster import LocalCluster
@@ -52,8 +53,8 @@ To start from scratch, stop the cluster and remove its directory.
 
 @command(
     "local-cluster",
+    "[ACTION [N]] [-- ETCD-FLAGS]",
     "Run a development cluster on this machine",
-    "Run a cluster of a few members on this machine",
     _TEXT,
 )
 @flag("size", INT64, 3, "number of members: 1, 3, 5 or 7  [default: 3]")
@@ -144,7 +145,8 @@ def _welcome(call: Context, cluster: LocalCluster) -> str:
     if directory != DEFAULT_DIR:
         again += f" --dir={directory}"
     running = cluster.running()
-    lines = [f"Kvorum is ready: {len(running)} members (data and logs: {directory})."]
+    size = pluralize(len(running), "member")
+    lines = [f"Kvorum is ready: {size} (data and logs: {directory})."]
     rows = [(member.name, member.client_url, member.pid()) for member in running]
     lines += [f"  {row}" for row in format_table(("NAME", "CLIENT URL", "PID"), rows).splitlines()]
     for one in cluster.removed:

@@ -78,7 +78,9 @@ def test_a_size_that_gains_nothing_is_refused(tmp_path: Path, size: int) -> None
 def test_ports_must_be_different_and_enough(tmp_path: Path) -> None:
     one = free_port()
     for given in ([one, one, one], ports(2)):
-        with pytest.raises(LocalClusterError, match="3 members need 3 distinct client ports"):
+        with pytest.raises(
+            LocalClusterError, match="needs 3 client ports and 3 peer ports, all distinct"
+        ):
             LocalCluster(tmp_path, client_ports=given)
     assert list(tmp_path.iterdir()) == []
 

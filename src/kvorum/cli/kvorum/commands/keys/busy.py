@@ -19,7 +19,7 @@ SECONDS_MAX = 60
 @command(
     "busy",
     "[PREFIX]",
-    "Sample requests and show the hottest keys, prefixes and clients",
+    "Find hot keys, prefixes and clients by sampling requests",
     """\
 Kvorum members report reads and writes per key and per client; with authentication enabled, this
 needs the root role. If the cluster has stock etcd members, only writes are seen. The numbers are

@@ -33,6 +33,7 @@ from kvorum.ops.keys.kubernetes import object_prefix
 from kvorum.ops.keys.reader import FIRST_REVISION, Difference, differences
 from kvorum.ops.keys.sizes import PrefixNode, Usage, build_tree, key_prefix, usage_by_prefix
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.plural import pluralize
 from kvorum.proto.kv_pb2 import KeyValue
 
 DIFFERENCES_MAX = 10_000
@@ -84,7 +85,8 @@ async def _top(operation: Operation) -> None:
     document = with_legacy_fields(document, prefixes="folders", omitted="left_out")
     if len(ranked) > len(chosen):
         operation.report_progress(
-            f"{len(ranked) - len(chosen)} smaller prefixes omitted; see --limit"
+            f"{pluralize(len(ranked) - len(chosen), 'smaller prefix', 'smaller prefixes')} omitted;"
+            " see --limit"
         )
     operation.result(document, "\n".join(columns(rows)))
 
@@ -214,7 +216,9 @@ async def _history(operation: Operation) -> None:
         for kv in key_history.versions
     ]
     if key_history.omitted:
-        operation.report_progress(f"{key_history.omitted} older versions omitted; see --limit")
+        operation.report_progress(
+            f"{pluralize(key_history.omitted, 'older version')} omitted; see --limit"
+        )
     if key_history.oldest_revision > FIRST_REVISION:
         operation.report_progress(
             f"revisions before {key_history.oldest_revision} have been compacted"

@@ -35,6 +35,7 @@ from kvorum.ops.members.plan import (
     plan_scale,
 )
 from kvorum.ops.members.removals import was_removed
+from kvorum.ops.plural import pluralize
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
 
@@ -185,8 +186,8 @@ def scale(call: Context) -> None:
         # Without names the plan would choose other members to remove.
         if leaving and not left and len(view.voters) != int(size):
             raise ConfigError(
-                f"{', '.join(leaving)} already removed; the cluster has {len(view.voters)} voting "
-                "members"
+                f"{', '.join(leaving)} already removed; the cluster has "
+                f"{pluralize(len(view.voters), 'voting member')}"
             )
         return plan_scale(view, int(size), new, left)
 

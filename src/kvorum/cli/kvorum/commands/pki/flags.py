@@ -13,6 +13,7 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import PATH, STRING
 from kvorum.errors import KvorumError
+from kvorum.ops.plural import pluralize
 from kvorum.tls.authority import Authority
 from kvorum.tls.inspection import Certificate, inspect, key_problems
 from kvorum.tls.pem import key_path_of, read_chain, read_crl
@@ -117,10 +118,10 @@ def certificate_document(cert: Certificate) -> dict[str, object]:
 
 def _text(cert: Certificate) -> str:
     rows = [
-        ("subject", f"{cert.common_name} ({', '.join(cert.usages)})"),
+        ("subject", f"{cert.common_name or 'no common name'} ({', '.join(cert.usages)})"),
         ("hosts", ", ".join(cert.names)),
-        ("valid", f"until {cert.valid_until:%F}, {days_left(cert)} days"),
-        ("issuer", cert.issuer),
+        ("valid", f"until {cert.valid_until:%F}, {pluralize(days_left(cert), 'day')}"),
+        ("issuer", cert.issuer or "no common name"),
         *(("PROBLEM", problem) for problem in cert.problems),
     ]
     lines = [cert.source, *(f"  {name:10} {text}" for name, text in rows if text)]

@@ -16,6 +16,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
 from kvorum.logs.logger import NO_LOG
+from kvorum.ops.plural import pluralize
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient, load_trust
 from kvorum.tls.info import TlsInfo
@@ -69,7 +70,7 @@ def show(call: Context) -> None:
 def _check_expiry(cert: Certificate, min_days: int) -> Certificate:
     if not 0 <= days_left(cert) < min_days:
         return cert
-    return cert.with_problems([f"it expires in {days_left(cert)} days"])
+    return cert.with_problems([f"it expires in {pluralize(days_left(cert), 'day')}"])
 
 
 def _fetch_certificate(url: str, call: Context) -> Certificate:

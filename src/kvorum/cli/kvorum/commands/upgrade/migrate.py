@@ -76,10 +76,11 @@ async def _migrate(operation: Operation) -> None:
     if any(finding.blocks for finding in findings):
         operation.refuse(
             f"the cluster cannot be migrated to {target} now",
-            "resolve the findings marked BLOCKS above",
+            "resolve the blockers above",
         )
     local = rolling.plan_local(call, view, pending, target)
     await verify_data(client, view)
+    operation.report_progress("the preflight checks passed")
     if operation.dry_run:
         rolling.show_plan(operation, to, pending, local)
         return
@@ -117,19 +118,15 @@ async def _restart_member(
         await _export_on_shutdown(operation, member)
     elif swap and (directories := directories_of(find_process(view.id, member.id))):
         swap = replace(swap, repair=partial(export_when_stopped, directories, swap.roll_back))
-    if swap:
-        operation.report_progress(f"  local member: will {swap.text}")
-        swap.apply()
-    elif given := operation.call.get_str("restart-command"):
-        await rolling.run_command(given, member, target)
-    elif target.implementation == KVORUM:
+    if target.implementation == KVORUM:
         added = f"--emulated-version={target.version.short}"
-        operation.report_progress(f"  start Kvorum's etcd with the same flags and {added}")
+        hint = f"start Kvorum's etcd with the same flags and {added}"
     else:
-        operation.report_progress(
-            "  stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
+        hint = (
+            "stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
             " the same flags, without --emulated-version"
         )
+    await rolling.restart_or_prompt(operation, member, target, swap, hint)
     return swap
 
 

@@ -110,7 +110,25 @@ def show_plan(
     operation.result(with_legacy_fields(document, local="here"), "\n".join(lines))
 
 
-async def run_command(text: str, member: MemberView, target: Target) -> None:
+async def restart_or_prompt(
+    operation: Operation, member: MemberView, target: Target, swap: BinarySwap | None, hint: str
+) -> None:
+    """Restart a member by `swap` or --restart-command, or else prompt the operator with `hint`."""
+    report, command = operation.report_progress, operation.call.get_str("restart-command")
+    if swap is None and not command:
+        report(f"{member.label}: stop it, and start {target} on the same data")
+        if hint:
+            report(f"  {hint}")
+        return
+    report(f"{member.label}: restarting it with {target} on the same data")
+    if swap is not None:
+        report(f"  local member: will {swap.text}")
+        swap.apply()
+    else:
+        await _run_command(command, member, target)
+
+
+async def _run_command(text: str, member: MemberView, target: Target) -> None:
     """Run --restart-command for one member."""
     process = await asyncio.create_subprocess_shell(
         text,

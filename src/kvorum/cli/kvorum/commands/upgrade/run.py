@@ -57,9 +57,11 @@ async def _run(operation: Operation) -> None:
     if pending and any(finding.blocks for finding in findings):
         operation.refuse(
             f"the cluster cannot be upgraded to {target} now",
-            "resolve the findings marked BLOCKS above",
+            "resolve the blockers above",
         )
     local = rolling.plan_local(call, view, pending, target)
+    if pending:
+        operation.report_progress("the preflight checks passed")
     if operation.dry_run:
         rolling.show_plan(operation, version.short, pending, local)
         return
@@ -79,12 +81,10 @@ async def _restart_member(
     operation: Operation, view: ClusterView, target: Target, member: MemberView
 ) -> BinarySwap | None:
     # Prepared again, because the member may have restarted since the plan.
-    if swap := rolling.prepare_swap(operation.call, view, member, target):
-        operation.report_progress(f"  local member: will {swap.text}")
-        swap.apply()
-    elif given := operation.call.get_str("restart-command"):
-        await rolling.run_command(given, member, target)
-    elif is_kvorum(command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))):
+    swap = rolling.prepare_swap(operation.call, view, member, target)
+    hint = ""
+    if is_kvorum(command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))):
         flag = f"--emulated-version={target.version.short}"
-        operation.report_progress(f"  it is a Kvorum member: restart the same binary with {flag}")
+        hint = f"it is a Kvorum member: restart the same binary with {flag}"
+    await rolling.restart_or_prompt(operation, member, target, swap, hint)
     return swap
