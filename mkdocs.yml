@@ -71,6 +71,8 @@ nav:
       - troubleshooting.md
       - keys.md
   - Program:
+      - guide.md
+      - testing.md
       - client.md
       - embedding.md
       - repository/examples/README.md

@@ -9,25 +9,33 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import server_environment
+from tests.servers import server_environment, start_server
 
 ROOT = Path(__file__).parents[1]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
 INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 
 
-def test_the_program_of_the_readme_runs(tmp_path: Path) -> None:
-    (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+def test_the_programs_of_the_readme_run(tmp_path: Path) -> None:
+    text = (ROOT / "README.md").read_text()
+    client, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    with start_server() as server:
+        assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"
+    assert output_of(embedding, tmp_path) == "b'hello'\n"
+
+
+def output_of(program: str, tmp_path: Path, **variables: str) -> str:
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", program],
         cwd=tmp_path,
-        env=server_environment(),
+        env=server_environment(variables),
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
     )
-    assert (done.returncode, done.stdout) == (0, "b'hello'\n"), done.stderr
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 @pytest.mark.parametrize(

@@ -82,7 +82,11 @@ def generate_api() -> str:
     client, embed = import_module("kvorum.client"), import_module("kvorum.embed")
     exported = sorted(client.__all__, key=lambda name: name != "Client")
     services = Client(["127.0.0.1:1"])  # it connects on first use
-    parts = ["## kvorum.client\n", *(_directive(f"kvorum.client.{name}") for name in exported)]
+    facade = sorted(import_module("kvorum.facade").__all__, key=_facade_order)
+    facade.remove("LockLostError")  # described with `kvorum.client`
+    parts = ["## kvorum\n", *(_directive(f"kvorum.{name}") for name in facade)]
+    parts += ["## kvorum.testing\n", _directive("kvorum.testing.EtcdCluster")]
+    parts += ["## kvorum.client\n", *(_directive(f"kvorum.client.{name}") for name in exported)]
     parts.append("## Services of a client\n")
     for name in public_api.CLIENT_SERVICES:
         service = type(getattr(services, name))
@@ -92,17 +96,26 @@ def generate_api() -> str:
     return "\n".join(parts)
 
 
+def _facade_order(name: str) -> tuple[bool, bool]:
+    return name.startswith("Async"), not name.endswith("Etcd")
+
+
 def _directive(path: str, heading: str = "") -> str:
     """Return the directive for one object, without the members that only the client calls."""
     is_internal = public_api.INTERNAL.fullmatch
     module, _, name = path.rpartition(".")
-    members = dir(getattr(import_module(module), name))
+    value = getattr(import_module(module), name)
+    members = dir(value)
     hidden = [member for member in members if is_internal(f"python {path}.{member}")]
     filters = ["!^_", *(f"!^{member}$" for member in hidden)]
     options = {"filters": filters, "heading": heading, "toc_label": heading}
     if name == "Config":
         options["inherited_members"] = True  # every option is declared in a base class
-    if name in public_api.RETURNED_ONLY or name == "Config" or heading:
+    if (
+        (isinstance(value, type) and public_api.is_returned_only(value))
+        or name == "Config"
+        or heading
+    ):
         options["merge_init_into_class"] = False
     return f"::: {path}\n    options: {options}\n"
 

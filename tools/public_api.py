@@ -30,7 +30,7 @@ Interface = dict[str, list[str]]
 """`kind name` → its details: arguments, flags or labels."""
 
 MODULES: dict[str, tuple[str, ...]] = {
-    "kvorum": ("ETCD_VERSION", "__version__"),
+    "kvorum": (),
     "kvorum.client": (),
     "kvorum.client.endpoint": ("Endpoint", "TlsUse", "parse_endpoint"),
     "kvorum.client.errors": (),
@@ -45,6 +45,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "kvorum.proto.kv_pb2": (),
     "kvorum.proto.rpc_pb2": (),
     "kvorum.server.log": ("NO_LOG", "Event", "Level", "Logger", "Sink"),
+    "kvorum.testing": (),
 }
 """The public names of each module. None given: its `__all__`, or else what it defines."""
 INTERNAL = re.compile(
@@ -134,13 +135,19 @@ def _defined_in(module: Any) -> list[str]:
     ]
 
 
+def is_returned_only(kind: type) -> bool:
+    if kind.__module__.startswith("kvorum.facade"):
+        return not (kind.__name__.endswith("Etcd") or dataclasses.is_dataclass(kind))
+    return kind.__name__ in RETURNED_ONLY
+
+
 def _describe(name: str, value: Any) -> Entries:
     if hasattr(descriptor := getattr(value, "DESCRIPTOR", None), "fields"):
         yield name, ["*", *(f"{field.name}=" for field in descriptor.fields)]
     elif inspect.isclass(value):
         # The constructors of Enum and Protocol differ between versions of Python.
         is_ours = str(getattr(value.__init__, "__module__", "")).startswith("kvorum")
-        is_public = is_ours and value.__name__ not in RETURNED_ONLY
+        is_public = is_ours and not is_returned_only(value)
         yield name, _arguments(value.__init__, is_method=True) if is_public else []
         yield from _members(name, value)
     else:

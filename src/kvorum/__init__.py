@@ -61,4 +61,5 @@ __all__ = [
     "TransactionResult",
     "Transactions",
     "Watch",
+    "__version__",
 ]

@@ -169,13 +169,15 @@ class Blocking:
     def __init__(self, new_twin: Callable[[], Any]) -> None:
         self._new_twin = new_twin
         self._twins = {os.getpid(): new_twin()}
+        self._entered_in: set[int] = set()
 
     def __enter__(self) -> Self:
         self._acquire("__aenter__")
+        self._entered_in.add(os.getpid())
         return self
 
     def __exit__(self, *details: object) -> None:
-        if os.getpid() in self._twins:  # a child must not end what its parent holds
+        if os.getpid() in self._entered_in:  # a child may leave a block that its parent entered
             self._call("__aexit__", *details)
 
     @property
@@ -200,6 +202,7 @@ class BlockingClient(Blocking):
     _opened = None
 
     def __enter__(self) -> Self:
+        self._entered_in.add(os.getpid())
         return self
 
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:

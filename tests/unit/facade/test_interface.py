@@ -35,7 +35,7 @@ def test_the_generated_module_is_current() -> None:
 
 
 def test_the_clients_are_exported_and_loaded_lazily() -> None:
-    assert set(kvorum.__all__) == {"ETCD_VERSION", *facade.__all__}
+    assert set(kvorum.__all__) == {"ETCD_VERSION", "__version__", *facade.__all__}
     program = "import kvorum, sys; assert not [m for m in sys.modules if m.startswith('kvorum.')]"
     subprocess.run([sys.executable, "-c", program], check=True)
 

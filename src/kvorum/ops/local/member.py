@@ -19,6 +19,8 @@ KVORUM = (sys.executable, "-P", "-m", "kvorum.cli.etcd")
 """With -P, no module is imported from the working directory."""
 REMOVED_TEXT = "permanently removed from the cluster"
 READY_LINE = b'"msg":"ready to serve client requests"'
+SERVING_LINE = b'"msg":"serving client traffic'
+"""Stock 3.4 logs only this."""
 STOP_S_MAX = 20.0
 POLL_S = 0.02
 LOG_TAIL_LINES = 5
@@ -64,6 +66,8 @@ class LocalMember:
     """Whether it uses TLS, with the cluster's certificates."""
     program: tuple[str, ...] = KVORUM
     """The command without its flags. Not stored."""
+    listen_peer_port: int = 0
+    """The port behind a relay that listens on `peer_port`, if there is one. Not stored."""
 
     @classmethod
     def from_record(cls, folder: Path, record: dict[str, Any]) -> LocalMember:
@@ -122,7 +126,7 @@ class LocalMember:
             f"--data-dir={self.data_dir}",
             f"--listen-client-urls={self.client_url}",
             f"--advertise-client-urls={self.client_url}",
-            f"--listen-peer-urls={self.peer_url}",
+            f"--listen-peer-urls={self._scheme}://{HOST}:{self.listen_peer_port or self.peer_port}",
             f"--initial-advertise-peer-urls={self.peer_url}",
             f"--initial-cluster={self.initial_cluster}",
             f"--initial-cluster-state={self.initial_cluster_state}",
@@ -208,7 +212,8 @@ class Starting:
             raise LocalClusterError(
                 f"{member.name} did not start. The end of {member.log_path}:\n{tail}"
             )
-        return READY_LINE in member.log_path.read_bytes()[self.log_start :]
+        log = member.log_path.read_bytes()[self.log_start :]
+        return READY_LINE in log or (member.program != KVORUM and SERVING_LINE in log)
 
 
 def wait_ready(starting: Sequence[Starting], timeout_s: float) -> None:

@@ -1,0 +1,250 @@
+"""`EtcdCluster`: members in child processes, on free ports and without fsync."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import signal
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import Self, Unpack
+
+from kvorum.client import Client
+from kvorum.errors import LeaseNotFoundError, WireError
+from kvorum.facade import AsyncEtcd, Etcd, Settings
+from kvorum.facade.blocking import run
+from kvorum.ops.local.cluster import READY_S_MAX, STATUS_S_MAX, LocalCluster
+from kvorum.ops.local.member import HOST, KVORUM, POLL_S, LocalClusterError, Starting, wait_ready
+from kvorum.proto.ranges import prefix_range
+from kvorum.testing.network import PeerNetwork
+
+SETUP_TIMEOUT_S = 30.0
+
+
+class EtcdCluster:
+    """A disposable cluster that runs during a `with` block. Members are numbered from 1.
+
+    Args:
+        directory: An empty directory for the data, logs and certificates.
+        size: The number of members: 1, 3, 5 or 7.
+        tls: Require TLS with client certificates.
+        auth: Enable authentication, with the user `root`.
+        flags: Further `etcd` flags.
+        binary: The path of an `etcd` to run instead of Kvorum.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        size: int = 1,
+        tls: bool = False,
+        auth: bool = False,
+        flags: Sequence[str] = (),
+        binary: str | None = None,
+    ) -> None:
+        self.directory = directory
+        self._size, self._tls, self._flags, self._binary = size, tls, flags, binary
+        self._password = secrets.token_hex(8) if auth else None
+        self._processes: dict[int, Starting] = {}
+        self._paused: set[int] = set()
+        self._isolated: set[int] = set()
+        self._network = PeerNetwork()
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        try:
+            self._create()
+            self.restart(*range(1, self._size + 1))
+            self._admin = self._stack.enter_context(self.client(timeout_s=SETUP_TIMEOUT_S))
+            if self._password:
+                with Etcd(self.endpoints, tls=self._settings["tls"]) as etcd:
+                    etcd.call(partial(_enable_auth, self._password))
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._stack:
+            self.kill(*self._processes)
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The members' client URLs."""
+        return self._local.endpoints
+
+    @property
+    def endpoint(self) -> str:
+        """The first member's client URL."""
+        return self.endpoints[0]
+
+    @property
+    def host(self) -> str:
+        return HOST
+
+    @property
+    def port(self) -> int:
+        """The first member's client port."""
+        return self._local.member(1).client_port
+
+    @property
+    def env(self) -> dict[str, str]:
+        """The `ETCDCTL_*` variables for `etcdctl` and `Etcd.from_env`."""
+        env = {"ETCDCTL_ENDPOINTS": ",".join(self.endpoints)} | self._local.client_variables
+        return env | ({"ETCDCTL_USER": f"root:{self._password}"} if self._password else {})
+
+    def client(self, **settings: Unpack[Settings]) -> Etcd[str]:
+        """Return a new client with the cluster's endpoints and credentials."""
+        return Etcd(self.endpoints, **(self._settings | settings))
+
+    def async_client(self, **settings: Unpack[Settings]) -> AsyncEtcd[str]:
+        """Return a new asynchronous client with the cluster's endpoints and credentials."""
+        return AsyncEtcd(self.endpoints, **(self._settings | settings))
+
+    def kill(self, *numbers: int) -> None:
+        """Send SIGKILL to members, and wait until they have exited."""
+        for number in numbers:
+            self._local.member(number)
+            self._paused.discard(number)
+            if child := self._processes.pop(number, None):
+                child.process.kill()
+                child.process.wait()
+
+    def restart(self, *numbers: int) -> None:
+        """Kill members and start them on their data. Given a quorum, wait until they serve."""
+        self.kill(*numbers)
+        env = {name: text for name, text in os.environ.items() if not name.startswith("ETCD_")}
+        for number in numbers:
+            self._processes[number] = self._local.member(number).start(env)
+        if quorum := self._quorum():
+            wait_ready([self._processes[number] for number in quorum], READY_S_MAX)
+
+    def pause(self, *numbers: int) -> None:
+        """Freeze members with SIGSTOP. Their connections stay open."""
+        for number in numbers:
+            self._local.member(number).signal(signal.SIGSTOP)
+            self._paused.add(number)
+
+    def resume(self, *numbers: int) -> None:
+        """Let paused members continue."""
+        for number in numbers:
+            self._local.member(number).signal(signal.SIGCONT)
+            self._paused.discard(number)
+
+    def partition(self, *numbers: int) -> None:
+        """Cut members off from the others, in place of an earlier partition.
+
+        They still reach each other, and clients still reach them.
+        """
+        run(partial(self._network.isolate, [self._local.member(number) for number in numbers]))
+        self._isolated = set(numbers)
+
+    def heal(self) -> None:
+        """End the partition."""
+        self.partition()
+
+    def leader(self) -> int:
+        """Wait until the members that can form a quorum agree on a leader, and return its number.
+
+        Raises:
+            LocalClusterError: There is no quorum, or no leader within a minute.
+        """
+        deadline = time.monotonic() + READY_S_MAX
+        while (quorum := self._quorum()) and time.monotonic() < deadline:
+            with suppress(WireError):
+                if number := self._admin.call(partial(self._find_leader, quorum)):
+                    return number
+            time.sleep(POLL_S)
+        raise LocalClusterError("the cluster has no leader")
+
+    def reset(self) -> bool:
+        """Delete all keys and leases, and return whether the cluster is otherwise as it started.
+
+        It is not after a failure of a member, or a change of the members, users, roles or alarms.
+        """
+        running = [child for child in self._processes.values() if child.process.poll() is None]
+        if len(running) < self._size or self._paused or self._isolated:
+            return False
+        try:
+            return self._admin.call(self._reset)
+        except WireError:
+            return False
+
+    async def _reset(self, client: Client) -> bool:
+        _, leases, users, roles, members, alarms = await asyncio.gather(
+            client.kv.delete(*prefix_range(b"")),
+            client.leases.list(),
+            client.auth.user_list(),
+            client.auth.role_list(),
+            client.cluster.member_list(),
+            client.maintenance.alarms(),
+        )
+        for lease in leases.leases:
+            with suppress(LeaseNotFoundError):
+                await client.leases.revoke(lease.ID)
+        expected = ["root"] if self._password else []
+        is_auth_intact = list(users.users) == list(roles.roles) == expected
+        return is_auth_intact and len(members.members) == self._size and not alarms.alarms
+
+    async def _find_leader(self, quorum: list[int], client: Client) -> int | None:
+        numbers, leaders = {}, set()
+        for number in quorum:
+            url = self.endpoints[number - 1]
+            status = await client.maintenance.status(url, timeout_s=STATUS_S_MAX)
+            numbers[status.header.member_id] = number
+            leaders.add(status.leader)
+        return numbers.get(leaders.pop()) if len(leaders) == 1 else None
+
+    def _quorum(self) -> list[int]:
+        """Return the members that run and reach each other, if they are a majority."""
+        active = self._processes.keys() - self._paused
+        side = max(active & self._isolated, active - self._isolated, key=len)
+        return sorted(side) if 2 * len(side) > self._size else []
+
+    @property
+    def _settings(self) -> Settings:
+        tls = self._local.certificates.client_options() if self._tls else None
+        return Settings(tls=tls, user="root" if self._password else None, password=self._password)
+
+    def _create(self) -> None:
+        size = self._size
+        # Stock's single member waits for an election timeout, which also limits the shortest TTL.
+        tick_ms = 10 if size == 1 else 50
+        flags = [f"--heartbeat-interval={tick_ms}", f"--election-timeout={10 * tick_ms}"]
+        flags += ["--unsafe-no-fsync", "--logger=zap", "--bcrypt-cost=4"]
+        self._local = LocalCluster(
+            self.directory,
+            size=size,
+            client_ports=[self._reserve_port() for _ in range(size)],
+            peer_ports=[self._reserve_port() for _ in range(size)],
+            secured=self._tls,
+        )
+        if self._tls:
+            self._local.certificates.make()
+        self._stack.callback(run, self._network.close)
+        for member in self._local.members:
+            member.program = (self._binary,) if self._binary else KVORUM
+            member.extra_flags = (*flags, *self._flags)
+            if size > 1:
+                member.listen_peer_port = self._reserve_port()
+                run(partial(self._network.add, member, member.listen_peer_port))
+
+    def _reserve_port(self) -> int:
+        """Bind a port without listening: a member can use it, but it is not handed out."""
+        holder = self._stack.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind((HOST, 0))
+        return int(holder.getsockname()[1])
+
+
+async def _enable_auth(password: str, client: Client) -> None:
+    await client.auth.user_add("root", password, timeout_s=SETUP_TIMEOUT_S)
+    await client.auth.role_add("root", timeout_s=SETUP_TIMEOUT_S)
+    await client.auth.user_grant_role("root", "root", timeout_s=SETUP_TIMEOUT_S)
+    await client.auth.enable(timeout_s=SETUP_TIMEOUT_S)

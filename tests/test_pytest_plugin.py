@@ -1,0 +1,133 @@
+"""The pytest plugin, run by pytester as a user's project would run it."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.stock import require_stock
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[1]
+PAGE = "\n".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.S))
+
+ISOLATION = """
+import os, sys, pytest
+ports = []
+
+def test_nothing_is_imported():
+    assert [name for name in sys.modules if name.startswith("kvorum.")] == ["kvorum.pytest_plugin"]
+
+def test_leave_keys_and_leases(etcd, etcd_server):
+    ports.append(etcd_server.port)
+    etcd.put(b"\\0", "1")
+    etcd.put("a", "1", ttl_s=600)
+
+def test_they_are_gone(etcd, etcd_server):
+    assert ports == [etcd_server.port]
+    assert not etcd.get_prefix("")
+    assert not etcd.call(lambda client: client.leases.list()).leases
+    etcd.call(lambda client: client.auth.role_add("left"))
+
+def test_a_changed_member_is_replaced(etcd, etcd_server):
+    assert etcd.put("a", "1") == 2
+    with open("pid", "w") as file:
+        file.write((etcd_server.directory / "m1.pid").read_text())
+
+@pytest.mark.etcd(tsl=True)
+def test_a_misspelt_option(etcd): ...
+
+class TestOwnFixture:
+    @pytest.fixture
+    def etcd(self):
+        return "mine"
+
+    def test_it_wins(self, etcd):
+        assert etcd == "mine"
+"""
+
+FAULTS = """
+import pytest
+from kvorum import Etcd
+from kvorum.errors import UnavailableError
+
+def test_faults(etcd_cluster):
+    cluster = etcd_cluster
+    old = cluster.leader()
+    with Etcd(cluster.endpoints[old - 1], timeout_s=30) as cut, cut.watch("a") as watch:
+        cluster.partition(old)
+        new = cluster.leader()
+        with Etcd(cluster.endpoints[new - 1], timeout_s=30) as etcd:
+            etcd.put("a", "1")
+        with pytest.raises(UnavailableError):
+            cut.get("a", timeout_s=0.2)
+        assert watch.poll(0) is None
+        cluster.heal()
+        assert watch.poll(30).value == "1"
+    paused = cluster.leader()
+    cluster.pause(paused)
+    assert cluster.leader() != paused
+    cluster.resume(paused)
+"""
+
+RESTARTS = """
+@pytest.mark.etcd(tls=True, auth=True, flags=["--max-txn-ops=7"])
+def test_restarts(etcd, etcd_cluster):
+    etcd_cluster.partition(etcd_cluster.leader())
+    etcd_cluster.leader()
+    etcd_cluster.heal()
+    etcd_cluster.kill(1, 2, 3)
+    for number in (1, 2, 3):
+        etcd_cluster.restart(number)
+    etcd_cluster.leader()
+    etcd.put("a", "1")
+    with pytest.raises(Exception, match="too many operations"):
+        etcd.transaction(success=[etcd.transactions.get("a")] * 8)
+"""
+
+
+def run(pytester: pytest.Pytester, source: str, *options: str) -> pytest.RunResult:
+    pytester.makepyfile(source)
+    common = ["-p", "kvorum.pytest_plugin", "-p", "no:randomly", "--strict-markers", "-Werror"]
+    own = ["-p", "no:hypothesispytest", "-o", "asyncio_default_fixture_loop_scope=function"]
+    return pytester.runpytest_subprocess(*common, *own, *options, timeout=300)
+
+
+def test_the_entry_point_is_declared() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert project["entry-points"]["pytest11"] == {"kvorum.pytest_plugin": "kvorum.pytest_plugin"}
+
+
+def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ETCD_NAME", "conflicts with a flag")
+    result = run(pytester, ISOLATION)
+    result.assert_outcomes(passed=5, errors=1)
+    result.stdout.fnmatch_lines(["*TypeError: the etcd marker takes only*"])
+    assert not Path("/proc", (pytester.path / "pid").read_text()).exists()
+
+
+def test_the_examples_and_faults_on_stock_with_xdist(pytester: pytest.Pytester) -> None:
+    binary = f"--etcd-binary={require_stock('3.6').etcd}"
+    run(pytester, PAGE + FAULTS, binary, "-n2").assert_outcomes(passed=6)
+    logs = [log.read_text() for log in pytester.path.glob("runpytest-0/popen-gw*/etcd0/m1.log")]
+    assert ['"go-version":"go1' in log for log in logs] == [True, True]
+
+
+def test_a_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
+    result = pytester.runpytest(
+        "-p", "kvorum.pytest_plugin", "-pno:asyncio", "--etcd-binary=./none"
+    )
+    assert result.ret == pytest.ExitCode.USAGE_ERROR
+    result.stderr.fnmatch_lines(["*./none is not an executable*"])
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("version", ["kvorum", "3.4", "3.5", "3.6", "3.7"])
+def test_everything_on_each_server(pytester: pytest.Pytester, version: str) -> None:
+    options = [] if version == "kvorum" else [f"--etcd-binary={require_stock(version).etcd}"]
+    run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=7)

@@ -1,0 +1,116 @@
+"""`Etcd` as a module-level object: with Ctrl-C, `fork`, gevent and a running loop."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from kvorum import Etcd
+from tests.servers import server_environment
+
+START = """
+import asyncio, os, signal, sys, threading, time
+from kvorum import Etcd
+etcd = Etcd.from_env(timeout_s=30)
+"""
+GEVENT = "import gevent.monkey; gevent.monkey.patch_all()\n"
+
+INTERRUPT = """
+def interrupt():
+    while len(etcd.get_prefix("job/")) < 2:
+        time.sleep(0.005)
+    os.kill(os.getpid(), signal.SIGINT)
+
+with etcd.lock("job"):
+    try:
+        threading.Thread(target=interrupt).start()
+        etcd.lock("job").acquire()
+    except KeyboardInterrupt:
+        while len(etcd.get_prefix("job/")) > 1:
+            time.sleep(0.005)
+assert not etcd.get_prefix("job/")
+"""
+
+FORK = """
+shared = etcd.lock("shared")
+with etcd.lock("job") as lock, etcd.lease(60) as lease, etcd.watch("n") as watch:
+    children = []
+    for _ in range(3):
+        if not (pid := os.fork()):
+            assert not lock.is_held
+            try:
+                lease.revoke()
+            except RuntimeError:
+                with shared:
+                    etcd.put("n", str(int(etcd.get("n", "0")) + 1))
+            sys.exit()  # leaves the parent's blocks, and runs the finalizers
+        children.append(pid)
+    assert [next(watch).value for _ in children] == ["1", "2", "3"]
+    assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0, 0]
+    etcd.put("n", "parent", lease=lease, guard=lock)
+    assert next(watch).value == "parent"
+"""
+
+GREENLETS = """
+def work():
+    with etcd.lock("job"):
+        etcd.put("n", str(int(etcd.get("n", "0")) + 1))
+
+with etcd.watch("n") as watch:
+    with gevent.Timeout(0.01, False):
+        next(watch)
+    reader = gevent.spawn(lambda: [next(watch).value for _ in range(5)])
+    gevent.joinall([gevent.spawn(work) for _ in range(5)], raise_error=True)
+    assert reader.get() == list("12345")
+assert asyncio._get_running_loop() is None
+
+async def main():
+    assert etcd.get("n") == "5"
+    await asyncio.sleep(0)
+
+asyncio.run(main())
+"""
+
+PRELOAD = f"""
+etcd.put("a", "1")
+if not os.fork():
+    {GEVENT}
+    jobs = [gevent.spawn(etcd.get, "a") for _ in range(5)]
+    assert [job.get() for job in jobs] == ["1"] * 5
+    os._exit(0)
+assert os.wait()[1] == 0
+"""
+
+PROGRAMS = {
+    "interrupt": START + INTERRUPT,
+    "fork": START + FORK,
+    "gevent": GEVENT + START + GREENLETS,
+    "gevent-then-fork": GEVENT + START + FORK,
+    "fork-then-gevent": START + PRELOAD,
+}
+
+
+@pytest.mark.usefixtures("etcd")
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_a_program(name: str, endpoint: str) -> None:
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore", "-c", PROGRAMS[name]],
+        env=server_environment({"ETCDCTL_ENDPOINTS": endpoint}),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+async def test_inside_a_running_loop(etcd: Etcd) -> None:
+    etcd.put("a", "1")
+    assert etcd.get("a") == "1"
+
+
+def test_a_call_from_the_background_loop_raises(etcd: Etcd) -> None:
+    with pytest.raises(RuntimeError, match="own event loop"):
+        etcd.call(lambda _: etcd.get("a"))
