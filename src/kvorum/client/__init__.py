@@ -10,6 +10,7 @@ as the classes in `kvorum.errors`, and transport errors as those in `kvorum.clie
 is imported on the first call, not with this package.
 """
 
+from kvorum.client.cache import Change, PrefixCache
 from kvorum.client.calls.endpoint import Endpoint, parse_endpoint
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Failure
@@ -49,6 +50,7 @@ from kvorum.proto.ranges import EVERYTHING_AFTER, from_key_range, prefix_end, pr
 
 __all__ = [
     "EVERYTHING_AFTER",
+    "Change",
     "Client",
     "ClientClosedError",
     "ClientOptions",
@@ -64,6 +66,7 @@ __all__ = [
     "LockLostError",
     "Mirror",
     "Mutex",
+    "PrefixCache",
     "Session",
     "SnapshotPart",
     "TlsOptions",

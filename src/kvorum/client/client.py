@@ -19,7 +19,7 @@ from kvorum.client.kv import KV
 from kvorum.client.lease import Leases
 from kvorum.client.maintenance import Maintenance
 from kvorum.client.options import ClientOptions, WatchLimits
-from kvorum.client.watch_stream import WatchStream
+from kvorum.client.watch_stream import Watches
 from kvorum.client.watcher import Watcher
 from kvorum.errors import KvorumError
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
@@ -92,8 +92,7 @@ class Client:
             token=token,
             on_failure=on_failure,
         )
-        self._watch_limits = watch_limits or WatchLimits()
-        self._watches: dict[bool, WatchStream] = {}
+        self._watches = Watches(self._transport, watch_limits or WatchLimits())
         self.kv = KV(self._transport)
         self.leases = Leases(self._transport)
         self.cluster = Cluster(self._transport)
@@ -116,8 +115,7 @@ class Client:
         """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`."""
         await stop(self._syncing)
         await self.claims.close()
-        for stream in self._watches.values():
-            await stream.close()
+        await self._watches.close()
         await self.leases.close()
         await self._transport.close()
 
@@ -181,7 +179,8 @@ class Client:
                 (every ten minutes by default).
             filters: Event types to omit.
             fragment: Let the server split large responses. The client reassembles them.
-            require_leader: Raise `NoLeaderError` instead of waiting when there is no leader.
+            require_leader: Raise `NoLeaderError` if the member has no leader, instead of moving to
+                another member or waiting.
 
         Returns:
             An async iterator and context manager over the watch responses.
@@ -195,8 +194,4 @@ class Client:
             filters=filters,
             fragment=fragment,
         )
-        stream = self._watches.get(require_leader)
-        if stream is None:
-            stream = WatchStream(self._transport, self._watch_limits, require_leader=require_leader)
-            self._watches[require_leader] = stream
-        return stream.watch(request)
+        return self._watches.stream(require_leader=require_leader).watch(request)

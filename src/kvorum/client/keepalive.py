@@ -194,6 +194,7 @@ class LeaseRenewer:
         self._due: OrderedDict[int, None] = OrderedDict()
         self._has_due = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._backoff = transport.backoff()
 
     def record_ttl(self, lease_id: int, ttl_s: int, sent_s: float) -> None:
         """Remember that the lease lives for at least `ttl_s` from `sent_s`."""
@@ -212,6 +213,7 @@ class LeaseRenewer:
         keep_alive.schedule()
         self._leases.setdefault(lease_id, []).append(keep_alive)
         if self._task is None or self._task.done():
+            self._has_due = asyncio.Event()  # the previous one may belong to another event loop
             self._task = spawn(self._run(), "kvorum-keep-alive", self._fail_all)
         return keep_alive
 
@@ -238,7 +240,6 @@ class LeaseRenewer:
             keep_alive.fail(error)
 
     async def _run(self) -> None:
-        backoff = self._transport.backoff()
         while True:
             try:
                 stream = await self._transport.open_stream(LEASE_KEEP_ALIVE)
@@ -250,7 +251,9 @@ class LeaseRenewer:
             except WireError as error:
                 if not (_may_resume(error) or self._transport.renews_token(error)):
                     raise
-                await asyncio.sleep(backoff.next_delay_s())
+                if self._leases:
+                    self._backoff.report("a lease keep-alive", error)
+                await asyncio.sleep(self._backoff.next_delay_s())
 
     async def _serve(self, stream: _Stream) -> None:
         """Write and read until either fails, and raise the reason."""
@@ -275,6 +278,7 @@ class LeaseRenewer:
             times = sent.get(response.ID)
             if times is None:
                 continue
+            self._backoff.reset()
             sent_s = times.popleft()
             if not times:
                 del sent[response.ID]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
-from kvorum.proto.rpc_pb2 import RangeRequest
+from kvorum.proto.rpc_pb2 import RangeRequest, ResponseHeader
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
@@ -23,19 +23,20 @@ class Mirror:
         self._client = client
         self._prefix = prefix
         self._end = prefix_end(prefix) if prefix else EVERYTHING_AFTER
+        self._header = ResponseHeader()
         self.revision = revision
         """The revision that the keys are read at, or 0 until it is known."""
 
     async def pages(self) -> AsyncGenerator[list[KeyValue], None]:
         """Yield all keys under the prefix, in pages."""
-        if self.revision == 0:
-            self.revision = (await self._client.kv.get(b"foo", timeout_s=None)).header.revision
         start = self._prefix or EVERYTHING_AFTER
         while True:
             request = RangeRequest(
                 key=start, range_end=self._end, limit=PAGE_KEYS, revision=self.revision
             )
             response = await self._client.kv.range(request, timeout_s=None)
+            self.revision = self.revision or response.header.revision
+            self._header.CopyFrom(response.header)
             yield list(response.kvs)
             if not response.more:
                 return
@@ -43,6 +44,8 @@ class Mirror:
 
     def changes(self) -> Watcher:
         """Return a watcher for all changes after `revision`."""
-        return self._client.watch(
+        watcher = self._client.watch(
             self._prefix or EVERYTHING_AFTER, self._end, start_revision=self.revision + 1
         )
+        watcher.history.add(self._header)
+        return watcher

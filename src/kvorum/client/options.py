@@ -71,6 +71,8 @@ class ClientOptions:
     Doubles up to `retry_delay_s_max`. Also applies to reopening watch and keep-alive streams.
     """
     retry_delay_s_max: float = 0.5
+    watch_progress_interval_s: float = 5.0
+    """Interval at which idle watches learn the current revision, to resume after a compaction."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

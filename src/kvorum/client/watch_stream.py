@@ -9,31 +9,40 @@ A watcher is in at most one of these, and in none once it is done:
     _pending   its create request is queued or in flight
     _running   it is active on the member, keyed by watch ID
     _paused    its consumer is slow; it resumes when the buffer is drained (see WatchLimits)
+
+With several endpoints the stream always asks for a leader, so that a member that is cut off closes
+it. If no member has one, it connects without asking, to serve the history, and soon tries again.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
 
 from kvorum.client.background import spawn, stop
-from kvorum.client.calls.methods import WATCH
+from kvorum.client.calls.methods import RANGE, WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import Transport
-from kvorum.client.errors import ClientClosedError, TransportError
+from kvorum.client.errors import ClientClosedError, ClusterRestoredError, TransportError
 from kvorum.client.options import WatchLimits
+from kvorum.client.watch_progress import Progress, has_reliable_progress
 from kvorum.client.watcher import Watcher, cancel_error
 from kvorum.errors import (
     Code,
     InvalidAuthTokenError,
     NoLeaderError,
+    PermissionDeniedError,
     StatusError,
     UnavailableError,
     WatchCanceledError,
     WireError,
 )
 from kvorum.proto.rpc_pb2 import (
+    RangeRequest,
+    ResponseHeader,
     WatchCancelRequest,
     WatchCreateRequest,
     WatchProgressRequest,
@@ -44,14 +53,27 @@ from kvorum.proto.rpc_pb2 import (
 PROGRESS_FOR_ALL = -1
 """The watch ID of a progress response that applies to every watch on the stream."""
 
+_Stream = Stream[WatchRequest, WatchResponse]
+
 
 class WatchStream:
-    """The watches of one client that share a `require_leader` setting."""
+    """Watches that share a `require_leader` setting and an auth token.
 
-    def __init__(self, transport: Transport, limits: WatchLimits, *, require_leader: bool) -> None:
+    `hand_over` takes a watcher that was rejected because the token is stale.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        limits: WatchLimits,
+        *,
+        require_leader: bool,
+        hand_over: Callable[[WatchStream, Watcher], None] | None = None,
+    ) -> None:
+        self._hand_over = hand_over
         self._transport = transport
         self._limits = limits
-        self._require_leader = require_leader
+        self.require_leader = require_leader
         self._pending: deque[Watcher] = deque()
         self._running: dict[int, Watcher] = {}
         self._paused: set[Watcher] = set()
@@ -62,17 +84,32 @@ class WatchStream:
         """False from a stream failure until the next watch is created."""
         self._renewals_count = 0
         """Streams reopened for a new token since a watch was last created."""
-        self._last_id = 0
+        self._no_leader_count = 0
+        """Streams closed for lack of a leader since a watch was last created."""
+        self._asks_for_leader = require_leader
+        self._last_id = self._member_id = 0
+        self._progress = Progress()
+        self._confirmed: ResponseHeader | None = None
+        """The header of a linearizable read made during this connection."""
 
     # Called by Client and Watcher
 
     def watch(self, request: WatchCreateRequest) -> Watcher:
         """Start a watch."""
         watcher = Watcher(self, request)
-        self._create(watcher)
-        if self._task is None or self._task.done():
-            self._task = spawn(self._run(), "kvorum-watch", self._fail_all)
+        self.add(watcher)
         return watcher
+
+    def add(self, watcher: Watcher) -> None:
+        """Start or resume `watcher` on this stream."""
+        watcher.stream = self
+        self._create(watcher)
+        if not self.is_open:
+            self._task = spawn(self._run(), "kvorum-watch", self._fail_all)
+
+    @property
+    def is_open(self) -> bool:
+        return self._task is not None and not self._task.done()
 
     def forget(self, watcher: Watcher) -> None:
         """Cancel `watcher` on the member. A pending one is cancelled once it is created."""
@@ -86,9 +123,8 @@ class WatchStream:
             self._create(watcher)
 
     def request_progress(self) -> None:
-        request = WatchRequest(progress_request=WatchProgressRequest())
-        if not self._outbox or self._outbox[-1] != request:
-            self._send(request)
+        self._progress.is_awaited = self._progress.is_shown = True
+        self._send_progress_request()
 
     async def close(self) -> None:
         """Close the stream. Every watcher fails with `ClientClosedError`."""
@@ -110,12 +146,17 @@ class WatchStream:
                 if self._is_healthy:
                     backoff.reset()
                 self._is_healthy = False
+                self._no_leader_count += isinstance(error, NoLeaderError)
+                backoff.report("a watch", error)
                 delay_s = backoff.next_delay_s()
             self._recreate_all()
             await asyncio.sleep(delay_s)
 
     async def _connect_and_serve(self) -> None:
-        metadata = REQUIRE_LEADER if self._require_leader else ()
+        endpoints_count = len(self._transport.ring)
+        may_find_leader = endpoints_count > max(1, self._no_leader_count)
+        self._asks_for_leader = self.require_leader or may_find_leader
+        metadata = REQUIRE_LEADER if self._asks_for_leader else ()
         stream = await self._transport.open_stream(WATCH, metadata)
         try:
             await self._serve(stream)
@@ -128,7 +169,7 @@ class WatchStream:
         return bool(self._pending or self._running or self._paused)
 
     def _may_resume(self, error: WireError) -> bool:
-        if isinstance(error, NoLeaderError) and self._require_leader:
+        if isinstance(error, NoLeaderError) and self.require_leader:
             return False
         if self._transport.renews_token(error):
             self._renewals_count += 1
@@ -142,7 +183,7 @@ class WatchStream:
         watchers = [w for w in (*self._running.values(), *self._pending) if not w.is_done]
         self._running.clear()
         self._pending.clear()
-        self._outbox.clear()
+        self._reset_connection()
         for watcher in watchers:
             self._create(watcher)
 
@@ -151,62 +192,114 @@ class WatchStream:
         self._pending.clear()
         self._running.clear()
         self._paused.clear()
-        self._outbox.clear()
+        self._reset_connection()
         for watcher in watchers:
             watcher.fail(error)
 
+    def _reset_connection(self) -> None:
+        self._outbox.clear()
+        self._progress = Progress()
+        self._confirmed = None
+
     # One connection
 
-    async def _serve(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
-        """Read and write `stream` until no watch needs it."""
-        is_reading = True
-
-        def on_writer_failure(error: WireError) -> None:
-            # If the connection broke, the reader learns why and the watches resume.
-            if is_reading and not isinstance(error, TransportError):
-                self._fail_all(error)
-                stream.cancel()
-
-        writer = spawn(self._write(stream), "kvorum-watch-writer", on_writer_failure)
+    async def _serve(self, stream: _Stream) -> None:
+        """Read and write `stream` until no watch needs it, or it is time to look for a leader."""
+        tasks = [
+            asyncio.create_task(self._read(stream), name="kvorum-watch-reader"),
+            asyncio.create_task(self._write(stream), name="kvorum-watch-writer"),
+            asyncio.create_task(self._tick(stream), name="kvorum-watch-progress"),
+        ]
         try:
-            while self._needed:
-                response = await stream.receive()
-                if response.created and response.canceled:
-                    await self._check_token(stream, response)
-                self._dispatch(response)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            next(task for task in tasks if task.done()).result()
         finally:
-            is_reading = False
-            await stop(writer)
+            await stop(*tasks)
             stream.cancel()
 
-    async def _check_token(
-        self, stream: Stream[WatchRequest, WatchResponse], rejection: WatchResponse
-    ) -> None:
-        """Check whether a watch was rejected only because the stream's token is stale.
+    async def _read(self, stream: _Stream) -> None:
+        while self._needed:
+            response = await stream.receive()
+            if not response.created:
+                self._dispatch(response)
+            elif response.canceled and await self._has_stale_token(stream, response):
+                self._renew_token()
+            else:
+                await self._check_history(self._pending[0], response.header)
+                self._on_created(self._pending.popleft(), response)
 
-        Raises:
-            InvalidAuthTokenError: It was. The next stream will use a new token.
-        """
-        if self._renewals_count >= self._transport.options.refused_attempts_max:
-            return
-        keys = self._pending[0].keys
-        if await self._transport.has_new_token(stream, cancel_error(rejection), *keys):
-            raise InvalidAuthTokenError
-
-    async def _write(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
+    async def _write(self, stream: _Stream) -> None:
+        self._outgoing = asyncio.Event()  # the previous one may belong to another event loop
         while True:
-            while self._outbox:
-                await stream.send(self._outbox.popleft())
+            with suppress(TransportError):  # the reader learns why
+                while self._outbox:
+                    await stream.send(self._outbox.popleft())
             self._outgoing.clear()
             await self._outgoing.wait()
 
+    async def _tick(self, stream: _Stream) -> None:
+        """Advance idle watches. Return if the member may be cut off without saying so."""
+        transport, progress = self._transport, self._progress
+        while True:
+            await asyncio.sleep(transport.options.watch_progress_interval_s)
+            if not self._asks_for_leader and len(transport.ring) > 1:
+                return
+            if progress.is_reliable is None and self._running:
+                progress.is_reliable = await has_reliable_progress(
+                    transport, stream.endpoint.text, self._member_id
+                )
+            if progress.is_reliable:
+                progress.is_shown = progress.is_awaited
+                self._send_progress_request()
+
+    async def _has_stale_token(self, stream: _Stream, rejection: WatchResponse) -> bool:
+        """Return whether a watch was rejected only because the stream's token is stale."""
+        if self._renewals_count >= self._transport.options.refused_attempts_max:
+            return False
+        keys = self._pending[0].keys
+        return await self._transport.has_new_token(stream, cancel_error(rejection), *keys)
+
+    def _renew_token(self) -> None:
+        """Retry the rejected watch on a stream with a new token.
+
+        Running watches stay: their revisions may have been compacted, so they could not resume.
+        """
+        if not self._running or self._hand_over is None:
+            raise InvalidAuthTokenError
+        watcher = self._pending.popleft()
+        if not watcher.is_done:
+            self._hand_over(self, watcher)
+
+    async def _check_history(self, watcher: Watcher, created: ResponseHeader) -> None:
+        """Fail `watcher` if the cluster no longer has the history that it has followed.
+
+        Raises:
+            UnavailableError: The member is behind, and no linearizable read could tell why.
+        """
+        history = watcher.history
+        if history.is_other_cluster(created):
+            watcher.fail(ClusterRestoredError())
+        elif history.is_ahead_of(created) and not watcher.is_done:
+            if self._confirmed is None or history.is_ahead_of(self._confirmed):
+                key, range_end = watcher.keys
+                request = RangeRequest(key=key or b"\0", range_end=range_end, count_only=True)
+                timeout_s = self._transport.options.timeout_s
+                try:
+                    read = await self._transport.unary(
+                        RANGE, request, timeout_s=timeout_s, report=False
+                    )
+                except PermissionDeniedError as error:
+                    watcher.fail(error)
+                    return
+                except StatusError as error:  # how old members report their own timeout
+                    raise UnavailableError(error.message) from error
+                self._confirmed = read.header
+            if history.is_ahead_of(self._confirmed):
+                watcher.fail(ClusterRestoredError())
+
     def _dispatch(self, response: WatchResponse) -> None:
-        if response.created:
-            self._on_created(self._pending.popleft(), response)
-        elif response.watch_id == PROGRESS_FOR_ALL and not response.canceled:
-            for watcher in self._running.values():
-                if watcher.backlog[0] < self._limits.responses_max:
-                    watcher.on_progress(response)
+        if response.watch_id == PROGRESS_FOR_ALL and not response.canceled:
+            self._on_progress(response)
         elif response.canceled:
             ended = self._running.pop(response.watch_id, None)
             if ended is not None:
@@ -217,14 +310,31 @@ class WatchStream:
                 running.on_response(response)
                 self._pause_if_slow(running)
 
+    def _on_progress(self, response: WatchResponse) -> None:
+        progress = self._progress
+        progress.responses_count += 1
+        progress.is_awaited = False
+        for watcher in self._running.values():
+            shown = response
+            if not progress.includes(watcher, response.header.revision):
+                shown = WatchResponse(header=response.header, watch_id=PROGRESS_FOR_ALL)
+                shown.header.revision = min(shown.header.revision, watcher.next_revision - 1)
+            elif progress.is_reliable:
+                watcher.advance(response.header)
+            if progress.is_shown and watcher.backlog[0] < self._limits.responses_max:
+                watcher.on_progress(shown)
+
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
-        self._is_healthy = True
-        self._renewals_count = 0
+        is_fallback = not self._asks_for_leader and len(self._transport.ring) > 1
+        self._is_healthy = not is_fallback
+        self._renewals_count = self._no_leader_count = 0
+        self._member_id = response.header.member_id
         if response.canceled:
             watcher.on_cancelled(response)
             return
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
+        watcher.history.add(response.header, has_leader=not is_fallback)
         watcher.on_created(response)
         if watcher.is_done:
             self._stop_running(watcher)
@@ -245,8 +355,47 @@ class WatchStream:
     def _create(self, watcher: Watcher) -> None:
         self._last_id += 1
         self._pending.append(watcher)
+        watcher.progress_requests_count = self._progress.requests_count
         self._send(WatchRequest(create_request=watcher.create_request(self._last_id)))
+
+    def _send_progress_request(self) -> None:
+        request = WatchRequest(progress_request=WatchProgressRequest())
+        if not self._outbox or self._outbox[-1] != request:
+            self._progress.requests_count += 1
+            self._send(request)
 
     def _send(self, request: WatchRequest) -> None:
         self._outbox.append(request)
         self._outgoing.set()
+
+
+class Watches:
+    """The watches of one client. A stream takes new watches until its token is stale."""
+
+    def __init__(self, transport: Transport, limits: WatchLimits) -> None:
+        self._transport = transport
+        self._limits = limits
+        self._current: dict[bool, WatchStream] = {}
+        self._stale: list[WatchStream] = []
+
+    def stream(self, *, require_leader: bool) -> WatchStream:
+        """Return the stream for a new watch."""
+        if require_leader not in self._current:
+            self._current[require_leader] = WatchStream(
+                self._transport,
+                self._limits,
+                require_leader=require_leader,
+                hand_over=self._hand_over,
+            )
+        return self._current[require_leader]
+
+    def _hand_over(self, stale: WatchStream, watcher: Watcher) -> None:
+        if self._current.get(stale.require_leader) is stale:
+            del self._current[stale.require_leader]
+            self._stale = [stale, *(stream for stream in self._stale if stream.is_open)]
+        self.stream(require_leader=stale.require_leader).add(watcher)
+
+    async def close(self) -> None:
+        """Close all streams. Every watcher fails with `ClientClosedError`."""
+        while self._stale or self._current:
+            await (self._stale.pop() if self._stale else self._current.popitem()[1]).close()

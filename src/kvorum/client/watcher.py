@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Self
 
 from kvorum.aliases import Alias
+from kvorum.client.history import History
 from kvorum.errors import (
     Code,
     CompactedError,
@@ -16,9 +18,10 @@ from kvorum.errors import (
     WireError,
     from_wire,
 )
-from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
+from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 
 if TYPE_CHECKING:
+    from kvorum.client.client import Client
     from kvorum.client.watch_stream import WatchStream
 
 _CODES = {code.go_name: code for code in Code}
@@ -34,7 +37,8 @@ class Watcher:
 
     Events arrive in order and exactly once. After a connection failure the watch resumes at
     `next_revision`. If the member cancels the watch, iteration raises an error, most often
-    `CompactedError` because `next_revision` has been compacted.
+    `CompactedError` because `next_revision` has been compacted. After a restore it raises the
+    subclass `ClusterRestoredError`.
 
     Attributes:
         next_revision: Every event before this revision has been delivered or buffered, and none at
@@ -50,16 +54,19 @@ class Watcher:
         "_request",
         "_responses",
         "_size_bytes",
-        "_stream",
         "closed",
         "first_response",
+        "history",
         "last_response",
         "next_revision",
+        "on_resumed",
+        "progress_requests_count",
+        "stream",
         "watch_id",
     )
 
     def __init__(self, stream: WatchStream, request: WatchCreateRequest) -> None:
-        self._stream = stream
+        self.stream = stream
         self._request = request
         self._responses: deque[WatchResponse] = deque()
         self._size_bytes = 0
@@ -69,6 +76,11 @@ class Watcher:
         self._error: WireError | None = None
         self.closed = False
         self.next_revision = request.start_revision
+        self.history = History()
+        self.on_resumed: Callable[[], None] | None = None
+        """Called when the watch has been created again, before any further response."""
+        self.progress_requests_count = 0
+        """The progress requests that preceded the create request on its connection."""
         self.watch_id = 0
         """The ID that the member assigned. It can change when the watch resumes."""
         self.first_response: WatchResponse | None = None
@@ -112,7 +124,7 @@ class Watcher:
         response = self._responses.popleft()
         self._size_bytes -= response.ByteSize()
         if not self._responses:
-            self._stream.on_drained(self)
+            self.stream.on_drained(self)
         return response
 
     async def wait_created(self) -> None:
@@ -127,13 +139,13 @@ class Watcher:
 
     def request_progress(self) -> None:
         """Request a progress notification: a response with the current revision and no events."""
-        self._stream.request_progress()
+        self.stream.request_progress()
 
     def cancel(self) -> None:
         """Cancel the watch. Responses that are already buffered can still be read."""
         if not self.closed:
             self.closed = True
-            self._stream.forget(self)
+            self.stream.forget(self)
             self._arrived.set()
             self._created.set()
 
@@ -168,10 +180,13 @@ class Watcher:
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
         request.watch_id = watch_id
+        request.progress_notify = True  # on old members, nothing else advances an idle watch
         return request
 
     def on_created(self, response: WatchResponse) -> None:
         """Handle the "created" response."""
+        if self.first_response is not None and self.on_resumed is not None:
+            self.on_resumed()
         self.first_response = response
         if self.next_revision == 0:
             self.next_revision = response.header.revision + 1
@@ -182,20 +197,28 @@ class Watcher:
         whole = self._joined(response)
         if whole is None:
             return
-        if whole.events:
-            if whole.events[-1].kv.mod_revision < self.next_revision:
-                return  # a duplicate, which no member should send
-            self.next_revision = whole.events[-1].kv.mod_revision + 1
-        else:
-            self.next_revision = max(self.next_revision, whole.header.revision + 1)
+        events = whole.events
+        if not events:
+            self.advance(whole.header)
+            if self._request.progress_notify:
+                self._add(whole)
+            return
+        last = events[-1].kv.mod_revision
+        if last < self.next_revision:
+            return  # duplicates, which no member should send
+        while events[0].kv.mod_revision < self.next_revision:
+            del events[0]
+        self.next_revision = last + 1
+        self.history.revision = max(self.history.revision, last)
         self._add(whole)
 
-    def on_progress(self, response: WatchResponse) -> None:
-        """Buffer a progress notification that was sent to the whole stream.
+    def advance(self, header: ResponseHeader) -> None:
+        """Record that all events up to the header's revision have arrived."""
+        self.next_revision = max(self.next_revision, header.revision + 1)
+        self.history.add(header, has_leader=False)
 
-        It does not advance `next_revision`: members before 3.4.25 and 3.5.8 send it while a watch
-        is still catching up.
-        """
+    def on_progress(self, response: WatchResponse) -> None:
+        """Buffer a progress notification that was sent to the whole stream."""
         self._add(response)
 
     def on_cancelled(self, response: WatchResponse) -> None:
@@ -227,6 +250,15 @@ class Watcher:
         self._responses.append(response)
         self._size_bytes += response.ByteSize()
         self._arrived.set()
+
+
+def watch_after(
+    client: Client, read: ResponseHeader, key: bytes, range_end: bytes = b""
+) -> Watcher:
+    """Watch for the changes since the read with this header, and for a restore since then."""
+    watcher = client.watch(key, range_end, start_revision=read.revision + 1)
+    watcher.history.add(read)
+    return watcher
 
 
 def cancel_error(response: WatchResponse) -> WireError:

@@ -22,7 +22,7 @@ from kvorum.errors import KvorumError, UnavailableError
 from kvorum.facade.lease import AsyncLease, checked_ttl
 from kvorum.facade.resource import Context
 from kvorum.facade.values import Data
-from kvorum.proto.rpc_pb2 import RequestOp, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import RequestOp, ResponseHeader, TxnRequest, TxnResponse
 
 
 class LockTimeoutError(KvorumError, TimeoutError):
@@ -121,8 +121,8 @@ class AsyncLock:
         hold = self._held()
 
         async def wait() -> None:
-            while revision := await self._confirm(hold):
-                await wait_deleted(self._context.client, hold.key, revision + 1)
+            while header := await self._confirm(hold):
+                await wait_deleted(self._context.client, hold.key, header)
 
         await self._while_alive(hold.lease, wait)
 
@@ -168,12 +168,12 @@ class AsyncLock:
         for task in done:
             task.result()
 
-    async def _confirm(self, hold: _Hold) -> int:
-        """Return the current revision if the key is intact, and otherwise 0."""
+    async def _confirm(self, hold: _Hold) -> ResponseHeader | None:
+        """Read the key, and return the response's header if it is intact."""
         response = await self._context.client.kv.get(hold.key)
         if not response.kvs or response.kvs[0].create_revision != hold.created:
             hold.is_lost = True
-        return 0 if hold.is_lost else response.header.revision
+        return None if hold.is_lost else response.header
 
     def _held(self) -> _Hold:
         if (hold := self._hold) is None:

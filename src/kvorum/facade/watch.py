@@ -130,7 +130,7 @@ class AsyncWatch(Resource, Generic[T]):
             except NoLeaderError:
                 await self._wait_for_leader()
                 if watcher is self._watcher and not self._is_cancelled:
-                    self._watch_from(watcher.next_revision)
+                    self._watch_from(watcher.next_revision).history = watcher.history
                 continue
             if response is not None and not self._is_cancelled:
                 self._events.extend(

@@ -24,7 +24,7 @@ from kvorum.config.tls import check_tls
 from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
-from kvorum.logs.outputs import early_logger
+from kvorum.logs.outputs import Log, early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.proxy import Proxy, ProxyOptions
@@ -40,6 +40,7 @@ def start(call: Context) -> None:
     """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
+    Log(log).route_libraries(["kvorum.client"])
     if call.get_bool("debug"):
         log.set_level(Level.DEBUG)
     raise_file_limit()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -27,6 +28,9 @@ Body = Callable[["Session"], Awaitable[None]]
 
 HEX_FORMS = ("fields", "json")
 """Output formats in which the effect of --hex changed in 3.6."""
+
+# Stock etcdctl prints nothing about reconnects and lost locks.
+logging.getLogger("kvorum.client").addHandler(logging.NullHandler())
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ anything else          do not retry
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from time import monotonic
 
@@ -26,6 +27,11 @@ from kvorum.errors import UnavailableError, UnhealthyClusterError, WireError
 
 OLD_REVISION_ATTEMPTS_MAX = 100
 """The deadline usually comes first. Source: etcd client/v3 (defaultUnaryMaxRetries)."""
+WARN_AFTER_S = 5.0
+"""How long an unlimited retry loop fails before its first warning. Elections take less."""
+WARN_INTERVAL_S = 60.0
+
+_log = logging.getLogger("kvorum.client")
 
 
 class Deadline:
@@ -56,7 +62,7 @@ def exponential_delays(first_s: float, max_s: float) -> Iterator[float]:
 class Backoff:
     """Exponential backoff that waits only after every endpoint has been tried."""
 
-    __slots__ = ("_delays", "_failures_count", "_options", "_ring")
+    __slots__ = ("_delays", "_failures_count", "_options", "_ring", "_warn_s")
 
     def __init__(self, options: ClientOptions, ring: EndpointRing) -> None:
         self._options, self._ring = options, ring
@@ -65,8 +71,19 @@ class Backoff:
     def reset(self) -> None:
         """Reset the delay after a successful attempt."""
         self._failures_count = 0
+        self._warn_s: float | None = None
         options = self._options
         self._delays = exponential_delays(options.retry_delay_s, options.retry_delay_s_max)
+
+    def report(self, activity: str, error: WireError) -> None:
+        """Log a warning now and then while `activity` keeps failing, since nothing else says so."""
+        now_s = monotonic()
+        if self._warn_s is None:
+            self._warn_s = now_s + WARN_AFTER_S
+        elif now_s >= self._warn_s:
+            self._warn_s = now_s + WARN_INTERVAL_S
+            where = f"{error.endpoint}: " if isinstance(error, TransportError) else ""
+            _log.warning("%s keeps failing, and is being retried: %s%s", activity, where, error)
 
     def next_delay_s(self) -> float:
         """Record a failure and return the delay before the next attempt."""
@@ -128,6 +145,8 @@ class Retry:
             return error
         delay_s = self._backoff.next_delay_s()
         left_s = self._deadline.left_s()
+        if left_s is None:
+            self._backoff.report("a request", error)
         if left_s is None or left_s > delay_s:
             await asyncio.sleep(delay_s)
             return None

@@ -200,7 +200,12 @@ class Transport:
         await self._token.metadata()
 
     async def _authenticate(self, request: AuthenticateRequest) -> AuthenticateResponse:
-        return await self.unary(AUTHENTICATE, request, timeout_s=self.options.dial_timeout_s)
+        # A hung member uses up one dial timeout, so allow one for each endpoint.
+        dial_s, request_s = self.options.dial_timeout_s, self.options.timeout_s
+        timeout_s = dial_s * len(self.ring)
+        if request_s is not None:
+            timeout_s = min(timeout_s, max(dial_s, request_s))
+        return await self.unary(AUTHENTICATE, request, timeout_s=timeout_s)
 
     async def open_stream(
         self, method: Method[RequestT, ResponseT], metadata: Metadata = ()

@@ -25,6 +25,7 @@ from kvorum.client.errors import ClientClosedError
 from kvorum.client.txn import compare_create, op_delete, op_get, op_put
 from kvorum.errors import LeaseNotFoundError, SessionExpiredError, UnavailableError, WireError
 from kvorum.proto.kv_pb2 import Event
+from kvorum.proto.rpc_pb2 import ResponseHeader
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
@@ -171,9 +172,10 @@ class LeaseClaims:
         while True:
             try:
                 return await attempt()
-            except UnavailableError:
+            except UnavailableError as error:
                 if self.is_done:
                     return None
+                backoff.report("the release of a lock", error)
             await asyncio.sleep(backoff.next_delay_s())
 
     def reap(self, name: bytes) -> None:
@@ -193,7 +195,7 @@ class LeaseClaims:
             if response.kvs:
                 await (await self.reserve(name)).release()
             else:
-                await wait_for_event(client, key, Event.PUT, response.header.revision + 1)
+                await wait_for_event(client, key, Event.PUT, response.header)
 
         try:
             async with self.while_alive():
@@ -219,8 +221,8 @@ class Claim:
         """The task that called `acquire`; `task` ran the coroutine."""
         self.created = 0
         """The key's create revision, or 0 if unknown."""
-        self.revision = 0
-        """The revision at which the key was last seen."""
+        self.header = ResponseHeader()
+        """The header of the response in which the key was last seen."""
         self.is_held = False
         self.is_withdrawn = False
         self._is_lost = True
@@ -249,9 +251,9 @@ class Claim:
         txn = self._kv.txn().when(compare_create(self.key, "=", 0))
         txn = txn.then(put, first_operation(self._name))
         response = await txn.orelse(op_get(self.key)).commit(timeout_s=None)
-        self.revision = response.header.revision
+        self.header = response.header
         if response.succeeded:
-            self.created = self.revision
+            self.created = response.header.revision
             return response.responses[1].response_range.kvs[0].create_revision == self.created
         self.created = response.responses[0].response_range.kvs[0].create_revision
         await self.confirm(value)
@@ -260,7 +262,7 @@ class Claim:
     async def confirm(self, value: bytes | None = None) -> bool:
         """Return whether the key still exists, and set it to `value` if that differs."""
         response = await self._kv.get(self.key, timeout_s=None)
-        self.revision = response.header.revision
+        self.header = response.header
         if not response.kvs or response.kvs[0].create_revision != self.created:
             return False
         if value is None or response.kvs[0].value == value:
@@ -282,7 +284,7 @@ class Claim:
             await asyncio.wait([self.task])
         if self.is_held and not self.is_releasing:
             while await self.confirm():
-                await wait_deleted(self._lease.registry.client, self.key, self.revision + 1)
+                await wait_deleted(self._lease.registry.client, self.key, self.header)
             self.start_release()
 
     async def withdraw(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Coroutine
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any
 
 from kvorum.client.concurrency.callers import Callers, calling_task
@@ -13,7 +13,8 @@ from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
 from kvorum.client.txn import compare_create, op_put
-from kvorum.errors import NotElectionLeaderError
+from kvorum.client.watcher import watch_after
+from kvorum.errors import CompactedError, NotElectionLeaderError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
@@ -132,20 +133,32 @@ class Election:
 
     async def observe(self) -> AsyncGenerator[RangeResponse, None]:
         """Yield the leader's key and value, now and on each change. Stop it with `aclosing`."""
+        last: KeyValue | None = None
         while True:
-            found, header = await first_in(self._client, self._name)
-            if found is None:
-                found, header = await self._wait_candidate(header.revision + 1)
-            yield RangeResponse(header=header, kvs=[found])
-            async with aclosing(self._values(found.key, header.revision + 1)) as values:
-                async for response in values:
-                    yield response
+            with suppress(CompactedError):  # read the leader again
+                async with aclosing(self._observe_leader()) as responses:
+                    async for response in responses:
+                        if response.kvs[0] != last:
+                            last = response.kvs[0]
+                            yield response
 
-    async def _wait_candidate(self, from_revision: int) -> tuple[KeyValue, ResponseHeader]:
-        """Wait for the first candidate at or after `from_revision`."""
+    async def _observe_leader(self) -> AsyncGenerator[RangeResponse, None]:
+        """Yield the values of the current or next leader, until its key is deleted."""
+        found, header = await first_in(self._client, self._name)
+        if found is None:
+            found, header = await self._wait_candidate(header)
+        yield RangeResponse(header=header, kvs=[found])
+        async with watch_after(self._client, header, found.key) as watcher:
+            async for response in watcher:
+                for event in response.events:
+                    if event.type == Event.DELETE:
+                        return
+                    yield RangeResponse(header=response.header, kvs=[event.kv])
+
+    async def _wait_candidate(self, read: ResponseHeader) -> tuple[KeyValue, ResponseHeader]:
+        """Wait for the first candidate since the read with this header."""
         prefix = queue_prefix(self._name)
-        watched = self._client.watch(prefix, prefix_end(prefix), start_revision=from_revision)
-        async with watched as watcher:
+        async with watch_after(self._client, read, prefix, prefix_end(prefix)) as watcher:
             async for response in watcher:
                 for event in response.events:
                     if event.type == Event.PUT:
@@ -154,12 +167,3 @@ class Election:
                         header.revision = event.kv.mod_revision
                         return event.kv, header
         raise AssertionError("a watch ends with an error")
-
-    async def _values(self, key: bytes, from_revision: int) -> AsyncGenerator[RangeResponse, None]:
-        """Yield the leader's new values until its key is deleted."""
-        async with self._client.watch(key, start_revision=from_revision) as watcher:
-            async for response in watcher:
-                for event in response.events:
-                    if event.type == Event.DELETE:
-                        return
-                    yield RangeResponse(header=response.header, kvs=[event.kv])

@@ -96,7 +96,7 @@ class Mutex:
         self._is_used = True
         with self._callers.attempt(caller):
             self._claim = claim = await self._claims.acquire(self._name, b"", caller)
-        self.created, self.revision = claim.created, claim.revision
+        self.created, self.revision = claim.created, claim.header.revision
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Release the lock. If the call is cancelled, the release completes in the background.

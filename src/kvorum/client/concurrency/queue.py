@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING
 
+from kvorum.client.watcher import watch_after
 from kvorum.errors import CompactedError
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_end
@@ -67,18 +68,18 @@ async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
         response = await client.kv.range(request, timeout_s=None)
         if not response.kvs:
             return
-        await wait_deleted(client, response.kvs[0].key, response.header.revision + 1)
+        await wait_deleted(client, response.kvs[0].key, response.header)
 
 
-async def wait_deleted(client: Client, key: bytes, from_revision: int) -> None:
-    """Wait until `key` may have been deleted at or after `from_revision`."""
-    await wait_for_event(client, key, Event.DELETE, from_revision)
+async def wait_deleted(client: Client, key: bytes, read: ResponseHeader) -> None:
+    """Wait until `key` may have been deleted since the read with this header."""
+    await wait_for_event(client, key, Event.DELETE, read)
 
 
-async def wait_for_event(client: Client, key: bytes, kind: int, from_revision: int) -> None:
-    """Wait for an event of this type, or for a compaction that may have hidden one."""
+async def wait_for_event(client: Client, key: bytes, kind: int, read: ResponseHeader) -> None:
+    """Wait for an event of this type, or for a compaction or restore that may have hidden one."""
     with contextlib.suppress(CompactedError):
-        async with client.watch(key, start_revision=from_revision) as watcher:
+        async with watch_after(client, read, key) as watcher:
             async for response in watcher:
                 if any(event.type == kind for event in response.events):
                     return

@@ -1,0 +1,270 @@
+"""Watches that meet compactions, stale tokens, restores and members without a leader."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.client import (
+    Change,
+    Client,
+    ClientOptions,
+    ClusterRestoredError,
+    Mirror,
+    PrefixCache,
+)
+from kvorum.client.calls import retry
+from kvorum.client.calls.methods import RANGE, STATUS, WATCH
+from kvorum.client.watch_progress import is_reliable_version
+from kvorum.embed import Member
+from kvorum.errors import NoLeaderError, PermissionDeniedError
+from kvorum.proto.rpc_pb2 import (
+    RangeResponse,
+    ResponseHeader,
+    StatusResponse,
+    WatchRequest,
+    WatchResponse,
+)
+from tests.interop.test_client_auth import ann, member_with_users, next_value
+from tests.servers import Server, free_port, start_server
+from tests.unit.client.fakes import Proxy, fail, serving, until
+from tests.unit.client.watched import WatchedMember, revisions
+from tests.unit.embed.test_member import config_of
+
+QUICK = ClientOptions(timeout_s=20, watch_progress_interval_s=0.02, retry_delay_s_max=0.02)
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with start_server() as started:
+        yield started
+
+
+class HistoryMember(WatchedMember):
+    """Has a cluster ID, a version, and linearizable reads that may be ahead of its watches."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.cluster_id, self.term, self.version = 1, 5, "3.6.0"
+        self.revision = self.read_revision = 50
+        self.has_leader = True
+        self.unary = {RANGE.path: self._range, STATUS.path: self._status}
+
+    async def _range(self, *_: object) -> RangeResponse:
+        return RangeResponse(header=self._header(self.read_revision))
+
+    async def _status(self, *_: object) -> StatusResponse:
+        return StatusResponse(version=self.version)
+
+    def _header(self, revision: int) -> ResponseHeader:
+        return ResponseHeader(cluster_id=self.cluster_id, raft_term=self.term, revision=revision)
+
+    def _answer(self, request: WatchRequest) -> WatchResponse | None:
+        response = super()._answer(request)
+        assert response is not None
+        response.header.CopyFrom(self._header(self.revision))
+        return response
+
+    async def watch(self, requests: Any, context: Any) -> AsyncIterator[WatchResponse]:
+        if not self.has_leader and "hasleader" in self.metadata[-1]:
+            await fail(context, NoLeaderError())
+        async for response in super().watch(requests, context):
+            yield response
+
+
+async def test_idle_watch_resumes_after_a_compaction(server: Server) -> None:
+    async with (
+        Proxy(server.target) as proxy,
+        Client(server.target, options=QUICK) as other,
+        Client(proxy.endpoint, options=QUICK) as client,
+        client.watch(b"idle") as watcher,
+    ):
+        for _ in range(3):
+            revision = (await other.kv.put(b"elsewhere")).header.revision
+        await until(lambda: watcher.next_revision > revision)
+        assert watcher.backlog == (0, 0)
+        await other.kv.compact(revision)
+        proxy.cut()
+        await other.kv.put(b"idle", b"1")
+        assert await next_value(watcher) == b"1"
+        watcher.request_progress()
+        assert (await anext(watcher)).header.revision == revision + 1
+
+
+async def test_progress_of_an_old_member_is_not_trusted() -> None:
+    versions = ("3.3.27", "3.4.30", "3.5.12", "", "3.4.31", "3.5.13", "3.6.0-rc.1", "4.0.0")
+    assert [is_reliable_version(one) for one in versions] == [False] * 4 + [True] * 4
+    member = HistoryMember()
+    member.version = "3.5.12"
+    async with serving(member), Client(member.endpoint, options=QUICK) as client:
+        watcher = client.watch(b"k", start_revision=5)
+        await until(lambda: watcher.stream._progress.is_reliable is False)
+        watcher.request_progress()
+        assert (await anext(watcher)).header.revision == 50
+        assert watcher.next_revision == 5
+
+
+async def test_progress_that_predates_a_watch_does_not_advance_it() -> None:
+    member = HistoryMember()
+    async with serving(member), Client(member.endpoint) as client, client.watch(b"a") as first:
+        first.stream._progress.is_reliable = True
+        first.stream._progress.requests_count += 1  # its response is late
+        async with client.watch(b"k", start_revision=5) as second:
+            first.stream._progress.is_shown = True
+            member.outgoing.put_nowait(member._answer(WatchRequest()) or WatchResponse())
+            assert (await anext(second)).header.revision == 4
+            member.send(second.watch_id, 4, 6)
+            assert revisions(await anext(second)) == [6]
+
+
+async def test_new_token_leaves_running_watches_and_mirror_stays_in_its_prefix() -> None:
+    async with member_with_users("kvorum") as (server, root), ann(server) as client:
+        watchers = []
+        for _ in range(3):
+            watchers.append(client.watch(b"a1"))
+            await watchers[-1].wait_created()
+            for _ in range(3):
+                revision = (await root.kv.put(b"b")).header.revision
+            await root.kv.compact(revision)
+            await root.auth.user_change_password("ann", "pw")  # invalidates the token
+        await client.kv.put(b"a1", b"1")
+        assert [await next_value(watcher) for watcher in watchers] == [b"1"] * 3
+        assert [kv.key async for page in Mirror(client, b"a").pages() for kv in page] == [b"a1"]
+        with pytest.raises(PermissionDeniedError):
+            await PrefixCache(client, b"b").start()
+
+
+async def test_watch_moves_to_a_member_with_a_leader() -> None:
+    one, other = HistoryMember(), HistoryMember()
+    one.has_leader = other.has_leader = False
+    async with (
+        serving(one),
+        serving(other),
+        Client([one.endpoint, other.endpoint], options=QUICK) as client,
+        client.watch(b"k") as watcher,  # served although nobody has a leader
+    ):
+        other.has_leader = True
+        await until(lambda: bool(other.created) and watcher.stream._is_healthy)
+        assert one.metadata[0]["hasleader"] == "true"
+        assert other.calls[0] == WATCH.path
+        other.send(watcher.watch_id, 51)
+        assert revisions(await anext(watcher)) == [51]
+        one.has_leader, one.revision, count = True, 51, len(one.created)
+        other.outgoing.put_nowait(NoLeaderError())
+        await until(lambda: len(one.created) > count)
+        assert one.created[-1].start_revision == 52
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_restored"),
+    [
+        ({"revision": 40}, False),
+        ({"revision": 40, "read_revision": 49}, True),
+        ({"term": 2}, True),
+        ({"cluster_id": 2}, True),
+    ],
+)
+async def test_restore_is_told_from_lag(changes: dict[str, int], is_restored: bool) -> None:
+    member = HistoryMember()
+    async with (
+        serving(member),
+        Proxy(member.endpoint) as proxy,
+        Client(proxy.endpoint) as client,
+        client.watch(b"k") as watcher,
+    ):
+        first = watcher.first_response
+        vars(member).update(changes)
+        proxy.cut()
+        await until(lambda: watcher.first_response is not first)
+        member.send(watcher.watch_id, 51)
+        if is_restored:
+            with pytest.raises(ClusterRestoredError):
+                await anext(watcher)
+        else:
+            assert revisions(await anext(watcher)) == [51]
+
+
+@pytest.mark.parametrize("writes_count", [1, 9], ids=["behind", "overtaken"])
+async def test_cache_follows_a_restore(tmp_path: Path, writes_count: int) -> None:
+    urls = (f"http://127.0.0.1:{free_port()}",)
+    old, new = (
+        config_of(tmp_path / n, listen_client_urls=urls, unsafe_no_fsync=True) for n in "ab"
+    )
+    async with Member(old), Client(urls, options=QUICK) as writer:
+        await writer.kv.put(b"p/kept", b"1")
+    shutil.copytree(tmp_path / "a", tmp_path / "b")
+    seen: list[list[Change]] = []
+    async with (
+        Proxy(urls[0].removeprefix("http://")) as proxy,
+        Client(proxy.endpoint, options=QUICK) as client,
+        Client(urls, options=QUICK) as writer,
+        Member(old) as member,
+        PrefixCache(client, b"p/", on_change=seen.append) as cache,
+    ):
+        for _ in range(3):
+            await writer.kv.put(b"p/lost", b"1")
+        await cache.sync()
+        assert list(cache) == [b"p/kept", b"p/lost"]
+        proxy.refuse = True
+        proxy.cut()
+        await member.stop()
+        async with Member(new), Client(urls, options=QUICK) as restored:
+            await restored.kv.put(b"p/new", b"1")
+            for _ in range(writes_count - 1):
+                await restored.kv.put(b"elsewhere")
+            proxy.refuse = False
+            await cache.sync()
+            assert list(cache) == [b"p/kept", b"p/new"]
+    assert [(one.key, one.new is None) for one in seen[-1]] == [
+        (b"p/lost", True),
+        (b"p/new", False),
+    ]
+
+
+async def test_observer_continues_after_a_compaction(server: Server) -> None:
+    async with (
+        Proxy(server.target) as proxy,
+        Client(server.target, options=QUICK) as other,
+        Client(proxy.endpoint, options=QUICK) as client,
+        other.session() as session,
+        aclosing(client.session().election(b"chief").observe()) as leaders,
+    ):
+        election = session.election(b"chief")
+        await election.campaign(b"a")
+        assert (await anext(leaders)).kvs[0].value == b"a"
+        await election.proclaim(b"b")
+        await election.proclaim(b"c")
+        await other.kv.compact((await other.kv.put(b"elsewhere")).header.revision)
+        assert (await anext(leaders)).kvs[0].value == b"c"
+
+
+async def test_endless_retries_are_logged(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retry, "WARN_AFTER_S", 0.01)
+    endpoint = f"127.0.0.1:{free_port()}"
+    async with Client(endpoint, options=QUICK) as client:
+        client.watch(b"k")
+        client.leases.keep_alive(1)
+        starting = asyncio.create_task(client.session().start())
+        for activity in ("a watch", "a lease keep-alive", "a request"):
+            text = f"{activity} keeps failing, and is being retried: {endpoint}: "
+            await until(lambda text=text: text in caplog.text)  # type: ignore[misc]
+        starting.cancel()
+
+
+async def test_login_moves_on_from_a_hung_member(server: Server) -> None:
+    hung = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", 0)
+    endpoints = [f"127.0.0.1:{hung.sockets[0].getsockname()[1]}", *[server.target] * 9]
+    options = ClientOptions(dial_timeout_s=0.5)
+    try:
+        async with Client(endpoints, user="ann", password="pw", options=options) as client:
+            await client.authenticate()
+    finally:
+        hung.close()
