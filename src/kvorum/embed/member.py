@@ -7,12 +7,10 @@ written. Clients are served once the member has a leader and has published its a
 from __future__ import annotations
 
 import asyncio
-import gc
 import stat
-import sys
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
@@ -24,6 +22,7 @@ from kvorum.embed.listeners import ClientServices, Sockets
 from kvorum.embed.network import PeerNetwork
 from kvorum.embed.startup_log import start_fields
 from kvorum.embed.tls import Security
+from kvorum.embed.tuning import TUNING, loading_state
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.peer.metrics import peer_values
@@ -32,23 +31,6 @@ from kvorum.rpc.listener import Listener
 from kvorum.server.apply.quota import log_quota
 from kvorum.server.bootstrap import DIRECTORY_MODE, InitialState, open_member
 from kvorum.server.server import EtcdServer
-
-GC_THRESHOLDS: Final = (50_000, 20, 50)
-"""Collect rarely: per-request objects are freed by reference counting."""
-
-SWITCH_INTERVAL_S: Final = 0.001
-"""The WAL and commit threads need the GIL often and briefly.
-
-Next to a busy event loop, a commit of 10,000 rows takes 500 to 900 ms at the default of 5 ms, and
-130 to 190 ms at 1 ms.
-"""
-
-REUSED_BYTES: Final = 4 << 20
-"""After freeing a block of this size, glibc keeps up to twice as much for reuse.
-
-Otherwise it unmaps every large response, and a list spends a tenth of its time on page faults.
-Source: mallopt(3), M_MMAP_THRESHOLD.
-"""
 
 
 class Member:
@@ -60,7 +42,7 @@ class Member:
         async with Member(config) as member:
             print(member.client_urls)
 
-    Starting a member changes the process's garbage collector thresholds and GIL switch interval.
+    While a member runs, it changes the process's garbage collector settings and switch interval.
 
     Args:
         config: The member's configuration.
@@ -78,6 +60,7 @@ class Member:
         self._peer: Listener | None = None
         self._serving: ClientServices | None = None
         self._security: Security | None = None
+        self._tuning = ExitStack()
 
     async def __aenter__(self) -> Member:
         await self.start()
@@ -108,11 +91,13 @@ class Member:
             ConfigError: A port or the data directory cannot be used.
             CorruptionError: The data directory is corrupt.
         """
-        config, log = self.config, self.log
-        if config.memory_mlock:
-            from kvorum.embed.memory import lock_memory  # noqa: PLC0415 - few need ctypes
+        with ExitStack() as tuning:
+            tuning.enter_context(TUNING.applied(mlock=self.config.memory_mlock))
+            await self._start()
+            self._tuning = tuning.pop_all()
 
-            lock_memory()
+    async def _start(self) -> None:
+        config, log = self.config, self.log
         security = self._security = Security(config, log)
         sockets = Sockets(config, security, log)
         self.client_urls = sockets.client_urls
@@ -157,7 +142,8 @@ class Member:
         With `format_on_stop="etcd"`, during a downgrade, or on request of `kvorum migrate`, this
         also converts the data directory to stock etcd's format, which takes about 10 s per GiB.
         """
-        await self._stop(graceful=True)
+        with self._tuning.pop_all():
+            await self._stop(graceful=True)
 
     async def _stop(self, *, graceful: bool) -> None:
         server, self._server = self._server, None
@@ -210,15 +196,8 @@ def _open_server(
     client_urls: tuple[str, ...],
     log: Logger,
 ) -> tuple[EtcdServer, PeerNetwork]:
-    """Open the data directory, and tune the interpreter for low request latency.
-
-    The loaded state is long-lived, so it is frozen: scanning it for garbage would double startup
-    time. The settings are process-wide, but benign for an embedding program.
-    """
-    sys.setswitchinterval(SWITCH_INTERVAL_S)
-    bytes(REUSED_BYTES)  # see REUSED_BYTES
-    gc.disable()
-    try:
+    """Open the data directory."""
+    with loading_state():
         opened = open_member(config, initial_state, log)
         try:
             network = PeerNetwork(config, security, opened.member_id, opened.cluster.id, log)
@@ -227,10 +206,6 @@ def _open_server(
         except BaseException:
             opened.close()
             raise
-    finally:
-        gc.freeze()
-        gc.set_threshold(*GC_THRESHOLDS)
-        gc.enable()
 
 
 def _advertised(config: Config, bound: tuple[str, ...]) -> tuple[str, ...]:

@@ -34,3 +34,8 @@ def lock_memory() -> None:
             f"--memory-mlock: cannot lock memory: {reason}; allow it (ulimit -l unlimited, "
             "LimitMEMLOCK=infinity, CAP_IPC_LOCK) or remove the flag"
         )
+
+
+def unlock_memory() -> None:
+    """Undo `lock_memory`."""
+    ctypes.CDLL(None).munlockall()

@@ -6,6 +6,7 @@ Source: etcd server/etcdmain; docs/facts/flags.md, "Exit codes".
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -101,6 +102,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     route_warnings(log.logger)
     raise_file_limit()
     code = uvloop.run(serve(Member(config, log.logger), log.logger))
+    gc.freeze()  # skips the final GC pass over the member's state
     die_of_interrupts()  # the loop has restored Python's handler
     log.close()
     if code < 0 and os.getpid() == INIT_PID:
