@@ -148,6 +148,9 @@ class ClientConnection(Endpoint):
             ended = flags & END_STREAM != 0
             self._receiver_for(stream, ended).on_headers(headers, ended)
 
+    def _on_resumed(self, stream: Stream) -> None:
+        """Leave the receive window to the reader."""
+
     def _on_ping(self, ack: bytes) -> None:
         self.emit(ack)
 

@@ -221,9 +221,12 @@ class Sender:
                 return
         if stream.is_paused and room:
             stream.is_paused = False
-            self.renew_window(stream)
+            self._on_resumed(stream)
             if stream.on_writable is not None:
                 stream.on_writable()
+
+    def _on_resumed(self, stream: Stream) -> None:
+        self.renew_window(stream)  # withheld while the sender was paused
 
     def _send_end(self, stream: Stream, trailers: bytes) -> None:
         if trailers:

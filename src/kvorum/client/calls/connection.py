@@ -68,6 +68,7 @@ class Connection(asyncio.Protocol):
                 await asyncio.sleep(left_s)
             elif self.http2.streams or self._awaits_reply or options.keepalive_without_calls:
                 self.http2.ping()
+                self._flush()  # now, or a blocked loop would use up the timeout
                 await asyncio.sleep(options.keepalive_timeout_s)
                 if self._received_s == received_s:
                     return

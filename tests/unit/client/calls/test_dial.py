@@ -1,0 +1,179 @@
+"""Reaching a member: addresses, `HTTPS_PROXY`, and the certificates that Go accepts."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.cli.etcdctl.connection_errors import describe_connection
+from kvorum.client import Client, ClientOptions, ConnectDeadlineError, TlsOptions
+from kvorum.client.calls.dial import Dialer
+from kvorum.client.calls.endpoint import parse_endpoint
+from kvorum.client.calls.http_proxy import Proxy, proxy_for
+from kvorum.client.errors import ConnectionFailedError
+from kvorum.ops.connection_errors import explain
+from tests.chains import Case, authority, member
+from tests.unit.client.calls.h2_server import EchoServer
+from tests.unit.client.calls.test_transport import echo
+from tests.unit.tls.test_acceptance import ACCEPTED, REJECTED, files, issued, named
+
+CASES = ACCEPTED | {kind: lambda kind=kind: issued(member(kind)) for kind in ("ed25519", "p521")}
+
+
+def secured(tmp_path: Path, case: Case) -> tuple[ssl.SSLContext, TlsOptions]:
+    info, context = files(tmp_path, case), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")
+    context.load_cert_chain(info.cert_file)
+    return context, TlsOptions(ca_file=info.trusted_ca_file)
+
+
+async def dial_failure(endpoint: str, tls: TlsOptions | None = None) -> ConnectionFailedError:
+    with pytest.raises(OSError, match=r".") as raised:
+        await Dialer(tls, verify=True).dial(parse_endpoint(endpoint), asyncio.Protocol())
+    return ConnectionFailedError(str(raised.value), endpoint)
+
+
+async def test_certificates_that_go_accepts_are_accepted(tmp_path: Path) -> None:
+    for kind, case in CASES.items():
+        print(kind)
+        context, tls = secured(tmp_path, case())
+        async with EchoServer().serving(ssl=context) as server:
+            async with Client(server.endpoint, tls=tls) as client:
+                await echo(client.transport)
+            assert server.requests[0][b":scheme"] == b"https"
+
+
+async def test_invalid_certificates_get_no_request(tmp_path: Path) -> None:
+    untrusted = replace(issued(member()), trusted=issued(member(), authority("other")).trusted)
+    for case, text, advice in (
+        (untrusted, "certificate signed by unknown authority", "--cacert"),
+        (REJECTED["it expired on"](), "certificate has expired or is not yet valid", "renew it"),
+        (issued(named("a.test")), "certificate is valid for a.test, not 127.0.0.1", "host name"),
+        (REJECTED["path length"](), "path length", "path length"),
+        (REJECTED["sha1"](), "sha1|unknown authority", ""),
+    ):
+        context, tls = secured(tmp_path, case)
+        async with EchoServer().serving(ssl=context) as server:
+            failure = await dial_failure(server.endpoint, tls)
+            told = describe_connection(failure)
+            assert "transport: authentication handshake failed: x509: " in told
+            assert any(part in told for part in text.split("|"))
+            assert advice in explain(failure)
+            options = ClientOptions(verify_tls=False)
+            async with Client(server.endpoint, tls=tls, options=options) as client:
+                await echo(client.transport)
+            assert [one[b":authority"] for one in server.requests] == [server.endpoint.encode()]
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "text"),
+    [
+        ("127.0.0.1:1", "dial tcp 127.0.0.1:1: connect: connection refused"),
+        ("unix:///nosuch", "dial unix /nosuch: connect: no such file or directory"),
+    ],
+)
+async def test_dial_errors_have_gos_text(endpoint: str, text: str) -> None:
+    told = describe_connection(await dial_failure(endpoint))
+    assert told == f'connection error: desc = "transport: Error while dialing {text}"'
+
+
+async def test_tls_at_a_plain_port_is_explained() -> None:
+    async with await asyncio.start_server(respond_400, "127.0.0.1", 0) as server:
+        failure = await dial_failure(f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+    assert "write http:// instead" in explain(failure)
+
+
+async def respond_400(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+    with suppress(OSError):
+        await reader.read()
+    writer.close()
+
+
+async def test_a_server_without_http2_was_sent_no_request() -> None:
+    async with (
+        await asyncio.start_server(respond_400, "127.0.0.1", 0) as server,
+        Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client,
+    ):
+        with pytest.raises(ConnectDeadlineError, match="first frame is not SETTINGS"):
+            await echo(client.transport, timeout_s=1)
+
+
+async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def resolve(*_: Any, **__: Any) -> list[Any]:
+        if not ports:
+            raise socket.gaierror
+        return [(socket.AF_INET, 0, 0, "", ("127.0.0.1", port)) for port in ports]
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+    # A listener with a full backlog drops SYNs, like a host that is down.
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
+        socket.create_connection(full.getsockname()),
+    ):
+        async with EchoServer().serving() as server, Client("member.test:1") as client:
+            ports = [full.getsockname()[1], 1, int(server.endpoint.partition(":")[2])]
+            await echo(client.transport)
+    ports = []
+    failure = await dial_failure("member.test:1")
+    assert "dialing dial tcp: lookup member.test: no such host" in describe_connection(failure)
+
+
+async def test_https_proxy_tunnels_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError):
+            while data := await reader.read(65_536):
+                writer.write(data)
+        writer.close()
+
+    async def tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        if b"Proxy-Authorization: Basic dTpwQA==" not in requests[-1]:
+            writer.write(b"HTTP/1.1 407 Who are you\r\n\r\n")
+            writer.close()
+            return
+        far = await asyncio.open_connection(*server.endpoint.split(":"))
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + await far[0].read(65_536))
+        await asyncio.gather(copy(reader, far[1]), copy(far[0], writer))
+        ended.set()
+
+    requests: list[bytes] = []
+    ended = asyncio.Event()
+    monkeypatch.setenv("NO_PROXY", "other.test")
+    async with (
+        EchoServer().serving() as server,
+        await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy,
+    ):
+        address = f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
+        monkeypatch.setenv("HTTPS_PROXY", f"http://u:p%40@{address}")
+        async with Client("member.test:2379") as client:
+            await echo(client.transport)
+        await ended.wait()
+        monkeypatch.setenv("HTTPS_PROXY", address)
+        assert "rejected CONNECT: HTTP/1.1 407" in str(await dial_failure("member.test:2379"))
+    assert requests[0].startswith(b"CONNECT member.test:2379 HTTP/1.1\r\n")
+
+
+@pytest.mark.parametrize(
+    ("no_proxy", "direct", "proxied"),
+    [
+        ("", "localhost 127.0.0.2 ::1", "a.test 10.0.0.1 0.0.0.0"),
+        ("*", "a.test 10.0.0.1", ""),
+        ("x, A.test", "a.test b.a.test", "ba.test test"),
+        (".a.test,*.b.test", "x.a.test x.b.test", "a.test b.test"),
+        ("10.0.0.0/8,fd00::/8,bad/", "10.9.0.1 fd00::1", "11.0.0.1 fe80::1 a.test"),
+        ("a.test:2379,b.test:1,[fd00::1]:2379,fd00::2", "a.test fd00::1 fd00::2", "b.test fd00::3"),
+    ],
+)
+def test_no_proxy(no_proxy: str, direct: str, proxied: str) -> None:
+    environ = {"https_proxy": "proxy.test:3128", "no_proxy": no_proxy}
+    assert not any(proxy_for(host, 2379, environ) for host in direct.split())
+    for host in proxied.split():
+        assert proxy_for(host, 2379, environ) == Proxy("proxy.test", 3128, b"")
