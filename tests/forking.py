@@ -35,7 +35,7 @@ from typing import Any, NoReturn
 import kvorum.cli
 
 PROGRAMS = {f"kvorum.cli.{name}" for name in ("etcd", "etcdctl", "etcdutl", "kvorum")}
-PRELOADED = ("uvloop", "grpc.aio", "kvorum.embed.member", "kvorum.tls.contexts")
+PRELOADED = ("uvloop", "kvorum.embed.member", "kvorum.tls.contexts")
 """Besides all modules of `kvorum.cli`, and what these import."""
 SWITCH = "KVORUM_TEST_FORKS"
 READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "MALLOC_", "GRPC_", "OPENSSL_", "SSLKEYLOGFILE")

@@ -30,8 +30,8 @@ DEFAULT_ENDPOINTS = ("127.0.0.1:2379",)
 class Client:
     """A client for one cluster.
 
-    Use it from a single event loop, and close it with `close` or `async with`. It connects on the
-    first call. `options.auto_sync_interval_s` takes effect only with `async with`.
+    Use it from one event loop at a time, and close it with `close` or `async with`. It connects on
+    the first call. `options.auto_sync_interval_s` takes effect only with `async with`.
 
     Args:
         endpoints: Member addresses, as a sequence or a comma-separated string: `host:port`,

@@ -96,6 +96,7 @@ def run_with(settings: Settings, body: Body) -> None:
 async def _run(settings: Settings, display: Display, body: Body) -> None:
     client = make_client(settings, settings.endpoints)
     async with client:
+        await client.transport.prefer_first_ready()
         await log_in(client)
         try:
             session = Session(settings, display, client)

@@ -209,6 +209,11 @@ class EndpointRing:
                 return endpoint
         return self.current
 
+    def prefer(self, endpoint: Endpoint) -> None:
+        """Make `endpoint` the current one, and the next for a unary request."""
+        self._index = self.endpoints.index(endpoint)
+        self._turn = self._index - 1
+
     def failed(self, endpoint: Endpoint) -> None:
         """Mark `endpoint` as failed, and fail over if it is the current one."""
         self._failed_s[endpoint] = monotonic()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
@@ -234,6 +236,30 @@ class Transport:
         token: Metadata,
     ) -> Stream[RequestT, ResponseT]:
         return Stream(endpoint, method, call, token, partial(self._token.on_error, token))
+
+    async def prefer_first_ready(self) -> None:
+        """Dial all endpoints, and use the one that responds first, as etcd's client does.
+
+        This spreads short-lived programs over the members, and keeps a hung one from delaying them.
+        Failures are left for the first call to report.
+        """
+        endpoints = self.ring.endpoints
+        if len(endpoints) == 1:
+            return
+        deadline = Deadline(self.options.timeout_s)
+        dials = [
+            asyncio.create_task(self._channels.connect(endpoint, deadline))
+            for endpoint in sorted(endpoints, key=lambda _: os.urandom(4))
+        ]
+        try:
+            for dial in asyncio.as_completed(dials):
+                with suppress(WireError):
+                    self.ring.prefer((await dial).endpoint)
+                    return
+        finally:
+            for dial in dials:
+                dial.cancel()
+            await asyncio.gather(*dials, return_exceptions=True)
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
         """Replace the endpoints. Calls and streams in flight are not moved.

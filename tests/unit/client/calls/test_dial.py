@@ -126,6 +126,19 @@ async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch)
     assert "dialing dial tcp: lookup member.test: no such host" in describe_connection(failure)
 
 
+async def test_the_first_ready_endpoint_is_preferred() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        async with EchoServer().serving() as one, EchoServer().serving() as two:
+            endpoints = [f"127.0.0.1:{hung.getsockname()[1]}", "127.0.0.1:1"]
+            endpoints += [one.endpoint, two.endpoint]
+            for _ in range(40):
+                async with Client(endpoints, options=ClientOptions(dial_timeout_s=60)) as client:
+                    await client.transport.prefer_first_ready()
+                    await echo(client.transport)
+            assert one.requests
+            assert two.requests
+
+
 async def test_https_proxy_tunnels_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError):

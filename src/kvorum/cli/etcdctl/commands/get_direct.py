@@ -1,6 +1,6 @@
 """The fast path of `etcdctl get`: a minimal gRPC client, for calls in shell loops.
 
-Importing asyncio, grpcio and the message classes takes 150 ms; the request takes 2 ms. This module
+Importing asyncio and the message classes takes over 100 ms; the request takes 2 ms. This module
 writes the HTTP/2 frames of one call itself, and imports nothing from `rpc` or `proto`. It handles
 only success. On any failure it returns None, and the caller repeats the request with the client
 library, which has failover, retries and error texts. It is therefore safe only for reads.
@@ -10,6 +10,7 @@ Source: RFC 9113 (HTTP/2), RFC 7541 (HPACK), gRPC over HTTP/2.
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 from time import monotonic
@@ -42,8 +43,14 @@ It cannot occur in an error message, where gRPC escapes control characters.
 
 def try_call(settings: Settings, path: bytes, request: bytes) -> bytes | None:
     """Send an encoded request. Return the encoded response, or None to fall back."""
-    address = re.fullmatch(_ADDRESS, settings.endpoints[0]) if settings.endpoints else None
-    if address is None or not _is_plain(settings) or len(request) > REQUEST_BYTES_MAX - 5:
+    endpoints = settings.endpoints or ("",)
+    address = re.fullmatch(_ADDRESS, endpoints[os.urandom(1)[0] % len(endpoints)])
+    if (
+        address is None
+        or _has_proxy()
+        or not _is_plain(settings)
+        or len(request) > REQUEST_BYTES_MAX - 5
+    ):
         return None
     # A str host would import the IDNA codec.
     target: Any = address[2].encode(), int(address[3])
@@ -56,6 +63,10 @@ def try_call(settings: Settings, path: bytes, request: bytes) -> bytes | None:
             return _read_response(connection, until_s, silence_s)
     except (OSError, OverflowError):  # OverflowError: invalid port
         return None
+
+
+def _has_proxy() -> bool:
+    return bool(os.environ.get("HTTPS_PROXY") or os.environ.get("https_proxy"))
 
 
 def _is_plain(settings: Settings) -> bool:
