@@ -15,6 +15,7 @@ from typing import Final, cast
 from kvorum.client.calls.dial import CLOSED, DIAL_TIMED_OUT, describe_loss
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
+from kvorum.errors import ConfigError
 from kvorum.http2.client import ClientConnection, ResponseReceiver
 from kvorum.http2.frames import Limits
 from kvorum.http2.streams import Stream
@@ -52,7 +53,7 @@ class Connection(asyncio.Protocol):
             async with asyncio.timeout(max(self._options.dial_timeout_s, DIAL_S_MIN)):
                 await dial(self.endpoint, self)
                 await self._greeted.wait()
-        except OSError as error:
+        except (OSError, ConfigError) as error:  # the system's CAs are read on first use
             self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
             return
         await self._keep_alive()

@@ -106,7 +106,8 @@ async def _open(endpoint: Endpoint, context: SSLContext | None) -> _Held:
     loop, held = asyncio.get_running_loop(), _Held()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
     sock = await _open_socket(endpoint)
-    tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
+    name = endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
+    tls = {} if context is None else {"ssl": context, "server_hostname": name}
     try:
         await create(lambda: held, sock=sock, **tls)
     except OSError as error:

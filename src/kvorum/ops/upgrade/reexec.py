@@ -1,7 +1,7 @@
 """A helper process, started by `replace_binary`, that stops a member and execs its successor.
 
-It drops privileges itself. `subprocess` would need a real fork for that, which is unsafe with
-gRPC's threads.
+It drops privileges itself. `subprocess` would need a real fork for that, which is unsafe in a
+process with threads.
 """
 
 from __future__ import annotations
