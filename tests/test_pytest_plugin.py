@@ -52,19 +52,25 @@ class TestOwnFixture:
 """
 
 FAULTS = """
-import pytest
+import contextlib, pytest
 from kvorum import Etcd
-from kvorum.errors import UnavailableError
+from kvorum.errors import WireError
+
+def put(cluster, key, value):
+    for _ in range(5):  # a further election can drop the write
+        with contextlib.suppress(WireError), Etcd(cluster.endpoints[cluster.leader() - 1]) as etcd:
+            return etcd.put(key, value)
 
 def test_faults(etcd_cluster):
     cluster = etcd_cluster
     old = cluster.leader()
-    with Etcd(cluster.endpoints[old - 1], timeout_s=30) as cut, cut.watch("a") as watch:
+    ring = cluster.endpoints[old - 1 :] + cluster.endpoints[: old - 1]
+    with Etcd(ring[0], timeout_s=30) as cut, Etcd(ring, timeout_s=30) as everywhere:
+        watch, moving = cut.watch("a"), everywhere.watch("a")
         cluster.partition(old)
-        new = cluster.leader()
-        with Etcd(cluster.endpoints[new - 1], timeout_s=30) as etcd:
-            etcd.put("a", "1")
-        with pytest.raises(UnavailableError):
+        put(cluster, "a", "1")
+        assert moving.poll(30).value == "1"
+        with pytest.raises(WireError):
             cut.get("a", timeout_s=0.2)
         assert watch.poll(0) is None
         cluster.heal()
@@ -111,11 +117,24 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
     assert not Path("/proc", (pytester.path / "pid").read_text()).exists()
 
 
-def test_the_examples_and_faults_on_stock_with_xdist(pytester: pytest.Pytester) -> None:
+def test_the_examples_and_faults_on_stock(pytester: pytest.Pytester) -> None:
     binary = f"--etcd-binary={require_stock('3.6').etcd}"
-    run(pytester, PAGE + FAULTS, binary, "-n2").assert_outcomes(passed=6)
-    logs = [log.read_text() for log in pytester.path.glob("runpytest-0/popen-gw*/etcd0/m1.log")]
-    assert ['"go-version":"go1' in log for log in logs] == [True, True]
+    run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=6)
+    assert '"go-version":"go1' in (pytester.path / "runpytest-0/etcd0/m1.log").read_text()
+
+
+@pytest.mark.soak
+def test_each_xdist_worker_has_its_own_member(pytester: pytest.Pytester) -> None:
+    source = """
+        import pytest
+
+        @pytest.mark.parametrize("value", "abcdefgh")
+        def test_alone(etcd, value):
+            etcd.put(value, value)
+            assert etcd.get_prefix("") == {value: value}
+    """
+    run(pytester, source, "-n2").assert_outcomes(passed=8)
+    assert len(list(pytester.path.glob("runpytest-0/popen-gw*/etcd[0-9]/m1.log"))) == 2
 
 
 def test_a_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:

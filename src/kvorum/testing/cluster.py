@@ -215,7 +215,7 @@ class EtcdCluster:
     def _create(self) -> None:
         size = self._size
         # Stock's single member waits for an election timeout, which also limits the shortest TTL.
-        tick_ms = 10 if size == 1 else 50
+        tick_ms = 10 if size == 1 else 100
         flags = [f"--heartbeat-interval={tick_ms}", f"--election-timeout={10 * tick_ms}"]
         flags += ["--unsafe-no-fsync", "--logger=zap", "--bcrypt-cost=4"]
         self._local = LocalCluster(

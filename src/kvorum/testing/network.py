@@ -6,7 +6,7 @@ A relay looks up which process has dialed it in /proc, so it need not understand
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,8 @@ class PeerNetwork:
 
     def __init__(self) -> None:
         self._servers: list[asyncio.Server] = []
-        self._connections: dict[asyncio.Task[None], tuple[LocalMember, int]] = {}
+        self._unanswered: set[asyncio.Task[None]] = set()
+        self._relays: dict[asyncio.Task[None], tuple[LocalMember, int]] = {}
         """The member that each connection leads to, and the port that it comes from."""
         self._isolated: Sequence[LocalMember] = ()
 
@@ -31,21 +32,21 @@ class PeerNetwork:
         self._servers.append(await asyncio.start_server(accept, HOST, member.peer_port))
 
     async def isolate(self, members: Sequence[LocalMember]) -> None:
-        """Close and refuse the connections between `members` and the others."""
+        """Close the connections between `members` and the others, and leave new ones unanswered."""
         self._isolated = members
-        await stop(*[task for task, ends in self._connections.items() if self._is_cut(*ends)])
+        is_cut = self._partition()
+        await stop(*self._unanswered, *[t for t, ends in self._relays.items() if is_cut(*ends)])
 
     async def close(self) -> None:
         for server in self._servers:
             server.close()
-        await stop(*self._connections)
+        await stop(*self._unanswered, *self._relays)
 
-    def _is_cut(self, target: LocalMember, source_port: int) -> bool:
-        if not self._isolated:
-            return False
-        socket = _socket_name(source_port, target.peer_port)
-        is_from_isolated = any(socket in _open_files(member) for member in self._isolated)
-        return socket is None or is_from_isolated != (target in self._isolated)
+    def _partition(self) -> Callable[[LocalMember, int], bool]:
+        """Return a test of whether a connection to a member, from a port, crosses the partition."""
+        isolated = self._isolated
+        dialed = _connections_of(isolated) if isolated else set()
+        return lambda target, port: ((port, target.peer_port) in dialed) != (target in isolated)
 
     def _accept(
         self,
@@ -55,13 +56,22 @@ class PeerNetwork:
         writer: asyncio.StreamWriter,
     ) -> None:
         peer = writer.get_extra_info("peername")
-        if peer is None or self._is_cut(target, peer[1]):
-            writer.transport.abort()
-            return
-        task = asyncio.create_task(_relay(port, reader, writer))
-        self._connections[task] = target, peer[1]
-        task.add_done_callback(self._connections.pop)
+        if peer is None or self._partition()(target, peer[1]):
+            # A refused peer would dial again at once, and each look-up takes milliseconds.
+            task = asyncio.create_task(_discard(reader))
+            self._unanswered.add(task)
+            task.add_done_callback(self._unanswered.remove)
+        else:
+            task = asyncio.create_task(_relay(port, reader, writer))
+            self._relays[task] = target, peer[1]
+            task.add_done_callback(self._relays.pop)
         task.add_done_callback(lambda _: writer.close())
+
+
+async def _discard(reader: asyncio.StreamReader) -> None:
+    with suppress(OSError):
+        while await reader.read(CHUNK_BYTES):
+            pass
 
 
 async def _relay(port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -77,14 +87,15 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             await writer.drain()
 
 
-def _socket_name(local_port: int, remote_port: int) -> str | None:
-    """Return what a descriptor of this connection links to. Source: proc_net(5)."""
-    for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
-        fields = line.split()
-        ports = [int(address.partition(":")[2], 16) for address in fields[1:3]]
-        if ports == [local_port, remote_port] and fields[9] != "0":
-            return f"socket:[{fields[9]}]"
-    return None
+def _connections_of(members: Sequence[LocalMember]) -> set[tuple[int, ...]]:
+    """Return the local and remote port of each connection of the members. Source: proc_net(5)."""
+    files = set().union(*map(_open_files, members))
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
+    return {
+        tuple(int(address.partition(":")[2], 16) for address in row[1:3])
+        for row in rows
+        if f"socket:[{row[9]}]" in files
+    }
 
 
 def _open_files(member: LocalMember) -> set[str]:
