@@ -138,7 +138,11 @@ class Feed:
 
     async def _run(self) -> None:
         try:
-            await self.watcher.wait_created()
+            try:
+                await self.watcher.wait_created()
+            except WireError:
+                if self.watcher.first_response is None:
+                    raise  # otherwise "created" and the buffered events precede the error
             if self.receivers:
                 self._begin()
             while self.receivers:
