@@ -14,11 +14,13 @@ ETCD_VERSION = "3.6.16"
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from kvorum.facade import (
+        AsyncCache,
         AsyncElection,
         AsyncEtcd,
         AsyncLease,
         AsyncLock,
         AsyncWatch,
+        Cache,
         Election,
         Entry,
         Etcd,
@@ -44,11 +46,13 @@ else:
 
 __all__ = [
     "ETCD_VERSION",
+    "AsyncCache",
     "AsyncElection",
     "AsyncEtcd",
     "AsyncLease",
     "AsyncLock",
     "AsyncWatch",
+    "Cache",
     "Election",
     "Entry",
     "Etcd",

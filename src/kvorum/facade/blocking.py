@@ -244,5 +244,28 @@ class BlockingWatch(Blocking):
             self._call("_fill", deadline.left_s())
 
 
+class BlockingCache(Blocking):
+    """The base of `Cache`. A forked child loads its own copy on first use."""
+
+    def __enter__(self) -> Self:
+        self._load()
+        self._entered_in.add(os.getpid())
+        return self
+
+    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        twin = self._load() if name == "sync" else self._twin
+        return run(partial(getattr(twin, name), *args, **kwargs))
+
+    def _load(self) -> Any:
+        twin = self._twin
+        if not twin._is_loaded:
+            try:
+                run(twin.__aenter__, twin._abandon)
+            except BaseException:
+                self._twins.pop(os.getpid(), None)  # the next read tries again
+                raise
+        return twin
+
+
 def twin_of(argument: object) -> Any:
     return argument._twin if isinstance(argument, Blocking) else argument

@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, Unpack, overload
 from kvorum.client import Client, op_delete, prefix_range
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.concurrency.queue import first_request
+from kvorum.facade.cache import AsyncCache
 from kvorum.facade.lease import AsyncLease, checked_ttl
 from kvorum.facade.lock import AsyncElection, AsyncLock
 from kvorum.facade.resource import Context, R
@@ -277,6 +278,16 @@ class AsyncEtcd(Generic[T]):
         """
         keys = prefix_range(self._codec.encode(prefix))
         return AsyncWatch(self._context, keys, initial, start_revision, callback)
+
+    def cache(
+        self, prefix: Data, *, callback: Callable[[Event[T]], object] | None = None
+    ) -> AsyncCache[T]:
+        """Load the keys with a prefix into a mapping that stays up to date.
+
+        `callback` gets an event for each key at first, and then for each change. After a compaction
+        or a restore, the cache lists the keys again and reports the difference.
+        """
+        return AsyncCache(self._context, prefix, callback)
 
     async def status(self, *, timeout_s: Timeout = DEFAULT) -> StatusResponse:
         """Return one member's version, database size and leader."""

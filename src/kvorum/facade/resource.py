@@ -10,9 +10,11 @@ from contextlib import asynccontextmanager
 from typing import Any, Generic, Self, TypeVar
 
 from kvorum.client import Client, DeadlineExceededError
+from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.errors import CompactedError
 from kvorum.facade.values import Codec, T
 from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.rpc_pb2 import ResponseHeader
 
 R = TypeVar("R")
 PAGE_KEYS = 1000
@@ -26,7 +28,8 @@ class Context(Generic[T]):
     def __init__(self, client: Client, codec: Codec[T]) -> None:
         self.client = client
         self.codec = codec
-        self.resources: set[Resource] = set()
+        self.resources: dict[int, Resource] = {}
+        """By `id`, because a cache is not hashable."""
         self._cleanups: set[asyncio.Task[None]] = set()
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -38,7 +41,7 @@ class Context(Generic[T]):
 
     async def close(self) -> None:
         try:
-            for resource in list(self.resources):
+            for resource in list(self.resources.values()):
                 resource._abandon()
             await asyncio.gather(*self._cleanups)
         finally:
@@ -56,23 +59,25 @@ class Context(Generic[T]):
                 raise
             raise DeadlineExceededError(",".join(self.client.endpoints)) from None
 
-    async def read(self, key: bytes, end: bytes, **options: Any) -> tuple[list[KeyValue], int]:
-        """Read a range in pages, and return it with the revision that all were read at."""
+    async def read(
+        self, key: bytes, end: bytes, timeout_s: Timeout = DEFAULT
+    ) -> tuple[list[KeyValue], ResponseHeader]:
+        """Read a range in pages, all at the revision of the returned header."""
         kvs: list[KeyValue] = []
-        revision = 0
+        header = ResponseHeader()
         while True:
             start = kvs[-1].key + b"\0" if kvs else key
             try:
                 page = await self.client.kv.get(
-                    start, end, limit=PAGE_KEYS, revision=revision, **options
+                    start, end, limit=PAGE_KEYS, revision=header.revision, timeout_s=timeout_s
                 )
             except CompactedError:
-                kvs, revision = [], 0
+                kvs, header = [], ResponseHeader()
                 continue
             kvs += page.kvs
-            revision = revision or page.header.revision
+            header = header if header.revision else page.header
             if not page.more:
-                return kvs, revision
+                return kvs, header
 
 
 class Resource:
@@ -81,19 +86,21 @@ class Resource:
     def __init__(self, context: Context[Any]) -> None:
         self._context = context
         self._is_started = False
+        self._starting = asyncio.Lock()
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
-        if not self._is_started:
-            self._is_started = True
-            self._context.resources.add(self)
-            try:
-                await self._start()
-            except BaseException:
-                self._abandon()
-                raise
+        async with self._starting:
+            if not self._is_started:
+                self._is_started = True
+                self._context.resources[id(self)] = self
+                try:
+                    await self._start()
+                except BaseException:
+                    self._abandon()
+                    raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -102,9 +109,8 @@ class Resource:
 
     def _abandon(self) -> asyncio.Task[None] | None:
         """End the resource in the background, unless it has ended."""
-        if self not in self._context.resources:
+        if self._context.resources.pop(id(self), None) is None:
             return None
-        self._context.resources.remove(self)
         return self._context.clean_up(self._stop())
 
     def _started(self, state: R | None) -> R:

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from typing import Any, Generic, Self, Unpack, overload
 
 from kvorum.client import (
@@ -12,6 +12,7 @@ from kvorum.client import (
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.facade.blocking import (
     Blocking,
+    BlockingCache,
     BlockingClient,
     BlockingWatch,
     in_caller,
@@ -23,7 +24,11 @@ from kvorum.facade.resource import R
 from kvorum.facade.settings import DEFAULT_ENDPOINT, Settings, read_environment
 from kvorum.facade.transactions import Transactions
 from kvorum.facade.values import Data, Entry, Event, T, TransactionResult
-from kvorum.proto.rpc_pb2 import Compare, RequestOp, StatusResponse
+from kvorum.proto.rpc_pb2 import (
+    Compare,
+    RequestOp,
+    StatusResponse,
+)
 
 
 class Lease(Blocking):
@@ -127,6 +132,41 @@ class Watch(BlockingWatch, Generic[T]):
     def cancel(self) -> None:
         """End the watch, and discard the events that have not been delivered."""
         self._call("cancel")
+
+
+class Cache(BlockingCache, Mapping[T, T]):
+    """A read-only mapping of the keys under a prefix, which a watch keeps up to date.
+
+    Reads send no request, and may be stale during an outage. Once the cache can no longer be
+    updated, because it is closed or its permission was revoked, they raise that error.
+    """
+
+    def __getitem__(self, key: Data) -> T:
+        return self._load().__getitem__(key)
+
+    def __iter__(self) -> Iterator[T]:
+        return self._load().__iter__()
+
+    def __len__(self) -> int:
+        return self._load().__len__()
+
+    def items(self) -> ItemsView[T, T]:
+        return self._load().items()
+
+    def values(self) -> ValuesView[T]:
+        return self._load().values()
+
+    def snapshot(self) -> dict[T, T]:
+        """Return a copy in key order, as the store was at one revision."""
+        return self._load().snapshot()
+
+    def sync(self, *, timeout_s: Timeout = DEFAULT) -> None:
+        """Wait until the cache reflects every write that completed before this call."""
+        self._call("sync", timeout_s=timeout_s)
+
+    def close(self) -> None:
+        """Stop following changes."""
+        self._call("close")
 
 
 class Etcd(BlockingClient, Generic[T]):
@@ -367,6 +407,18 @@ class Etcd(BlockingClient, Generic[T]):
             lambda: self._open().watch_prefix(
                 prefix, initial=initial, start_revision=start_revision, callback=in_thread(callback)
             )
+        ).__enter__()
+
+    def cache(
+        self, prefix: Data, *, callback: Callable[[Event[T]], object] | None = None
+    ) -> Cache[T]:
+        """Load the keys with a prefix into a mapping that stays up to date.
+
+        `callback` gets an event for each key at first, and then for each change. After a compaction
+        or a restore, the cache lists the keys again and reports the difference.
+        """
+        return Cache[T](
+            lambda: self._open().cache(prefix, callback=in_thread(callback))
         ).__enter__()
 
     def status(self, *, timeout_s: Timeout = DEFAULT) -> StatusResponse:

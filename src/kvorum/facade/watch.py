@@ -9,6 +9,7 @@ from typing import Generic, Self
 
 from kvorum.client import Watcher
 from kvorum.client.calls.retry import Deadline
+from kvorum.client.history import History
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.facade.resource import Context, Resource, log, notify
 from kvorum.facade.values import Event, T
@@ -40,6 +41,7 @@ class AsyncWatch(Resource, Generic[T]):
         self._events: deque[Event[T]] = deque()
         self._watcher: Watcher | None = None
         self._delivery: asyncio.Task[WireError | None] | None = None
+        self._history = History()
         self._retry: Deadline | None = None
         self._is_cancelled = False
 
@@ -72,9 +74,10 @@ class AsyncWatch(Resource, Generic[T]):
     async def _start(self) -> None:
         revision = self._start_revision
         if self._initial:
-            kvs, read_at = await self._context.read(*self._keys)
+            kvs, header = await self._context.read(*self._keys)
             self._events.extend(map(self._context.codec.event, kvs))
-            revision = read_at + 1
+            self._history.add(header)
+            revision = header.revision + 1
         async with self._context.time_limit():
             while True:
                 try:
@@ -95,11 +98,13 @@ class AsyncWatch(Resource, Generic[T]):
         self._watcher = self._context.client.watch(
             *self._keys, start_revision=revision, require_leader=True
         )
+        self._watcher.history = self._history  # so that a restore is noticed across watchers
         return self._watcher
 
     async def _wait_for_leader(self) -> None:
         if self._retry is None:  # kept, so that short polls do not restart the delay
-            log.warning("watch of %r: the member has no leader; trying again", self._keys[0])
+            if self._started(self._watcher).first_response is not None:  # once for each outage
+                log.warning("watch of %r: the member has no leader; trying again", self._keys[0])
             self._retry = Deadline(self._context.client.transport.options.retry_delay_s_max)
         if left_s := self._retry.left_s():
             await asyncio.sleep(left_s)
@@ -130,7 +135,7 @@ class AsyncWatch(Resource, Generic[T]):
             except NoLeaderError:
                 await self._wait_for_leader()
                 if watcher is self._watcher and not self._is_cancelled:
-                    self._watch_from(watcher.next_revision).history = watcher.history
+                    self._watch_from(watcher.next_revision)
                 continue
             if response is not None and not self._is_cancelled:
                 self._events.extend(

@@ -82,6 +82,7 @@ def blocking(plain: Etcd) -> None:
     with Etcd.from_env(user="a") as etcd, etcd.lock("a") as lock, etcd.watch("a") as events:
         assert_type(next(events), Event[str])
         assert_type(etcd.update("a", lambda old: (old or "") + "1", guard=lock), str)
+        assert_type(etcd.cache("a").get("a"), str | None)
         etcd.transaction([etcd.transactions.version("a") > 0])
         etcd.put("a", 1)  # type: ignore[arg-type]
 

@@ -118,11 +118,14 @@ async def test_calls_and_events_match_a_dict(
             await done(etcd.put(key, b"first"))
             run.write(key, b"first")
         watch = await done(etcd.watch_prefix("k/", initial=True))
+        cache = await done(etcd.cache("k/"))
         lock = etcd.lock("lock")
         await done(lock.acquire())
         for _ in range(100):
             await run.step(lock)
         await done(lock.release())
+        await done(cache.sync())
+        assert [*cache.items()] == [(run.out(k), run.out(v)) for k, v in sorted(run.model.items())]
         events = [await done(watch.poll(30)) for _ in run.events]
         assert [(event.key, event.value, event.deleted) for event in events] == run.events
         assert await done(watch.poll(0)) is None

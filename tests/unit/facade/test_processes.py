@@ -34,7 +34,7 @@ assert not etcd.get_prefix("job/")
 """
 
 FORK = """
-shared = etcd.lock("shared")
+shared, cache = etcd.lock("shared"), etcd.cache("n")
 with etcd.lock("job") as lock, etcd.lease(60) as lease, etcd.watch("n") as watch:
     children = []
     for _ in range(3):
@@ -44,7 +44,7 @@ with etcd.lock("job") as lock, etcd.lease(60) as lease, etcd.watch("n") as watch
                 lease.revoke()
             except RuntimeError:
                 with shared:
-                    etcd.put("n", str(int(etcd.get("n", "0")) + 1))
+                    etcd.put("n", str(int(cache.get("n", "0")) + 1))
             sys.exit()  # leaves the parent's blocks, and runs the finalizers
         children.append(pid)
     assert [next(watch).value for _ in children] == ["1", "2", "3"]

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +18,7 @@ from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
 from kvorum.client import ClientClosedError
 from kvorum.errors import CompactedError
 from kvorum.facade import blocking
+from kvorum.testing import EtcdCluster
 from tests.servers import free_port
 
 
@@ -218,3 +220,23 @@ def test_everything_times_out_without_a_member() -> None:
         for call in (*calls, lambda: etcd.watch("a")):
             with pytest.raises(TimeoutError):
                 call()
+
+
+@pytest.mark.soak
+def test_a_lock_outlives_its_ttl_but_not_an_outage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with EtcdCluster(tmp_path, tls=True, auth=True) as server:
+        for name, value in server.env.items():
+            monkeypatch.setenv(name, value)
+        with Etcd.from_env() as etcd:
+            lock = etcd.lock("job", ttl_s=3).__enter__()
+            etcd.put("timer", "", ttl_s=4)
+            wait_until(lambda: etcd.get("timer") is None)
+            etcd.put("a", "1", guard=lock)
+            server.pause(1)
+            lock.wait_lost()
+            assert not lock.is_held
+            server.resume(1)
+            with pytest.raises(LockLostError):
+                lock.release()

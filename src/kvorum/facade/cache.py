@@ -1,0 +1,97 @@
+"""`AsyncCache`: a local copy of a prefix, as a mapping that any thread may read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
+
+from kvorum.client.cache import Change, PrefixCache
+from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.facade.resource import Context, Resource, notify
+from kvorum.facade.values import Data, Event, T
+from kvorum.proto.kv_pb2 import KeyValue
+
+
+class AsyncCache(Resource, Mapping[T, T]):
+    """A read-only mapping of the keys under a prefix, which a watch keeps up to date.
+
+    Reads send no request, and may be stale during an outage. Once the cache can no longer be
+    updated, because it is closed or its permission was revoked, they raise that error.
+    """
+
+    def __init__(
+        self, context: Context[T], prefix: Data, callback: Callable[[Event[T]], object] | None
+    ) -> None:
+        super().__init__(context)
+        self._codec = context.codec
+        self._source = PrefixCache(
+            context.client, self._codec.encode(prefix), on_change=self._apply
+        )
+        self._values: dict[bytes, T | None] = {}
+        self._callback = callback
+        self._events: deque[Event[T]] = deque()
+        self._delivery: asyncio.Task[None] | None = None
+        self._is_loaded = False
+
+    def __getitem__(self, key: Data) -> T:
+        if (value := self._contents().get(self._codec.encode(key))) is None:
+            raise KeyError(key)
+        return value
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self.snapshot())
+
+    def __len__(self) -> int:
+        return sum(value is not None for value in self._contents().copy().values())
+
+    def items(self) -> ItemsView[T, T]:
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[T]:
+        return self.snapshot().values()
+
+    def snapshot(self) -> dict[T, T]:
+        """Return a copy in key order, as the store was at one revision."""
+        items = sorted(self._contents().copy().items())
+        return {self._codec.decode(key): value for key, value in items if value is not None}
+
+    async def sync(self, *, timeout_s: Timeout = DEFAULT) -> None:
+        """Wait until the cache reflects every write that completed before this call."""
+        await self._source.sync(timeout_s=timeout_s)
+
+    async def close(self) -> None:
+        """Stop following changes."""
+        await self.__aexit__()
+
+    async def _start(self) -> None:
+        await self._source.start()
+        self._is_loaded = True
+
+    async def _stop(self) -> None:
+        await self._source.close()
+        self._events.clear()
+
+    def _contents(self) -> dict[bytes, T | None]:
+        len(self._source)  # raises if the cache has not started, or has stopped
+        return self._values
+
+    def _apply(self, changes: list[Change]) -> None:
+        decode = self._codec.decode
+        update = {c.key: None if c.new is None else decode(c.new.value) for c in changes}
+        # One atomic step, with None for a deletion, so that no thread sees half a revision.
+        self._values.update(update)
+        for key, value in update.items():
+            if value is None:
+                del self._values[key]
+        if self._callback is None:
+            return
+        for change in changes:
+            kv = change.new or KeyValue(key=change.key, mod_revision=self._source.revision)
+            self._events.append(self._codec.event(kv, deleted=change.new is None))
+        if self._delivery is None or self._delivery.done():
+            self._delivery = asyncio.create_task(self._deliver(self._callback))
+
+    async def _deliver(self, callback: Callable[[Event[T]], object]) -> None:
+        while self._events:
+            await notify(callback, self._events.popleft())

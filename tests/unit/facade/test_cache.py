@@ -1,0 +1,55 @@
+"""The cache of `Etcd` and `AsyncEtcd`. test_model.py compares its contents with a dict."""
+
+from __future__ import annotations
+
+import asyncio
+import queue
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from kvorum import AsyncEtcd, Etcd
+from kvorum.client import ClientClosedError
+
+
+def test_a_callback_may_read_the_cache_and_the_store(etcd: Etcd) -> None:
+    seen: queue.SimpleQueue[tuple[object, ...]] = queue.SimpleQueue()
+    first = etcd.put("c/a", "")
+
+    def callback(event) -> None:
+        seen.put((event.key, event.deleted, event.revision, etcd.get("other")))
+
+    with etcd.cache("c/", callback=callback) as cache:
+        assert (cache["c/a"], cache[b"c/a"], len(cache), "c/b" in cache) == ("", "", 1, False)
+        etcd.delete("c/a")
+        assert seen.get(timeout=30) == ("c/a", False, first, None)
+        assert seen.get(timeout=30) == ("c/a", True, first + 1, None)
+        assert cache == {}
+    with pytest.raises(ClientClosedError):
+        cache.get("c/a")
+
+
+def test_another_thread_never_sees_half_a_transaction(etcd: Etcd) -> None:
+    t = etcd.transactions
+    etcd.put("c/0", "token")
+
+    def move() -> None:
+        for number in range(20):
+            etcd.transaction([], [t.delete(f"c/{number}"), t.put(f"c/{number + 1}", "token")])
+
+    with etcd.cache("c/") as cache, ThreadPoolExecutor() as pool:
+        moving = pool.submit(move)
+        while not moving.done():
+            assert list(cache.values()) == ["token"]
+        moving.result()
+
+
+@pytest.mark.usefixtures("etcd")
+async def test_a_coroutine_function_is_awaited(endpoint: str) -> None:
+    events: asyncio.Queue = asyncio.Queue()
+    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
+        await etcd.cache("c/", callback=events.put)
+        await etcd.watch("c/a", callback=events.put)
+        await etcd.put("c/a", "1")
+        async with asyncio.timeout(30):
+            assert await events.get() == await events.get()
