@@ -54,7 +54,7 @@ class TestOwnFixture:
 FAULTS = """
 import contextlib, pytest
 from kvorum import Etcd
-from kvorum.errors import WireError
+from kvorum.errors import UnavailableError, WireError
 
 def put(cluster, key, value):
     for _ in range(5):  # a further election can drop the write
@@ -70,7 +70,7 @@ def test_faults(etcd_cluster):
         cluster.partition(old)
         put(cluster, "a", "1")
         assert moving.poll(30).value == "1"
-        with pytest.raises(WireError):
+        with pytest.raises(UnavailableError):
             cut.get("a", timeout_s=0.2)
         assert watch.poll(0) is None
         cluster.heal()

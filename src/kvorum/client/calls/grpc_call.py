@@ -137,7 +137,9 @@ class GrpcCall:
 
     def on_headers(self, headers: DecodedHeaders, ended: bool) -> None:
         head, endpoint = read_head(headers), self._connection.endpoint.text
-        if ended:
+        if ended and head.text == DeadlineExceededError.text and self._is_due():
+            self._end(DeadlineExceededError(endpoint))  # etcd 3.4 sends it with the code UNKNOWN
+        elif ended:
             self._end(wire_error(head.code, head.text, endpoint) if head.code else None)
         elif self._has_headers:
             self._reject(ConnectionLostError("trailers without END_STREAM", endpoint))
@@ -156,16 +158,20 @@ class GrpcCall:
             _wake(self._readable)
 
     def on_abort(self, reason: str, was_refused: bool) -> None:
-        connection, timer = self._connection, self._timer
+        connection = self._connection
         endpoint = connection.endpoint.text
         if connection.is_closed_by_client:
             self._end(ClientClosedError())
         elif was_refused and not self._has_headers:
             self._end(ConnectionFailedError(reason, endpoint))
-        elif timer is not None and timer.when() <= connection.loop.time() + _TIMER_SLACK_S:
+        elif self._is_due():
             self._end(DeadlineExceededError(endpoint))  # grpc-go resets the stream at the deadline
         else:
             self._end(ConnectionLostError(reason, endpoint))
+
+    def _is_due(self) -> bool:
+        timer = self._timer
+        return timer is not None and timer.when() <= self._connection.loop.time() + _TIMER_SLACK_S
 
     def _expire(self) -> None:
         self._connection.cancel(self._stream)
