@@ -28,6 +28,7 @@ from tests.stock import require_stock
 
 CHAINS_PER_SEED = 60
 WAIT_S = 60.0
+CONNECTIONS_MAX = 3
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
 DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
 """Of files with which stock works. See "Certificate errors" in docs/troubleshooting.md."""
@@ -118,13 +119,21 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
     def gets_request(number: int) -> bool:
         context = batch.context(number, ssl.PROTOCOL_TLS_SERVER)
         context.num_tickets = 0
-        with listeners[number], listeners[number].accept()[0] as plain:
-            plain.settimeout(WAIT_S)
-            try:
-                with context.wrap_socket(plain, server_side=True) as secured:
-                    return secured.recv(100).startswith(b"GET ")
-            except (ssl.SSLError, ConnectionError):
-                return False
+        # A starting member cancels its first queries after 2 s, which on a loaded machine is in
+        # mid-handshake. That is no verdict, unlike an alert: wait until the member redials.
+        with listeners[number] as listener:
+            for _ in range(CONNECTIONS_MAX):
+                with listener.accept()[0] as plain:
+                    plain.settimeout(WAIT_S)
+                    try:
+                        with context.wrap_socket(plain, server_side=True) as secured:
+                            if request := secured.recv(100):
+                                return request.startswith(b"GET ")
+                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
+                        continue
+                    except ssl.SSLError:
+                        return False
+        return False
 
     with ExitStack() as stack:
         ports = [free_port() for _ in batch.cases]
