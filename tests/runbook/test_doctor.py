@@ -141,5 +141,5 @@ def test_a_hot_key_and_a_client_that_reads_nothing_are_found(kind: str, tmp_path
         while run.process.poll() is None:
             calls.put(b"popular")
     assert 'hot keys: "popular" gets' in run.text
-    assert "slow clients: m1 has slow watchers: 1" in run.text
+    assert "slow watchers: m1 has slow watchers: 1" in run.text
     assert b"popular" not in gzip.decompress(bundle.read_bytes())
