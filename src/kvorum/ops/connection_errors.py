@@ -27,6 +27,7 @@ _REASONS: Final = (
     ("remote error: tls: certificate required", _WANTS_CERTIFICATE),
     ("remote error: tls: bad certificate", _WANTS_CERTIFICATE),
     ("remote error: tls: unknown certificate", _WANTS_CERTIFICATE),
+    ("remote error: tls: revoked certificate", _WANTS_CERTIFICATE),
     ("remote error: tls: expired certificate", _WANTS_CERTIFICATE),
 )
 

@@ -59,6 +59,9 @@ class Channels:
             ClientClosedError
         """
         connection = self._get(endpoint)
+        if connection.may_be_stale:
+            await connection.catch_up()
+            connection = self._get(endpoint)
         while not (http2 := connection.http2).can_open():
             limit_s, reason = deadline.left_s(), DeadlineExceededError.text
             is_dialing, dial_s = not http2.has_preface, self._options.dial_timeout_s

@@ -9,7 +9,9 @@ Source: gRPC "Keepalive User Guide".
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable
+from time import monotonic
 from typing import Final, cast
 
 from kvorum.client.calls.dial import CLOSED, DIAL_TIMED_OUT, describe_loss
@@ -25,8 +27,11 @@ DIAL_S_MIN: Final = 5.0
 """A dial outlasts its callers' timeouts by up to this, so that a slow handshake serves a retry."""
 UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
 """Flow control bounds data, but not the ACKs for a server that pings and never reads."""
+FRESH_S: Final = 0.005
+"""After a longer silence, `catch_up` is worth its system call."""
+CATCH_UP_ITERATIONS_MAX: Final = 16
 
-Dial = Callable[[Endpoint, asyncio.Protocol], Awaitable[None]]
+Dial = Callable[[Endpoint, asyncio.Protocol], Awaitable[socket.socket]]
 """Connects a protocol. Raises OSError with the reason as its text."""
 
 
@@ -39,9 +44,10 @@ class Connection(asyncio.Protocol):
         self.is_closed_by_client = False
         self.loop = asyncio.get_running_loop()
         self._options = options
-        self._socket: asyncio.Transport | None = None
+        self._transport: asyncio.Transport | None = None
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
-        self._received_s = self.loop.time()
+        self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
+        self._raw: socket.socket | None = None
         self._greeted = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.http2 = ClientConnection(self._schedule_flush, LIMITS)
@@ -51,7 +57,7 @@ class Connection(asyncio.Protocol):
     async def _run(self, dial: Dial) -> None:
         try:
             async with asyncio.timeout(max(self._options.dial_timeout_s, DIAL_S_MIN)):
-                await dial(self.endpoint, self)
+                self._raw = await dial(self.endpoint, self)
                 await self._greeted.wait()
         except (OSError, ConfigError) as error:  # the system's CAs are read on first use
             self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
@@ -61,11 +67,11 @@ class Connection(asyncio.Protocol):
 
     async def _keep_alive(self) -> None:
         """Ping a silent server, and return when it does not respond."""
-        options, now = self._options, self.loop.time
+        options = self._options
         interval_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
         while True:
             received_s = self._received_s
-            if (left_s := received_s + interval_s - now()) > 0:
+            if (left_s := received_s + interval_s - monotonic()) > 0:
                 await asyncio.sleep(left_s)
             elif self.http2.streams or self._awaits_reply or options.keepalive_without_calls:
                 self.http2.ping()
@@ -75,6 +81,26 @@ class Connection(asyncio.Protocol):
                     return
             else:  # members disconnect clients that ping without calls
                 await asyncio.sleep(interval_s)
+
+    @property
+    def may_be_stale(self) -> bool:
+        return monotonic() - self._received_s > FRESH_S
+
+    async def catch_up(self) -> None:
+        """Process what has arrived while the event loop was blocked or stopped.
+
+        A write on a connection that the server has closed meanwhile could not be retried.
+        """
+        for _ in range(CATCH_UP_ITERATIONS_MAX):
+            if self._raw is None or self.http2.is_draining:
+                return
+            try:
+                self._raw.recv(1, socket.MSG_PEEK)
+            except BlockingIOError:
+                return
+            except OSError:
+                pass  # the transport is about to report it
+            await asyncio.sleep(0)
 
     async def changed(self) -> None:
         """Wait until the connection may have become able to open a stream, or has ended."""
@@ -110,29 +136,29 @@ class Connection(asyncio.Protocol):
     def _close(self, reason: str) -> None:
         self.http2.lost(reason)
         self.task.cancel()
-        if self._socket is not None:
-            self._socket.abort()
-            self._socket = None
+        if self._transport is not None:
+            self._transport.abort()
+            self._transport = None
         self._settle()
 
     def _schedule_flush(self) -> None:
-        if not self._is_flush_scheduled and self._socket is not None:
+        if not self._is_flush_scheduled and self._transport is not None:
             self._is_flush_scheduled = True
             self.loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        http2, socket = self.http2, self._socket
+        http2, transport = self.http2, self._transport
         self._is_flush_scheduled = True
-        while socket is not None and not socket.is_closing():
+        while transport is not None and not transport.is_closing():
             if not self._is_paused:
                 http2.refill()
             if not http2.output:
                 break
-            socket.write(b"".join(http2.take_output()))
-            if self._is_paused and socket.get_write_buffer_size() > UNSENT_BYTES_MAX:
+            transport.write(b"".join(http2.take_output()))
+            if self._is_paused and transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
                 self._close("the server does not read")
         self._is_flush_scheduled = False
-        if socket is not None and (http2.closing or (http2.is_draining and not http2.streams)):
+        if transport is not None and (http2.closing or (http2.is_draining and not http2.streams)):
             self._close(CLOSED)
         elif self._waiters:
             self._settle()
@@ -152,20 +178,23 @@ class Connection(asyncio.Protocol):
                 count -= 1
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._socket = cast("asyncio.Transport", transport)
+        self._transport = cast("asyncio.Transport", transport)
         if self.http2.closing:  # closed in the last step of the dial
             self._close(CLOSED)
         self._flush()
 
     def data_received(self, data: bytes) -> None:
-        self._received_s, self._awaits_reply = self.loop.time(), False
+        self._received_s, self._awaits_reply = monotonic(), False
         self.http2.receive(data)
         if self.http2.has_preface:
             self._greeted.set()
         self._flush()
 
+    def eof_received(self) -> None:
+        self._close(CLOSED)
+
     def connection_lost(self, exc: Exception | None) -> None:
-        self._socket = None
+        self._transport = None
         self._close(describe_loss(exc))
 
     def pause_writing(self) -> None:

@@ -51,8 +51,8 @@ class Dialer:
         use = endpoint.tls
         return use is TlsUse.ALWAYS or (use is TlsUse.IF_CONFIGURED and self._has_options)
 
-    async def dial(self, endpoint: Endpoint, protocol: asyncio.Protocol) -> None:
-        """Connect `protocol` to a verified server.
+    async def dial(self, endpoint: Endpoint, protocol: asyncio.Protocol) -> socket.socket:
+        """Connect `protocol` to a verified server. Its transport owns the returned socket.
 
         Raises:
             OSError
@@ -62,6 +62,7 @@ class Dialer:
         protocol.connection_made(held.transport)
         if held.received:
             protocol.data_received(held.received)
+        return held.sock
 
     async def _open_verified(self, endpoint: Endpoint) -> _Held:
         if not self.is_secure(endpoint):
@@ -89,8 +90,8 @@ class Dialer:
 class _Held(asyncio.Protocol):
     """Holds a new transport until the server is verified."""
 
-    problem = ""
-    received = b""
+    def __init__(self, sock: socket.socket) -> None:
+        self.sock, self.problem, self.received = sock, "", b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -103,13 +104,13 @@ class _Held(asyncio.Protocol):
 
 
 async def _open(endpoint: Endpoint, context: SSLContext | None) -> _Held:
-    loop, held = asyncio.get_running_loop(), _Held()
+    loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
-    sock = await _open_socket(endpoint)
+    held = _Held(await _open_socket(endpoint))
     name = endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
     tls = {} if context is None else {"ssl": context, "server_hostname": name}
     try:
-        await create(lambda: held, sock=sock, **tls)
+        await create(lambda: held, sock=held.sock, **tls)
     except OSError as error:
         if hasattr(error, "verify_code") or context is None:
             raise

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 from kvorum.cli.etcdctl.connection_errors import describe_connection
 from kvorum.client import Client, ClientOptions, ConnectDeadlineError, TlsOptions
@@ -18,10 +19,12 @@ from kvorum.client.calls.dial import Dialer
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http_proxy import Proxy, proxy_for
 from kvorum.client.errors import ConnectionFailedError
+from kvorum.http2.frames import PING, frame
 from kvorum.ops.connection_errors import explain
 from tests.chains import Case, authority, member
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
+from tests.unit.server.members import eventually
 from tests.unit.tls.test_acceptance import ACCEPTED, REJECTED, files, issued, named
 
 CASES = ACCEPTED | {kind: lambda kind=kind: issued(member(kind)) for kind in ("ed25519", "p521")}
@@ -124,6 +127,26 @@ async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch)
     ports = []
     failure = await dial_failure("member.test:1")
     assert "dialing dial tcp: lookup member.test: no such host" in describe_connection(failure)
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+@pytest.mark.parametrize("is_secured", [False, True])
+async def test_a_write_avoids_a_connection_that_ended_while_the_loop_was_stopped(
+    tmp_path: Path, new_loop: Any, is_secured: bool
+) -> None:
+    context, tls = secured(tmp_path, issued(member())) if is_secured else (None, None)
+    loop = new_loop()
+    async with EchoServer().serving(ssl=context) as server:
+        client = Client(server.endpoint, tls=tls)
+        for last_words in (b"", frame(PING, 0, 0, bytes(8)), b""):
+            await asyncio.to_thread(loop.run_until_complete, echo(client.transport))
+            server.peers[-1].transport.write(last_words)
+            server.peers[-1].transport.abort()
+            await server.peers[-1].closed
+            await eventually(lambda: all(c.may_be_stale for c in client.transport._channels._open))
+        await asyncio.to_thread(loop.run_until_complete, client.close())
+        assert len(server.requests) == 3
+    loop.close()
 
 
 async def test_the_first_ready_endpoint_is_preferred() -> None:
