@@ -95,7 +95,7 @@ def _quorum(evidence: Evidence) -> Findings:
     elif count > 1 and healthy == view.quorum:
         severity = WARNING if count > view.quorum else NOTE
         text += ", so one more failure loses it"
-        fix = "Add a member: `kvorum member add`."
+        fix = "Add a member: see `kvorum member add --help`."
         if healthy < count:
             fix = "Start, replace or remove the unhealthy members; until then none can be added."
         yield Finding(severity, Check.QUORUM, CLUSTER, value, text, fix)
