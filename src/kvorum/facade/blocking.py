@@ -15,10 +15,12 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Final, Self
 
 from kvorum.client.calls.retry import Deadline
-from kvorum.facade.resource import R, log
+from kvorum.facade.resource import R, check_callback, log
+
+CLEANUP_S_MAX: Final = 2.0
 
 _loops: dict[int, _Loop] = {}
 """By process ID. A child keeps its parent's objects: finalizers could write to shared sockets."""
@@ -81,8 +83,8 @@ class _Loop:
 def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = None) -> R:
     """Run `work` on the background loop, and wait for its result.
 
-    An exception in the waiting thread, such as KeyboardInterrupt, cancels the work. If it succeeds
-    nevertheless, `undo` is called on the loop.
+    An exception in the waiting thread, such as KeyboardInterrupt, cancels the work and waits for
+    its cleanup. If it succeeds nevertheless, `undo` is called on the loop.
     """
     background = _Loop.current()
     if background.thread_id == threading.get_ident():
@@ -113,6 +115,8 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
             loop.call_soon_threadsafe(_resolve, future, function())
     except BaseException:
         loop.call_soon_threadsafe(abandon)
+        with suppress(queue.Empty):  # the program may exit next, and leave a lock's key behind
+            inbox.get(timeout=CLEANUP_S_MAX)
         raise
     if message is not None:
         raise message
@@ -139,6 +143,7 @@ def in_thread(callback: Callable[[Any], object] | None) -> Callable[[Any], Await
     """Wrap `callback`, so that it runs in its own thread, where it may block and use the client."""
     if callback is None:
         return None
+    check_callback(callback)
     calls: queue.SimpleQueue[tuple[object, asyncio.Future[None]] | None] = queue.SimpleQueue()
 
     def serve() -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 
 from kvorum.client.cache import Change, PrefixCache
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.facade.resource import Context, Resource, notify
+from kvorum.facade.resource import Context, Resource, check_callback, notify
 from kvorum.facade.values import Data, Event, T
 from kvorum.proto.kv_pb2 import KeyValue
 
@@ -29,6 +29,7 @@ class AsyncCache(Resource, Mapping[T, T]):
             context.client, self._codec.encode(prefix), on_change=self._apply
         )
         self._values: dict[bytes, T | None] = {}
+        check_callback(callback)
         self._callback = callback
         self._events: deque[Event[T]] = deque()
         self._delivery: asyncio.Task[None] | None = None

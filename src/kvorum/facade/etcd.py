@@ -320,4 +320,6 @@ class AsyncEtcd(Generic[T]):
     ) -> TxnResponse:
         if guard is None:
             return await self.client.kv.commit(request, timeout_s=timeout_s)
+        if not isinstance(guard, AsyncLock):
+            raise TypeError(f"guard must be a lock or an election, not {type(guard).__name__}")
         return await guard._commit(self.client, request, timeout_s)

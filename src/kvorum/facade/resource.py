@@ -125,6 +125,11 @@ class Resource:
         raise NotImplementedError
 
 
+def check_callback(callback: object) -> None:
+    if callback is not None and not callable(callback):
+        raise TypeError(f"callback must be callable, not {type(callback).__name__}")
+
+
 async def notify(callback: Callable[[R], object], argument: R) -> None:
     """Call a function or a coroutine function, and log its exception."""
     try:

@@ -21,7 +21,11 @@ class HasId(Protocol):
 
 
 def lease_id(lease: HasId | int | None) -> int:
-    return lease or 0 if lease is None or isinstance(lease, int) else lease.id
+    if lease is None or isinstance(lease, int):
+        return lease or 0
+    if not hasattr(lease, "id"):
+        raise TypeError(f"lease must be a lease or its ID, not {type(lease).__name__}")
+    return lease.id
 
 
 class Field(Generic[V]):

@@ -11,7 +11,7 @@ from kvorum.client import Watcher
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.history import History
 from kvorum.errors import NoLeaderError, WireError
-from kvorum.facade.resource import Context, Resource, log, notify
+from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Event, T
 from kvorum.proto import kv_pb2
 
@@ -33,6 +33,7 @@ class AsyncWatch(Resource, Generic[T]):
     ) -> None:
         if initial and start_revision:
             raise ValueError("initial and start_revision exclude each other")
+        check_callback(callback)
         super().__init__(context)
         self._keys = keys
         self._initial = initial

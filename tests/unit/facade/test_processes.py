@@ -28,8 +28,7 @@ with etcd.lock("job"):
         threading.Thread(target=interrupt).start()
         etcd.lock("job").acquire()
     except KeyboardInterrupt:
-        while len(etcd.get_prefix("job/")) > 1:
-            time.sleep(0.005)
+        assert len(etcd.get_prefix("job/")) == 1  # or an exit would leave the key
 assert not etcd.get_prefix("job/")
 """
 

@@ -116,6 +116,18 @@ async def test_tasks_exclude_each_other_whenever_they_are_cancelled(
         await asyncio.to_thread(wait_until, lambda: not etcd.get_prefix("job/"))
 
 
+def test_an_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
+    for name, call in (
+        ("guard", lambda: etcd.put("a", "1", guard="x")),
+        ("lease", lambda: etcd.put("a", "1", lease="x")),
+        ("callback", lambda: etcd.watch("a", callback=3)),
+        ("callback", lambda: etcd.cache("a", callback=3)),
+    ):
+        with pytest.raises(TypeError, match=f"{name} must be"):
+            call()
+    assert etcd.get("a") is None
+
+
 def test_a_lock_times_out(etcd: Etcd) -> None:
     with etcd.lock("job", timeout_s=0) as lock:
         for other in (lock, etcd.lock("job", timeout_s=0), etcd.lock("job", timeout_s=0.05)):
