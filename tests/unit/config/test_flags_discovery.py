@@ -66,8 +66,8 @@ def test_what_a_section_of_the_file_cannot_hold_is_refused(tmp_path: Path) -> No
     with pytest.raises(ConfigError, match="cannot unmarshal array into Go struct field"):
         read_config_file(str(path))
     path.write_text("discovery-config: {client: {secure: {insecure-skip-verify: true}}}")
-    with pytest.raises(ConfigError, match="always verifies certificates"):
-        read_config_file(str(path))
+    config = assemble(read_config_file(str(path)).given, from_file=True)
+    assert config.discovery_insecure_skip_tls_verify
 
 
 @pytest.mark.parametrize(

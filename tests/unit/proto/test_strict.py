@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
 from google.protobuf.message import DecodeError
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvorum.proto import strict
@@ -42,6 +43,7 @@ def test_the_first_fault_is_named(kind: Any, data: bytes, reason: str | None) ->
 
 
 @given(st.binary(max_size=40))
+@example(b"\xa0\xb5\xe5\xed\x10\x00")
 def test_any_bytes_are_judged(data: bytes) -> None:
     reason = strict.fault(TxnRequest, data)
     assert reason is None or reason
@@ -49,8 +51,9 @@ def test_any_bytes_are_judged(data: bytes) -> None:
         try:
             TxnRequest.FromString(data)
         except DecodeError:
-            # The library is stricter about groups and text that is not UTF-8; there are neither.
-            assert any(byte & 7 in {3, 4} for byte in data)
+            # The library is stricter about groups, and about tags of five bytes or more.
+            assert any(byte & 7 in {3, 4} for byte in data) or re.search(rb"[\x80-\xff]{4}", data)
+            strict.parse(TxnRequest, data)
 
 
 @given(st.binary(), st.binary(), st.integers(-(2**63), 2**63 - 1))

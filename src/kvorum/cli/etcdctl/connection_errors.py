@@ -35,5 +35,7 @@ def describe_connection(failure: ConnectionFailedError) -> str:
     if reason.startswith("dial "):
         reason = f"Error while dialing {reason}"
     elif reason.startswith("remote error"):  # in TLS 1.3 it arrives after our side of the handshake
+        # Stock etcdctl 3.5.1 speaks only TLS 1.2, which lacks this alert.
+        reason = reason.replace("certificate required", "handshake failure")
         reason = f"authentication handshake failed: {reason}"
     return f'connection error: desc = "transport: {reason}"'

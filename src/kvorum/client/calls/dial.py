@@ -13,10 +13,11 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, cast
+from urllib.parse import unquote
 
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
-from kvorum.client.calls.tls import ClientTls, TlsOptions
+from kvorum.client.calls.tls import EXPIRED, UNKNOWN_AUTHORITY, ClientTls, TlsOptions
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -33,6 +34,12 @@ _ALERTS: Final = {
     "certificate unknown": "unknown certificate",
 }
 """OpenSSL's names of alerts, where Go's differ."""
+_VERIFY_TEXTS: Final = {
+    **dict.fromkeys((2, 18, 19, 20, 21), UNKNOWN_AUTHORITY),
+    **dict.fromkeys((9, 10), EXPIRED),
+    **dict.fromkeys((62, 64), "certificate is valid for other names"),
+}
+"""By the X509_V_ERR codes of OpenSSL's x509_vfy.h."""
 
 
 class Dialer:
@@ -70,12 +77,19 @@ class Dialer:
         from ssl import SSLCertVerificationError  # noqa: PLC0415 - only TLS needs it
 
         tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
+        rejection = ""
         if endpoint.text not in self._needs_go_rules:
             try:
                 return await _open(endpoint, tls.context)
-            except SSLCertVerificationError:
-                pass  # Go accepts some certificates that OpenSSL rejects
-        held = await _open(endpoint, tls.unverified_context)
+            except SSLCertVerificationError as error:  # Go accepts some that OpenSSL rejects
+                rejection = _VERIFY_TEXTS.get(error.verify_code, error.verify_message)
+        try:
+            held = await _open(endpoint, tls.unverified_context)
+        except OSError:
+            if not rejection:
+                raise
+            # In TLS 1.2 the server may reject our certificate before we can see its chain.
+            raise OSError(f"{HANDSHAKE_FAILED}x509: {rejection}") from None
         try:
             tls.verify_as_go(held.transport.get_extra_info("ssl_object"), endpoint.host)
         except PermissionError as error:
@@ -125,7 +139,7 @@ async def _open_socket(endpoint: Endpoint) -> socket.socket:
     if endpoint.is_unix:
         if not hasattr(socket, "AF_UNIX"):
             raise OSError(f"dial unix {endpoint.address}: this system has no Unix sockets")
-        return await _connect(socket.AF_UNIX, endpoint.address)
+        return await _connect(socket.AF_UNIX, unquote(endpoint.address, errors="surrogateescape"))
     host, port = endpoint.host, int(endpoint.address.rpartition(":")[2])
     proxy = proxy_for(host, port, os.environ)
     if proxy is None:

@@ -15,6 +15,9 @@ from kvorum.errors import ConfigError
 if TYPE_CHECKING:
     import ssl
 
+UNKNOWN_AUTHORITY = "certificate signed by unknown authority"
+EXPIRED = "certificate has expired or is not yet valid"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsOptions:
@@ -76,8 +79,8 @@ class ClientTls:
             holder, _ = verifier.Verifier(roots, trust.SERVER_AUTH).verify(chain, is_resumed=False)
         except alerts.RejectedError as error:
             texts = {
-                alerts.Alert.UNKNOWN_CA: "certificate signed by unknown authority",
-                alerts.Alert.EXPIRED_CERTIFICATE: "certificate has expired or is not yet valid",
+                alerts.Alert.UNKNOWN_CA: UNKNOWN_AUTHORITY,
+                alerts.Alert.EXPIRED_CERTIFICATE: EXPIRED,
             }
             raise PermissionError(texts.get(error.alert, str(error))) from None
         holder.check_host(host)

@@ -27,7 +27,7 @@ DEADLINE_S = 20.0
 PIECE_BYTES = 100_000
 WINDOW_BYTES = 1 << 20
 """More than gRPC's client asks for ahead, with the options below."""
-SMALL_WINDOW = (("ghttp2.bdp_probe", 0), ("ghttp2.lookahead_bytes", 65_536))
+SMALL_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 65_536))
 
 
 class Source:
