@@ -72,19 +72,22 @@ class Dialer:
         return held.sock
 
     async def _open_verified(self, endpoint: Endpoint) -> _Held:
+        sock = await _open_socket(endpoint)
         if not self.is_secure(endpoint):
-            return await _open(endpoint, None)
+            return await _open(sock, endpoint, None)
         from ssl import SSLCertVerificationError  # noqa: PLC0415 - only TLS needs it
 
-        tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
+        with _closed_on_error(sock):  # only now: loading the system's CAs is slow
+            tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
         rejection = ""
         if endpoint.text not in self._needs_go_rules:
             try:
-                return await _open(endpoint, tls.context)
+                return await _open(sock, endpoint, tls.context)
             except SSLCertVerificationError as error:  # Go accepts some that OpenSSL rejects
                 rejection = _VERIFY_TEXTS.get(error.verify_code, error.verify_message)
+            sock = await _open_socket(endpoint)
         try:
-            held = await _open(endpoint, tls.unverified_context)
+            held = await _open(sock, endpoint, tls.unverified_context)
         except OSError:
             if not rejection:
                 raise
@@ -117,14 +120,14 @@ class _Held(asyncio.Protocol):
         self.problem = describe_loss(exc)
 
 
-async def _open(endpoint: Endpoint, context: SSLContext | None) -> _Held:
+async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | None) -> _Held:
     loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
-    held = _Held(await _open_socket(endpoint))
+    held = _Held(sock)
     name = endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
     tls = {} if context is None else {"ssl": context, "server_hostname": name}
     try:
-        await create(lambda: held, sock=held.sock, **tls)
+        await create(lambda: held, sock=sock, **tls)
     except OSError as error:
         if hasattr(error, "verify_code") or context is None:
             raise
