@@ -114,7 +114,7 @@ _GLOBAL_FLAGS = (
         shorthand="d",
     ),
     flag("discovery-srv-name", STRING, "", "suffix of the SRV service name for --discovery-srv"),
-    flag("debug", BOOL, False, "print the settings and enable gRPC debug logging"),
+    flag("debug", BOOL, False, "print the settings"),
 )
 for _add in _GLOBAL_FLAGS:
     _add(ROOT)
