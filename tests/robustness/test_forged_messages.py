@@ -7,7 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvorum.proto import entries
 from kvorum.proto.raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
+from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
@@ -51,6 +53,17 @@ def test_what_no_member_says_is_not_believed(server: Server, forged: Message) ->
         assert post(server, header.cluster_id, forged) == 500
         calls.put(b"b", b"2")
         assert [one.key for one in calls.get(b"\0", b"\0").kvs] == [b"a", b"b"]
+
+
+def test_a_proposal_that_a_deposed_leader_returns_to_its_sender_is_applied(server: Server) -> None:
+    with Calls(server.target) as calls:
+        header = calls.put(b"a", b"1").header
+        put = entries.encode(entries.PUT, PutRequest(key=b"a", value=b"2").SerializeToString(), 7)
+        own = header.member_id
+        returned = Message(MessageType.PROP, own, own, entries=[Entry(data=put)])
+        assert post(server, header.cluster_id, returned) == 204
+        calls.put(b"b", b"2")
+        assert calls.get(b"a").kvs[0].value == b"2"
 
 
 NO_MEMBERS = (

@@ -26,6 +26,8 @@ from kvorum.server.snapshots.sender import SnapshotSource, SnapshotSources
 _V2_ADVICE: Final = (
     "This snapshot would erase it: move the leadership to a stock member (`etcdctl move-leader`)"
 )
+_FORWARDED: Final = (MessageType.PROP, MessageType.READ_INDEX, MessageType.TRANSFER_LEADER)
+"""A follower forwards these with their sender's ID, so a deposed leader returns them to the new."""
 TERM_STEP_MAX: Final = 2**32
 """How far a peer's term may be ahead: 13 years of elections at one per 100 ms.
 
@@ -92,7 +94,9 @@ class RaftApi:
                 removed_member_id=hex_id(message.from_),
             )
             raise RemovedSenderError
-        if message.from_ in self._own_ids:
+        if message.from_ in self._own_ids and not (
+            message.from_ == self._member_id and message.type in _FORWARDED
+        ):
             raise MalformedMessageError("received a message with this member's own sender ID")
         if message.to != self._member_id:
             raise WrongTargetError

@@ -126,7 +126,7 @@ class ApplyLoop:
 
     def _begin_term(self, term: int) -> None:
         self._term = term
-        self._proposals.note_term(term)
+        self._proposals.pending.fail_before(term)
 
     def _apply_without_waiter(self, data: bytes, started_s: float) -> float:
         """Apply an entry without a local waiter: another member's, or an abandoned one.

@@ -21,6 +21,7 @@ class Proposal:
     Attributes:
         method, request: `method(request)` is called when the entry is committed.
         deadline_s: the monotonic time at which it times out.
+        term: the Raft term in which it left the proposal queue; 0 until then.
         is_over: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
         call_context: context of whoever sets `waiter`.
@@ -37,6 +38,7 @@ class Proposal:
         "method",
         "request",
         "response",
+        "term",
         "waiter",
     )
 
@@ -46,6 +48,7 @@ class Proposal:
         self.method = method
         self.request = request
         self.deadline_s = deadline_s
+        self.term = 0
         self.is_over = False
         self.response = b""
         self.error: BaseException | None = None

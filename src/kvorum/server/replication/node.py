@@ -150,10 +150,6 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._proposals: list[bytes] = []
         self._proposals_bytes = 0
-        self.led_term = 0
-        """The last term in which this member appended proposals as the leader."""
-        self.led_last = b""
-        """The last proposal that it appended in that term."""
         self._reads: list[IndexWaiter] = []
         self._read_rounds: dict[bytes, _Round] = {}
         self.read_rounds = 0
@@ -364,11 +360,14 @@ class Node:
         self._failed(error)
 
     def _may_propose(self) -> bool:
-        """Return False while there is no leader, or while the leader's WAL write is in flight."""
+        """Return False while there is no leader, or while the leader's WAL write is in flight.
+
+        A proposal that waits out a failover succeeds; one sent to a dead leader can only fail.
+        """
         raft = self.raw.raft
         if not self._proposals or (self._appends_in_flight and raft.role is StateRole.LEADER):
             return False
-        if raft.lead == 0:
+        if raft.lead == 0 or raft.leader_lost:
             self._leaderless = True
             return False
         return True
@@ -383,9 +382,7 @@ class Node:
             batch = [data for data in batch if self._pending.is_awaited(data)]
             if not batch:
                 return
-        raft = self.raw.raft
-        if raft.role is StateRole.LEADER:
-            self.led_term, self.led_last = raft.term, batch[-1]
+        self._pending.mark_sent(batch, self.raw.raft.term)
         try:
             self.raw.propose_batch(batch)
         except ProposalDroppedError:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvorum.errors import NoLeaderError, RequestTimeoutError, WireError
+from kvorum.errors import NoLeaderError, RequestTimeoutError, TimeoutLeaderFailError, WireError
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 
 
@@ -68,18 +68,23 @@ class PendingTable:
         for data in batch:
             self.fail(data, NoLeaderError())
 
-    def fail_through(self, last: bytes, error: WireError) -> None:
-        """Fail the oldest proposals up to `last`, or none if `last` is not pending."""
-        if last not in self._by_data:
-            return
-        lost = []
-        for data in self._by_data:
-            lost.append(data)
-            if data == last:
-                break
+    def mark_sent(self, batch: list[bytes], term: int) -> None:
+        """Record that the Raft core got `batch` in `term`."""
+        for data in batch:
+            pending = self._by_data.get(data)
+            if pending is not None:
+                pending.term = term
+
+    def fail_before(self, term: int) -> None:
+        """Fail the proposals of earlier terms, once an entry of `term` has been applied.
+
+        They were overwritten, or lost on their way to the old leader. They are not proposed again:
+        the old leader may still forward one to the new.
+        """
+        lost = [data for data, pending in self._by_data.items() if 0 < pending.term < term]
         self.failed += len(lost)
         for data in lost:
-            self.fail(data, error)
+            self.fail(data, TimeoutLeaderFailError())
 
     def fail_all(self, error: WireError) -> None:
         for data in list(self._by_data):

@@ -8,12 +8,7 @@ from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import RequestIds
-from kvorum.errors import (
-    DecodeError,
-    RequestTooLargeError,
-    TimeoutLeaderFailError,
-    malformed,
-)
+from kvorum.errors import DecodeError, RequestTooLargeError, malformed
 from kvorum.proto import capabilities, entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.versions import Version
@@ -146,12 +141,3 @@ class Proposals:
         proposal = Proposal(method, request, monotonic_s() + self._timeout_s)
         self.pending.add(data, proposal)
         return proposal.future()
-
-    def note_term(self, term: int) -> None:
-        """Handle the first applied entry of `term`.
-
-        Entries that this member appended as the leader of an earlier term and that are still
-        unapplied were overwritten. A leader that resumes after a pause accepts such proposals.
-        """
-        if self.node.led_term < term:
-            self.pending.fail_through(self.node.led_last, TimeoutLeaderFailError())

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvorum.errors import NoLeaderError, RequestTimeoutError, StoppedError
+from kvorum.errors import NoLeaderError, RequestTimeoutError, StoppedError, TimeoutLeaderFailError
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.replication.pending import PendingTable
 
@@ -49,16 +49,20 @@ async def test_failing_one_leaves_the_others() -> None:
     assert not second.done()
 
 
-async def test_those_up_to_one_can_be_given_up_as_long_as_it_waits() -> None:
+async def test_a_new_term_fails_exactly_the_proposals_sent_before_it() -> None:
     table = PendingTable()
-    first, second, third = (waiting(table, data, 10.0) for data in (b"1", b"2", b"3"))
-    table.fail_through(b"0", NoLeaderError())  # answered: then so are those before it
+    old, answered, new, queued = (waiting(table, b"%d" % n, 10.0) for n in range(4))
+    table.mark_sent([b"0", b"1"], 4)
+    table.mark_sent([b"2", b"expired"], 5)
+    table.pop(b"1").end()
+    table.fail_before(4)
     assert len(table) == 3
-    table.fail_through(b"2", NoLeaderError())
-    for lost in (first, second):
-        with pytest.raises(NoLeaderError):
-            await lost
-    assert not third.done()
+    table.fail_before(5)
+    with pytest.raises(TimeoutLeaderFailError):
+        await old
+    assert await answered == b""
+    assert not new.done()
+    assert not queued.done()
 
 
 async def test_failing_all_tells_everyone_but_who_has_left() -> None:
