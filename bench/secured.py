@@ -25,14 +25,17 @@ class Sides(NamedTuple):
 
 
 @contextmanager
-def secured(*, with_rsa: bool = False) -> Iterator[Sides]:
-    """Nobody gets in without a certificate.
-
-    All keys are of ECDSA P-256, as `kvorum pki` makes them; or of RSA 2048, as kubeadm does.
-    """
+def certificates(*, with_rsa: bool) -> Iterator[Certificates]:
+    """All keys are ECDSA P-256, as `kvorum pki` makes them; or RSA 2048, as kubeadm does."""
     make_key = partial(rsa.generate_private_key, 65537, 2048) if with_rsa else new_key
     with tempfile.TemporaryDirectory() as folder, patch("kvorum.tls.authority.new_key", make_key):
-        made = Certificates(Path(folder))
+        yield Certificates(Path(folder))
+
+
+@contextmanager
+def secured(*, with_rsa: bool = False) -> Iterator[Sides]:
+    """Nobody gets in without a certificate."""
+    with certificates(with_rsa=with_rsa) as made:
         yield Sides(
             ("http", "https"),  # the helpers of the tests ask by plain HTTP whether it is ready
             (

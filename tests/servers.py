@@ -239,9 +239,13 @@ class Server:
     def log_text(self) -> str:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
+    def pids(self) -> list[int]:
+        """The process and its descendants."""
+        return [self.pid, *_descendants(self.pid)]
+
     def memory_bytes(self) -> int:
         """Resident memory (VmRSS) of the process and of its children."""
-        return sum(_resident_bytes(pid) for pid in (self.pid, *_descendants(self.pid)))
+        return sum(map(_resident_bytes, self.pids()))
 
     def _signal(self, number: signal.Signals, deadline_s: float = STOP_DEADLINE_S) -> int:
         assert self.process is not None

@@ -25,16 +25,17 @@ type job struct {
 }
 
 var jobs = map[string]job{
-	"fill":      {"write keys, each the same number of times", runFill},
-	"handshake": {"make connections with TLS", runHandshake},
-	"lease":     {"grant leases, then keep some of them alive", runLease},
-	"list":      {"range over a prefix: first pages, whole walks, or all at once", runList},
-	"login":     {"log in as --user, again and again", runLogin},
-	"put":       {"put single keys", runPut},
-	"range":     {"get single keys", runRange},
-	"ready":     {"wait for the first Range that succeeds", runReady},
-	"txn":       {"compare mod revision, put, else get", runTxn},
-	"watch":     {"many watchers, paced puts, delivery latency", runWatch},
+	"fill":       {"write keys, each the same number of times", runFill},
+	"handshake":  {"make connections with TLS", runHandshake},
+	"kubernetes": {"guarded updates, reads and watches, as three API servers send them", runKubernetes},
+	"lease":      {"grant leases, then keep some of them alive", runLease},
+	"list":       {"range over a prefix: first pages, whole walks, or all at once", runList},
+	"login":      {"log in as --user, again and again", runLogin},
+	"put":        {"put single keys", runPut},
+	"range":      {"get single keys", runRange},
+	"ready":      {"wait for the first Range that succeeds", runReady},
+	"txn":        {"compare mod revision, put, else get", runTxn},
+	"watch":      {"many watchers, paced puts, delivery latency", runWatch},
 }
 
 func usage() {
@@ -45,7 +46,7 @@ func usage() {
 	sort.Strings(names)
 	var text strings.Builder
 	for _, name := range names {
-		fmt.Fprintf(&text, "  %-9s %s\n", name, jobs[name].about)
+		fmt.Fprintf(&text, "  %-10s %s\n", name, jobs[name].about)
 	}
 	fmt.Fprintf(os.Stderr, "usage: loadgen JOB [flags]   (loadgen JOB --help)\n%s", text.String())
 }

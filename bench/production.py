@@ -1,0 +1,203 @@
+"""Three members with mTLS under the load of three API servers: `python -m bench.production`.
+
+The servers alternate, each round on new directories. The table has the medians over the rounds, and
+the median ratio to the first server within a round.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+import statistics
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.certificates import Certificates
+from tests.cluster import wait_for
+from tests.servers import Server, ServerError, free_port, is_healthy
+
+from bench.facts import machine_facts
+from bench.loadgen import LoadError, build, load, start_beside
+from bench.results import number, ratio
+from bench.secured import certificates
+
+ROOT = Path(__file__).parent.parent
+KVORUM = f"{sys.executable} -P -m kvorum.cli.etcd"
+SERVERS = {
+    "stock 3.6": f"{ROOT}/.stock/3.6/bin/etcd",
+    "stock 3.7": f"{ROOT}/.stock/3.7/bin/etcd",
+    "pure": f"env PYTHONPATH={ROOT}/src {KVORUM}",
+    "compiled": f"env PYTHONPATH={ROOT}/build/compiled {KVORUM}",
+}
+RATES = {"500 requests/s": 500, "saturated": 0}
+WORKERS = 96
+FAILOVER = "failover: longest call, ms"
+
+Figures = dict[str, float]
+
+
+@dataclass(frozen=True, slots=True)
+class Members:
+    """A running cluster, and the flags of its clients."""
+
+    servers: list[Server]
+    metrics_ports: list[int]
+    client_flags: dict[str, object]
+
+    def metric(self, index: int, name: str) -> float:
+        url = f"http://127.0.0.1:{self.metrics_ports[index]}/metrics"
+        with urllib.request.urlopen(url, timeout=10) as response:
+            lines = response.read().decode().splitlines()
+        return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+    def thread_cpu_us(self) -> dict[Path, float]:
+        """The CPU time of every thread, including those of child processes."""
+        pids = [pid for server in self.servers for pid in server.pids()]
+        files = [file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+        return {file: int(file.read_text().split()[0]) / 1000 for file in files}
+
+
+@contextmanager
+def three_members(command: str, certs: Certificates) -> Iterator[Members]:
+    flags = ["--snapshot-count=10000"]
+    for side in ("", "peer-"):
+        flags += [f"--{side}cert-file={certs.peer.cert}", f"--{side}key-file={certs.peer.key}"]
+        flags += [f"--{side}trusted-ca-file={certs.ca}", f"--{side}client-cert-auth"]
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
+        servers = [
+            Server(
+                command=shlex.split(command),
+                name=name,
+                data_dir=Path(folder, name),
+                log_path=Path(folder, f"{name}.log"),
+                client_port=free_port(),
+                peer_port=free_port(),
+                client_schemes=("https",),
+                peer_scheme="https",
+            )
+            for name in ("m1", "m2", "m3")
+        ]
+        ports = [free_port() for _ in servers]
+        flags.append("--initial-cluster=" + ",".join(f"{s.name}={s.peer_url}" for s in servers))
+        try:
+            for server, port in zip(servers, ports, strict=True):
+                server.extra_flags = [*flags, f"--listen-metrics-urls=http://127.0.0.1:{port}"]
+                server.start()
+            wait_for(lambda: all(map(is_healthy, ports)) or None, 60, f"{command}: not healthy")
+            tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
+            yield Members(servers, ports, {**tls, "clients": WORKERS})
+        finally:
+            for server in servers:
+                if server.process is not None:
+                    server.kill9()
+
+
+def under_load(program: Path, members: Members, rate: int, seconds: float) -> Figures:
+    targets = ",".join(server.target for server in members.servers)
+    before = members.thread_cpu_us()
+    report = load(
+        program, "kubernetes", targets, rate=rate, seconds=seconds, **members.client_flags
+    )
+    after = members.thread_cpu_us()
+    extra = report["extra"]
+    if extra["events_missing"]:
+        raise LoadError(f"{extra['events_missing']:.0f} watch events were not delivered")
+    spent = {file: (us - before.get(file, 0)) / report["requests"] for file, us in after.items()}
+    by_member = [
+        sum(us for file, us in spent.items() if int(file.parts[2]) in pids)
+        for pids in (server.pids() for server in members.servers)
+    ]
+    figures = {
+        "requests/s": report["per_second"],
+        "CPU per request, µs": sum(spent.values()),
+        "CPU of the busiest member, µs": max(by_member),
+        "CPU of the busiest thread, µs": max(spent.values()),
+        "resident memory, MiB": statistics.mean(s.memory_bytes() for s in members.servers) / 2**20,
+    }
+    for name in ("write_p50", "write_p99", "read_p50", "read_p99", "event_p99"):
+        figures[f"{name.replace('_', ' ')}, ms"] = extra[f"{name}_ms"]
+    return figures
+
+
+def failover(program: Path, members: Members) -> float:
+    """Kill the leader while the followers get 500 requests/s. Returns the longest call, in ms."""
+    leader = next(n for n in range(3) if members.metric(n, "etcd_server_is_leader"))
+    followers = [server for n, server in enumerate(members.servers) if n != leader]
+    targets = ",".join(server.target for server in followers)
+    with start_beside(
+        program, "kubernetes", targets, rate=500, seconds=4, **members.client_flags
+    ) as running:
+        time.sleep(2)
+        members.servers[leader].kill9()
+        output, errors = running.communicate()
+    if not output:
+        raise LoadError(errors)
+    return float(json.loads(output)["extra"]["longest_ms"])
+
+
+def measure(
+    program: Path, command: str, certs: Certificates, chosen: argparse.Namespace
+) -> Figures:
+    figures = {}
+    with three_members(command, certs) as members:
+        for name, rate in RATES.items():
+            found = under_load(program, members, rate, chosen.seconds)
+            figures |= {f"{name}: {figure}": value for figure, value in found.items()}
+        if chosen.failover:
+            figures[FAILOVER] = failover(program, members)
+    return figures
+
+
+def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
+    """Return Markdown: each server's median, and its median ratio to the first server."""
+    lines = [["", *names], ["---", *["---:"] * len(names)]]
+    for figure in rounds[0][names[0]]:
+        cells = [figure]
+        for name in names:
+            value = number(statistics.median(one[name][figure] for one in rounds))
+            share = statistics.median(one[name][figure] / one[names[0]][figure] for one in rounds)
+            cells.append(value if name == names[0] else f"{value} ({ratio(share)})")
+        lines.append(cells)
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
+    parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=8, help="of each load")
+    parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
+    parser.add_argument("--json", type=Path, help="write every round to this file")
+    chosen = parser.parse_args(arguments)
+    commands = {}
+    for name, _, command in (server.partition("=") for server in chosen.servers):
+        if not command and name not in SERVERS:
+            parser.error(f"{name!r} needs a command; known without one: {', '.join(SERVERS)}")
+        commands[name] = command or SERVERS[name]
+    names, facts, rounds = list(commands), machine_facts(), []
+    del facts["build of Kvorum"]
+    try:
+        program = build()
+        with certificates(with_rsa=True) as certs:
+            for count in range(chosen.rounds):
+                print(f"round {count + 1}", file=sys.stderr, flush=True)
+                order = names[::-1] if count % 2 else names
+                rounds.append({n: measure(program, commands[n], certs, chosen) for n in order})
+    except (LoadError, ServerError, AssertionError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    print(table(rounds, names))
+    if chosen.json:
+        chosen.json.write_text(json.dumps({"facts": facts, "rounds": rounds}, indent=1) + "\n")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
