@@ -70,6 +70,7 @@ class RaftCluster:
             # others keep by it. Pre-vote may differ.
             check_quorum=self._check_quorum,
             pre_vote=rng.random() < 0.6,
+            fewer_messages=rng.random() < 0.7,
             async_storage_writes=rng.random() < 0.5,
             step_down_on_removal=rng.random() < 0.5,
         )

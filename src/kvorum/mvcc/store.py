@@ -93,8 +93,6 @@ class Store:
         leases: the lease of each key that has one.
         on_events: called once per revision, with its events in order.
         watched: while it is empty, `on_events` gets no events.
-        before_long_change: called before a slow change, to flush the commit to other members so
-            that they apply it in parallel.
         on_compacted: called with each finished compaction.
         swept_revision: the revision up to which no compacted row remains.
         saved_revision: the revision of the saved index, or 0.
@@ -112,7 +110,6 @@ class Store:
         on_events: OnEvents | None = None,
         *,
         rules: Rules = V3_6,
-        before_long_change: Callable[[], None] | None = None,
         on_compacted: Callable[[Compaction], None] | None = None,
         stored: StoredIndex | None = None,
     ) -> None:
@@ -124,7 +121,6 @@ class Store:
         self.lessor = lessor
         self.on_events = on_events
         self.watched: Sized = (on_events,)
-        self.before_long_change = before_long_change
         self.on_compacted = on_compacted
         self.reloads = 0
         self.compactions: deque[Compaction] = deque()

@@ -1,8 +1,8 @@
 """The fast path of kube-apiserver's write: compare a key's mod revision, then put or get.
 
 The general path (`txn`) walks a transaction twice, to validate and to apply it. This one is
-recognized by its bytes (`proto/fast_path.py`), which also validates and parses it. Other members
-apply the entry by `txn`; `tests/unit/mvcc/test_compare_put.py` checks that both agree.
+recognized by its bytes (`proto/fast_path.py`), which also validates and parses it. Stock members
+apply the entry as `txn` does; `tests/unit/mvcc/test_compare_put.py` checks that both agree.
 """
 
 from __future__ import annotations

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 
 _FIRST_SUFFIX: Final = sub_suffix(0)
-LONG_DELETION_KEYS: Final = 10_000
-"""Deleting this many keys takes about 25 ms."""
 
 
 class WriteTxn:
@@ -81,8 +79,6 @@ class WriteTxn:
         keys = store.index.live_keys(start, end)
         if not keys:
             return 0
-        if len(keys) >= LONG_DELETION_KEYS and store.before_long_change is not None:
-            store.before_long_change()
         self._changes = first + len(keys)
         rows = tombstone_rows(self._main_bytes, first, len(keys))
         store.index.delete(keys, rows, self._main)

@@ -8,17 +8,18 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
 
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.interfaces.peers import PeerError
-from kvorum.tls.dialer import open_streams
+from kvorum.tls.dialer import Connect, open_stream
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 
 if TYPE_CHECKING:
@@ -54,6 +55,21 @@ class PeerResponse:
     def text(self) -> str:
         """The body as readable text."""
         return self.body.decode(errors="replace").strip()
+
+
+class _Reader(asyncio.StreamReader):
+    """Passes data straight to `sink`, if set: waking a task takes a loop iteration more."""
+
+    sink: Callable[[bytes], None] | None = None
+
+    def feed_data(self, data: Any) -> None:
+        if self.sink is None:
+            super().feed_data(data)
+        elif self.exception() is None:
+            try:
+                self.sink(data)
+            except Exception as error:
+                self.set_exception(error)
 
 
 class PeerConnection:
@@ -92,7 +108,7 @@ class PeerConnection:
         self._tls = tls
         self._local = (local_address, 0) if local_address else None
         self._machine = h11.Connection(h11.CLIENT)
-        self._reader: asyncio.StreamReader | None = None
+        self._reader: _Reader | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._is_chunked = False
         self._received_s = 0.0
@@ -131,7 +147,7 @@ class PeerConnection:
         return PeerResponse(head.status, head.headers, b"".join(parts))
 
     async def open(self, path: str, headers: HeaderList = ()) -> PeerResponse:
-        """Open a stream and return its response header. Read the body with `chunks`.
+        """Open a stream and return its response header. Read the body with `follow`.
 
         Raises:
             PeerHttpError
@@ -147,8 +163,8 @@ class PeerConnection:
             self._translate_error(error)
             raise
 
-    async def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the body of an open stream until the peer ends it.
+    async def follow(self, receive: Callable[[bytes], None]) -> None:
+        """Pass the body of an open stream to `receive`, until the peer ends it.
 
         Raises:
             PeerHttpError: the connection broke, or was idle for `io_timeout_s`.
@@ -156,34 +172,38 @@ class PeerConnection:
         watch = asyncio.get_running_loop().call_later(self._io_timeout_s, self._end_if_silent)
         self._watch = watch
         try:
-            async for data in self._body():
-                yield data
+            if self._is_chunked:
+                await self._follow_chunked(receive)
+            else:
+                async for chunk in self._chunks():
+                    receive(chunk)
         except BaseException as error:
-            self.close()
             self._translate_error(TimeoutError() if self._was_silent else error)
             raise
         finally:
             self._watch.cancel()
-        self.close()
+            self.close()
 
-    async def _body(self) -> AsyncIterator[bytes]:
-        if not self._is_chunked:
-            async for chunk in self._chunks():
-                yield chunk
-            return
-        decoder, data = ChunkDecoder(), self._machine.trailing_data[0]
-        reader, loop = self._reader, asyncio.get_running_loop()
+    async def _follow_chunked(self, receive: Callable[[bytes], None]) -> None:
+        decoder, reader, loop = ChunkDecoder(), self._reader, asyncio.get_running_loop()
         assert reader is not None
-        while True:
-            body = decoder.feed(data)
-            if body:
-                yield body
-            if decoder.ended:
-                return
-            data = await reader.read(READ_BYTES)
+
+        def decode(data: bytes) -> None:
             self._received_s = loop.time()
-            if not data:
-                raise PeerHttpError(f"{self.url}: the response is truncated")
+            if body := decoder.feed(data):
+                receive(body)
+            if decoder.ended:
+                reader.feed_eof()
+
+        decode(self._machine.trailing_data[0])
+        try:
+            while data := await reader.read(sys.maxsize):  # all that is buffered
+                decode(data)
+                reader.sink = decode
+        finally:
+            reader.sink = None
+        if not decoder.ended:
+            raise PeerHttpError(f"{self.url}: the response is truncated")
 
     def _end_if_silent(self, *, looked: bool = False) -> None:
         """Enforce the idle timeout with one timer per stream: one per chunk would cost too much."""
@@ -258,22 +278,16 @@ class PeerConnection:
         self._machine = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         return self._writer
 
-    async def _dial(
-        self, tls: TlsClient | None
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _dial(self, tls: TlsClient | None) -> tuple[_Reader, asyncio.StreamWriter]:
         path, host, port = self._socket_path, self._parts.hostname, self._parts.port
-        if tls is None and path:
-            return await asyncio.open_unix_connection(path, limit=READ_BYTES)
-        if tls is None:
-            return await asyncio.open_connection(
-                host, port, limit=READ_BYTES, local_addr=self._local
-            )
-        loop = asyncio.get_running_loop()
+        loop, reader = asyncio.get_running_loop(), _Reader(READ_BYTES)
+        connect: Connect
         if path:
             connect = partial(loop.create_unix_connection, path=path)
-            return await open_streams(connect, tls.session("localhost"), READ_BYTES)
-        connect = partial(loop.create_connection, host=host, port=port, local_addr=self._local)
-        return await open_streams(connect, tls.session(host or ""), READ_BYTES)
+        else:
+            connect = partial(loop.create_connection, host=host, port=port, local_addr=self._local)
+        session = None if tls is None else tls.session("localhost" if path else host or "")
+        return reader, await open_stream(connect, session, reader)
 
     async def _head(self) -> PeerResponse:
         event = await self._event(self._response_timeout_s)

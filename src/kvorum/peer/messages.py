@@ -11,7 +11,6 @@ Source: docs/facts/peer.md, "Message stream".
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Final
 
 from kvorum.peer.buffer import PeerBuffer, block_of
@@ -42,11 +41,10 @@ class MessageEncoder:
 class MessageDecoder:
     """Decodes one stream. It is unusable after an error."""
 
-    __slots__ = ("_buffer", "_reader")
+    __slots__ = ("_buffer",)
 
     def __init__(self) -> None:
         self._buffer = PeerBuffer()
-        self._reader = self._read()
 
     def feed(self, data: bytes) -> list[Message]:
         """Return the messages that `data` completes, without link heartbeats.
@@ -54,15 +52,15 @@ class MessageDecoder:
         Raises:
             DecodeError: a message is malformed or too long.
         """
-        return self._buffer.feed(data, self._reader)
-
-    def _read(self) -> Iterator[Message | None]:
-        while True:
-            message = Message.decode((yield from self._buffer.block(MESSAGE_BYTES_MAX)))
+        self._buffer.add(data)
+        messages = []
+        while (block := self._buffer.block(MESSAGE_BYTES_MAX)) is not None:
+            message = Message.decode(block)
             if not is_link_heartbeat(message):
-                yield message
+                messages.append(message)
+        return messages
 
 
 def is_link_heartbeat(message: Message) -> bool:
     """Return whether a message is only a link heartbeat."""
-    return message.type == MessageType.HEARTBEAT and not message.from_ and not message.to
+    return not message.from_ and not message.to and message.type == MessageType.HEARTBEAT

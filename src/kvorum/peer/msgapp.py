@@ -12,7 +12,6 @@ Source: docs/facts/peer.md, "Msgapp stream".
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
 from typing import Final
 
 from kvorum.errors import DecodeError
@@ -23,6 +22,7 @@ from kvorum.proto.raftpb import Entry, Message, MessageType
 HEARTBEAT: Final = b"\x00"
 _ENTRIES: Final = b"\x01"
 _WHOLE: Final = b"\x02"
+_APP: Final[int] = MessageType.APP
 
 ENTRIES_MAX: Final = 1_000_000
 """The limit of entries per message. A leader sends about 1 MiB, at 8 bytes or more per entry."""
@@ -44,7 +44,7 @@ class MsgAppEncoder:
 
     def encode(self, message: Message) -> bytes:
         """Encode one MsgApp."""
-        assert message.type == MessageType.APP, message
+        assert message.type == _APP, message
         entries = message.entries
         follows = self._index == message.index
         if follows and self._term == message.log_term == message.term:
@@ -69,7 +69,7 @@ class MsgAppDecoder:
         local: this member's ID.
     """
 
-    __slots__ = ("_buffer", "_index", "_local", "_reader", "_remote", "_term")
+    __slots__ = ("_buffer", "_count", "_entries", "_form", "_index", "_local", "_remote", "_term")
 
     def __init__(self, *, remote: int, local: int) -> None:
         self._remote = remote
@@ -77,7 +77,10 @@ class MsgAppDecoder:
         self._term = 0
         self._index = 0
         self._buffer = PeerBuffer()
-        self._reader = self._read()
+        self._form = 0
+        """The form of the incomplete message; 0 between messages."""
+        self._count: int | None = None
+        self._entries: list[Entry] = []
 
     def feed(self, data: bytes) -> list[Message]:
         """Return the messages that `data` completes, without link heartbeats.
@@ -85,43 +88,44 @@ class MsgAppDecoder:
         Raises:
             DecodeError: a message is malformed or too long.
         """
-        return self._buffer.feed(data, self._reader)
+        self._buffer.add(data)
+        messages: list[Message] = []
+        while (form := self._form or self._buffer.byte()) is not None:
+            if form > _WHOLE[0]:
+                raise DecodeError(f"a message of form {form} on the msgapp stream")
+            if form:
+                message = self._continued() if form == _ENTRIES[0] else self._whole()
+                if message is None:
+                    self._form = form
+                    break
+                self._form = 0
+                messages.append(message)
+        return messages
 
-    def _read(self) -> Iterator[Message | None]:
-        buffer = self._buffer
-        while True:
-            form = yield from buffer.take(1)
-            if form == _ENTRIES:
-                yield (yield from self._continued())
-            elif form == _WHOLE:
-                message = Message.decode((yield from buffer.block(MESSAGE_BYTES_MAX)))
-                self._term = message.term
-                self._index = message.entries[-1].index if message.entries else message.index
-                yield message
-            elif form != HEARTBEAT:
-                raise DecodeError(f"a message of form {form[0]} on the msgapp stream")
+    def _whole(self) -> Message | None:
+        block = self._buffer.block(MESSAGE_BYTES_MAX)
+        if block is None:
+            return None
+        message = Message.decode(block)
+        self._term = message.term
+        self._index = message.entries[-1].index if message.entries else message.index
+        return message
 
-    def _continued(self) -> Generator[None, None, Message]:
-        buffer = self._buffer
-        count = yield from buffer.number()
+    def _continued(self) -> Message | None:
+        buffer, entries = self._buffer, self._entries
+        count = self._count = buffer.number() if self._count is None else self._count
+        if count is None:
+            return None
         if count > ENTRIES_MAX:
             raise DecodeError(f"{count} entries were announced, {ENTRIES_MAX} are allowed")
-        entries = []
-        for _ in range(count):
-            block = buffer.block_now(MESSAGE_BYTES_MAX)
+        while len(entries) < count:
+            block = buffer.block(MESSAGE_BYTES_MAX)
             if block is None:
-                block = yield from buffer.block(MESSAGE_BYTES_MAX)
+                return None
             entries.append(Entry.decode(block))
-        commit = yield from buffer.number()
-        index = self._index
-        self._index += count
-        return Message(
-            type=MessageType.APP,
-            to=self._local,
-            from_=self._remote,
-            term=self._term,
-            log_term=self._term,
-            index=index,
-            entries=entries,
-            commit=commit,
-        )
+        commit = buffer.number()
+        if commit is None:
+            return None
+        term, index = self._term, self._index
+        self._index, self._count, self._entries = index + count, None, []
+        return Message(_APP, self._local, self._remote, term, term, index, entries, commit)

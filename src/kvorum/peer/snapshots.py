@@ -8,7 +8,7 @@ Source: docs/facts/peer.md, "Sending a snapshot".
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from kvorum.clock import monotonic_s
@@ -83,7 +83,6 @@ class SnapshotReceiver:
 
     def __init__(self, directory: str) -> None:
         self._buffer = PeerBuffer()
-        self._head = self._read_head()
         self._has_started = False
         self._directory = directory
         self.file: IncomingFile | None = None
@@ -101,25 +100,20 @@ class SnapshotReceiver:
         """
         self._has_started = self._has_started or bool(data)
         if self.message is None:
-            found = self._buffer.feed(data, self._head)
-            if not found:
+            self._buffer.add(data)
+            block = self._buffer.block(HEAD_BYTES_MAX)
+            if block is None:
                 return
-            self.message = found[0]
+            try:
+                self.message = Message.decode(block)
+            except DecodeError:
+                raise DecodeError("unexpected EOF") from None  # stock's text for all decode errors
             if not self.is_snapshot:
                 return
             self.file = IncomingFile(self._directory, TEMPORARY_PREFIX, self.on_written)
             data = self._buffer.rest()
         if self.file is not None:
             self.file.write(data)
-
-    def _read_head(self) -> Iterator[Message | None]:
-        block = yield from self._buffer.block(HEAD_BYTES_MAX)
-        try:
-            yield Message.decode(block)
-        except DecodeError:
-            raise DecodeError("unexpected EOF") from None  # stock's text for all decode errors
-        while True:
-            yield None
 
     @property
     def is_snapshot(self) -> bool:

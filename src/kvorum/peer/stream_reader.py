@@ -125,13 +125,17 @@ class StreamReader:
         decoder: MessageDecoder | MsgAppDecoder = MessageDecoder()
         if self.kind is StreamKind.MSGAPP:
             decoder = MsgAppDecoder(remote=self._peer_id, local=self._options.member_id)
-        async for data in connection.chunks():
+
+        def receive(data: bytes) -> None:
             self.received_bytes += len(data)
             for message in decoder.feed(data):
                 self._process(message)
 
+        await connection.follow(receive)
+
     async def _refused(self, connection: PeerConnection, response: PeerResponse) -> None:
-        body = b"".join([chunk async for chunk in connection.chunks()])
+        body = bytearray()
+        await connection.follow(body.extend)
         text = body.decode(errors="replace").strip()
         if response.status == 410:
             self._removed()

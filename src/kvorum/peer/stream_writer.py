@@ -1,7 +1,6 @@
 """The stream writer: sends Raft messages on a stream that a peer has opened.
 
-The messages of one event loop iteration go out in one write: a leader that serves reads has several
-small ones per peer, and a system call costs more than any of them.
+The messages of one Ready go out in one write: a system call costs more than any of them.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from kvorum.proto.raftpb import Message
 from kvorum.rpc.http.exchange import Exchange
 
 COLLECTED_BYTES_MAX: Final = 64 * 1024
-"""Flush at this size, without waiting for the end of the iteration."""
+"""Flush at this size, without waiting for `flush`."""
 
 
 class Encoder(Protocol):
@@ -52,7 +51,6 @@ class StreamWriter:
         self._sent_at = 0.0
         self._full_since: float | None = None
         self._output: list[bytes] = []
-        """Buffered until the end of this event loop iteration."""
         self._output_bytes = 0
         self.sent_bytes = 0
         exchange.disable_timeout()
@@ -63,14 +61,12 @@ class StreamWriter:
         self._timer = self._loop.call_later(options.link_heartbeat_s, self._beat)
 
     def send(self, message: Message) -> bool:
-        """Send a message. Returns False if it was dropped because the buffer is full."""
+        """Buffer a message until `flush`. Returns False if it was dropped for lack of room."""
         if not self._is_open:
             return False
         if not self._exchange.has_room(self._options.limits.stream_bytes_max):
             return False
         data = self._encoder.encode(message)
-        if not self._output:
-            self._loop.call_soon(self.flush)
         self._output.append(data)
         self._output_bytes += len(data)
         if self._output_bytes >= COLLECTED_BYTES_MAX:

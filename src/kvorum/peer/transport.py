@@ -29,7 +29,7 @@ class PeerTransport:
     # Sending.
 
     def send(self, messages: list[Message]) -> None:
-        """Send each message to its target."""
+        """Send each message to its target, with one write per stream."""
         kept = without_superseded(messages) if len(messages) > 1 else messages
         for message in kept:
             to = message.to
@@ -37,9 +37,6 @@ class PeerTransport:
             if peer is None:
                 continue  # removed, which Raft has not applied yet
             peer.send(message)
-
-    def flush(self) -> None:
-        """Write buffered messages now, not at the end of the event loop iteration."""
         for peer in self._peers.values():
             peer.flush()
 

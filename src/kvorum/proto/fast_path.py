@@ -6,17 +6,24 @@ These parsers take a third of that.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvorum.errors import DecodeError
+from kvorum.proto.entries import PUT, TXN
 from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest
-from kvorum.proto.wire import read_varint, varint
+from kvorum.proto.wire import delimited, read_varint, varint
 
 _SERIALIZABLE: Final = b"\x38\x01"
 _BY_MOD: Final = b"\x10\x02\x1a"
 """The start of a compare for an equal mod revision: its target, and the tag of its key."""
+_ANONYMOUS: Final = re.compile(
+    b"\xa2\x06(?:%b|\x0b\x08[\x80-\xff]{9}\x01)"
+    % b"|".join([b"\\x%02x\x08[\x80-\xff]{%d}[\0-\x7f]" % (n + 2, n) for n in range(9)])
+)
+"""An entry's header with only a request ID, of each length."""
 
 
 def parse_fast_put(raw: bytes) -> FastPut | None:
@@ -42,42 +49,42 @@ def parse_fast_put(raw: bytes) -> FastPut | None:
 
 
 def parse_fast_get(raw: bytes) -> FastGet | None:
-    """Parse a range of one short key, optionally `serializable`, or return None."""
+    """Parse a range of one key, optionally `serializable`, or return None."""
     size = len(raw)
     if 2 < size < 0x82 and raw[0] == 0x0A:
         if raw[1] == size - 2:
             return FastGet(raw[2:], False)
         if 0 < raw[1] == size - 4 and raw.endswith(_SERIALIZABLE):
             return FastGet(raw[2:-2], True)
+    elif size > 0x82 and raw[0] == 0x0A and raw[1:3] == varint(size - 3):
+        return FastGet(raw[3:], False)
     return None
 
 
 def parse_fast_txn(raw: bytes) -> FastTxn | None:
-    """Parse kube-apiserver's write of a key of up to about 115 bytes, or return None.
+    """Parse kube-apiserver's write, or return None.
 
     The fields are read from their expected positions, and everything around the value is then
     re-encoded. Only if that reproduces `raw` is it canonical.
     """
-    if raw[2:5] != _BY_MOD:
+    at = 2 if len(raw) < 2 or raw[1] < 0x80 else 3
+    if raw[at : at + 3] != _BY_MOD:
         return None
     try:
-        key_end = 6 + raw[5]
-        revision, compare_end = read_varint(raw, key_end + 1)
-        named = b"\x0a" + raw[5:key_end]
+        key_bytes, key_start = read_varint(raw, at + 3)
+        key = raw[key_start : key_start + key_bytes]
+        revision, compare_end = read_varint(raw, key_start + key_bytes + 1)
+        sized = varint(key_bytes) + key
+        named = b"\x0a" + sized
         put_start = raw.index(named, compare_end)
         size, start = read_varint(raw, put_start + len(named) + 1)
         end = start + size
         lease = read_varint(raw, end + 1)[0] if raw[end : end + 1] == b"\x18" else 0
     except (IndexError, ValueError, DecodeError):
         return None
-    if (
-        key_end == 6
-        or compare_end > 0x81
-        or not start < end <= len(raw)
-        or (revision | lease) >> 63
-    ):
+    if not key or not start < end <= len(raw) or (revision | lease) >> 63:
         return None
-    compare = raw[2:key_end] + b"\x30" + varint(revision)
+    compare = _BY_MOD + sized + b"\x30" + varint(revision)
     before = named + b"\x12" + varint(size)
     behind = b"\x18" + varint(lease) if lease else b""
     put_bytes = len(before) + size + len(behind)
@@ -87,10 +94,23 @@ def parse_fast_txn(raw: bytes) -> FastTxn | None:
         return None
     gets = len(raw) > end + len(behind)
     if gets:
-        behind += b"\x1a" + varint(len(named) + 2) + b"\x0a" + varint(len(named)) + named
+        behind += delimited(b"\x1a", delimited(b"\x0a", named))
     if raw[end:] != behind:
         return None
-    return FastTxn(raw, raw[6:key_end], revision, raw[start:end], lease, gets)
+    return FastTxn(raw, key, revision, raw[start:end], lease, gets)
+
+
+def parse_fast_entry(data: bytes) -> FastPut | FastTxn | None:
+    """Parse a Raft entry with one of the writes above and no user, or return None."""
+    try:
+        size, start = read_varint(data, 1)
+    except DecodeError:
+        return None
+    if _ANONYMOUS.fullmatch(data, min(start + size, len(data))) is None:
+        return None
+    if data[0] == TXN[0]:
+        return parse_fast_txn(data[start : start + size])
+    return parse_fast_put(data[start : start + size]) if data[0] == PUT[0] else None
 
 
 FastParsers = Mapping[Any, Callable[[bytes], object]]

@@ -9,8 +9,11 @@ records", and docs/facts/peer.md, "Raft messages".
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from enum import IntEnum
+from functools import lru_cache
+from typing import Final
 
 from kvorum.errors import DecodeError
 from kvorum.proto.wire import delimited, read_field, read_varint, varint
@@ -420,34 +423,30 @@ class Message:
             legacy_snapshot_field: always write field 9 (snapshot) and omit field 13 (vote), as 3.4
                 and 3.5 do.
         """
-        parts = [
-            b"\x08%b\x10%b\x18%b\x20%b\x28%b\x30%b"
-            % (
-                varint(self.type),
-                varint(self.to),
-                varint(self.from_),
-                varint(self.term),
-                varint(self.log_term),
-                varint(self.index),
-            )
-        ]
-        parts.extend(delimited(b"\x3a", entry.encode()) for entry in self.entries)
-        parts.append(b"\x40" + varint(self.commit))
+        head = _head(self.type, self.to, self.from_, self.term)
+        parts = [head, varint(self.log_term), b"\x30", varint(self.index)]
+        for entry in self.entries:
+            encoded = entry.encode()
+            parts += (b"\x3a", varint(len(encoded)), encoded)
+        parts += (b"\x40", varint(self.commit))
         if self.snapshot is not None:
             parts.append(delimited(b"\x4a", self.snapshot.encode()))
         elif legacy_snapshot_field:
-            parts.append(delimited(b"\x4a", Snapshot().encode()))
-        parts.append(b"\x50\x01" if self.reject else b"\x50\x00")
-        parts.append(b"\x58" + varint(self.reject_hint))
+            parts.append(_NO_SNAPSHOT)
+        parts += (b"\x50\x01\x58" if self.reject else b"\x50\x00\x58", varint(self.reject_hint))
         if self.context is not None:
             parts.append(delimited(b"\x62", self.context))
         if not legacy_snapshot_field:
-            parts.append(b"\x68" + varint(self.vote))
-        parts.extend(delimited(b"\x72", response.encode()) for response in self.responses)
+            parts += (b"\x68", varint(self.vote))
+        for response in self.responses:
+            parts.append(delimited(b"\x72", response.encode()))
         return b"".join(parts)
 
     @classmethod
     def decode(cls, data: bytes) -> Message:
+        message = _quick_message(data)
+        if message is not None:
+            return message
         message = cls()
         for number, value in _fields(data):
             if number == 7:
@@ -466,6 +465,46 @@ class Message:
                 setattr(message, _MESSAGE_SCALARS[number], _int(value))
         return message
 
+
+@lru_cache(maxsize=256)
+def _head(kind: int, to: int, from_: int, term: int) -> bytes:
+    """Encode a message up to the value of `log_term`. Member IDs are long, and repeat."""
+    return b"\x08%b\x10%b\x18%b\x20%b\x28" % (varint(kind), varint(to), varint(from_), varint(term))
+
+
+@lru_cache(maxsize=256)
+def _head_values(head: bytes) -> tuple[int, ...]:
+    return tuple([_int(value) for _, value in _fields(head)])
+
+
+def _quick_message(data: bytes) -> Message | None:
+    """Decode a message in etcd's encoding that is no rejection or snapshot, or return None."""
+    head = _HEAD.match(data)
+    if head is None:
+        return None
+    kind, to, from_, term, log_term = _head_values(head[1])
+    index, offset = read_varint(data, head.end())
+    entries: list[Entry] = []
+    while offset < len(data) and data[offset] == 0x3A:
+        size, start = read_varint(data, offset + 1)
+        offset = start + size
+        if offset > len(data):
+            return None
+        entries.append(Entry.decode(data[start:offset]))
+    tail = _TAIL.fullmatch(data, offset)
+    if tail is None:
+        return None
+    commit = read_varint(data, offset + 1)[0]
+    return Message(kind, to, from_, term, log_term, index, entries, commit, None, False, 0, tail[1])
+
+
+_NO_SNAPSHOT: Final = delimited(b"\x4a", Snapshot().encode())
+_VARINT: Final = b"[\x80-\xff]{0,9}[\0-\x7f]"
+_HEAD: Final = re.compile(b"(\x08V\x10V\x18V V[(]V)0".replace(b"V", _VARINT))
+_TAIL: Final = re.compile(
+    b"@%b(?:%b)?P\0X\0(?:b\x08(.{8}))?(?:h\0)?" % (_VARINT, re.escape(_NO_SNAPSHOT)), re.DOTALL
+)
+"""The fields from `commit` on. The group is the context of a ReadIndex request."""
 
 _MESSAGE_SCALARS = {
     1: "type",

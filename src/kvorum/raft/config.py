@@ -57,6 +57,8 @@ class Config:
             Depends on clocks; needs `check_quorum`.
         disable_proposal_forwarding: a follower drops proposals instead of forwarding them.
         async_storage_writes: request storage writes and applies by messages (see `ready`).
+        fewer_messages: a follower does not acknowledge a new commit index, and its MsgReadIndex
+            counts as its heartbeat response (see `readonly`). Peers need not set it.
         step_down_on_removal: a leader that is removed or demoted becomes a follower.
         disable_conf_change_validation: append every configuration change.
         trace: receives trace events.
@@ -81,6 +83,7 @@ class Config:
     read_only_lease_based: bool = False
     disable_proposal_forwarding: bool = False
     async_storage_writes: bool = False
+    fewer_messages: bool = False
     step_down_on_removal: bool = False
     disable_conf_change_validation: bool = False
     trace: Trace | None = None

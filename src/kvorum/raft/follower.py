@@ -65,8 +65,11 @@ def _append(raft: Raft, message: Message) -> None:
         log.append(entries[position:] if position else entries)
     last_new = message.index + len(entries)
     # Commit no further than this message: later local entries may not be the leader's.
+    committed = log.committed
     log.commit_to(min(message.commit, last_new))
-    _acknowledge(raft, message.from_, last_new)
+    # If this was a probe, the leader repeats it after a heartbeat, and then gets its response.
+    if entries or log.committed == committed or not raft.config.fewer_messages:
+        _acknowledge(raft, message.from_, last_new)
 
 
 def _check_run(message: Message) -> None:
@@ -177,6 +180,7 @@ def _send_on(raft: Raft, message: Message) -> None:
             message.type,
             raft.lead,
             message.from_,
+            log_term=message.log_term,
             entries=message.entries,
             context=message.context,
         )

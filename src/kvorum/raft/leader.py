@@ -279,6 +279,10 @@ def _on_read(raft: Raft, message: Message) -> None:
 
 def _admit_read(raft: Raft, message: Message) -> None:
     index = read_index_now(raft)
+    if index is None and message.log_term == raft.term:
+        acks = {raft.id: True, message.from_: True}
+        if raft.tracker.config.vote_result(acks) is VoteResult.WON:
+            index = raft.log.committed
     if index is not None:
         _respond_to_read_index(raft, message, index)
         return

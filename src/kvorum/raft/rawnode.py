@@ -190,7 +190,9 @@ class RawNode:
         Args:
             context: returned with the result; must be unique among reads in flight.
         """
-        self.raft.step(Message(MessageType.READ_INDEX, entries=[Entry(data=context)]))
+        raft = self.raft
+        term = raft.term if raft.config.fewer_messages else 0
+        raft.step(Message(MessageType.READ_INDEX, log_term=term, entries=[Entry(data=context)]))
 
     def read_index_now(self) -> int | None:
         """Return the read index if no peer has to confirm it, else None.

@@ -4,6 +4,11 @@ The leader records its commit index, sends a heartbeat with the read's context, 
 quorum has echoed it. No other leader can then have committed anything before the read began. An
 echo also confirms all earlier reads.
 
+With `Config.fewer_messages`, a follower puts its term into the request's `log_term`, which etcd
+ignores. That proves what its echo would: it was still in the leader's term after the read began. If
+the two are a quorum, as in a cluster of three, the leader responds at once. Such a proof confirms
+no other read, since that may have begun later.
+
 Source: Raft thesis 6.4.
 """
 

@@ -111,7 +111,6 @@ class EtcdServer:
             self.proposals,
             self._snapshotter,
             guarded=self._guarded,
-            before_long_change=self._flush_messages,
             log=log,
         )
         self.node = self.proposals.node = self._make_node(opened)
@@ -363,9 +362,6 @@ class EtcdServer:
         self.counters.heartbeat_send_failures += self.node.is_leader()
 
     # Callbacks from Raft and apply.
-
-    def _flush_messages(self) -> None:
-        self.transport.flush()
 
     def _role_changed(self) -> None:
         """React to a change of leader, term or role."""

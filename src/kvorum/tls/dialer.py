@@ -11,6 +11,9 @@ from kvorum.tls.connection import TlsConnection
 if TYPE_CHECKING:
     from kvorum.tls.session import Session
 
+Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]]
+"""`loop.create_connection`, with its address bound."""
+
 
 class _Handshake(asyncio.Protocol):
     """Runs the handshake, then hands the transport to a `TlsConnection`."""
@@ -45,18 +48,17 @@ class _Handshake(asyncio.Protocol):
             self.outcome.set_result(exc if isinstance(exc, OSError) else OSError("EOF"))
 
 
-async def open_streams(
-    connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]],
-    session: Session,
-    limit: int,
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Open a TLS stream pair. `connect` is `loop.create_connection` with its address bound.
+async def open_stream(
+    connect: Connect, session: Session | None, reader: asyncio.StreamReader
+) -> asyncio.StreamWriter:
+    """Connect `reader`, through TLS if there is a `session`, and return its writer.
 
     Raises:
         OSError
     """
-    reader = asyncio.StreamReader(limit)
-    protocol = asyncio.StreamReaderProtocol(reader)
+    loop, protocol = asyncio.get_running_loop(), asyncio.StreamReaderProtocol(reader)
+    if session is None:
+        return asyncio.StreamWriter((await connect(lambda: protocol))[0], protocol, reader, loop)
     handshake = _Handshake(session, protocol)
     transport, _ = await connect(lambda: handshake)
     try:
@@ -67,4 +69,4 @@ async def open_streams(
     if isinstance(outcome, OSError):
         transport.close()  # after the alert
         raise OSError(*outcome.args)
-    return reader, asyncio.StreamWriter(outcome, protocol, reader, asyncio.get_running_loop())
+    return asyncio.StreamWriter(outcome, protocol, reader, loop)

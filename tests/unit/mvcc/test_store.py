@@ -70,24 +70,6 @@ def test_a_store_nobody_watches_makes_no_events(client: Client) -> None:
     assert store.revision == 2
 
 
-@pytest.mark.pure
-def test_others_are_told_before_a_deletion_of_many_keys_begins(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kvorum.mvcc.write.LONG_DELETION_KEYS", 3)
-    alive: list[int] = []
-    client.store.before_long_change = lambda: alive.append(len(client.store.index.live))
-    for first, count in ((b"a", 2), (b"b", 3)):
-        txn = client.store.begin()
-        for number in range(count):
-            txn.put(b"%b%d" % (first, number), b"")
-        txn.end()
-        txn = client.store.begin()
-        assert txn.delete_range(first, first + b"~") == count
-        txn.end()
-    assert alive == [3]
-
-
 def test_there_is_one_write_transaction_at_a_time(client: Client) -> None:
     txn = client.store.begin()
     with pytest.raises(AssertionError):

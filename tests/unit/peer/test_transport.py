@@ -513,15 +513,13 @@ async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
         assert a.port.unreachable == [B]
 
 
-async def test_messages_can_leave_before_the_turn_of_the_loop_ends() -> None:
+async def test_messages_leave_before_the_turn_of_the_loop_ends() -> None:
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
         b.knows(a)
         await until_active(a, b)
         before = a.service.metrics.sent_bytes(B)
         a.transport.send([append(1), vote(1)])
-        assert a.service.metrics.sent_bytes(B) == before
-        a.transport.flush()
         assert a.service.metrics.sent_bytes(B) > before
         await wait_until(lambda: len(b.port.messages) == 2)
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
 
-from kvorum.proto.fast_path import parse_fast_get, parse_fast_put, parse_fast_txn
+from kvorum.proto import entries
+from kvorum.proto.fast_path import parse_fast_entry, parse_fast_get, parse_fast_put, parse_fast_txn
 from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.metrics.request_text import compact
+from tests.seeds import seeds
 from tests.unit.mvcc.stores import delete_op, put_op, range_op
 
 
@@ -50,7 +53,14 @@ def test_any_other_put_is_left_to_the_library(raw: bytes) -> None:
 
 
 def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
-    for size, serializable in ((1, False), (127, False), (1, True), (125, True)):
+    for size, serializable in (
+        (1, False),
+        (127, False),
+        (128, False),
+        (9000, False),
+        (1, True),
+        (125, True),
+    ):
         request = RangeRequest(key=b"k" * size, serializable=serializable)
         get = parse_fast_get(request.SerializeToString())
         assert type(get) is FastGet
@@ -63,7 +73,8 @@ def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
     "fields",
     [
         {},
-        {"key": b"k" * 128},
+        {"key": b"k" * 16_384},
+        {"key": b"k" * 128, "revision": 1},
         {"key": b"a", "range_end": b"b"},
         {"key": b"a", "serializable": True, "keys_only": True},
         {"serializable": True},
@@ -94,7 +105,7 @@ def written_again(txn: FastTxn) -> bytes:
     return kube_txn(txn.key, txn.revision, txn.value, txn.lease, txn.gets).SerializeToString()
 
 
-@pytest.mark.parametrize("key_bytes", [1, 113])
+@pytest.mark.parametrize("key_bytes", [1, 113, 122, 128, 400])
 @pytest.mark.parametrize("value_bytes", [1, 120, 128, 16_384, 1_500_000])
 def test_a_usual_transaction_is_read_as_the_library_reads_it(
     key_bytes: int, value_bytes: int
@@ -108,9 +119,33 @@ def test_a_usual_transaction_is_read_as_the_library_reads_it(
         assert txn.message() == request
 
 
-def test_no_damaged_transaction_is_taken_for_another() -> None:
+def test_an_entry_takes_the_fast_path_only_as_the_library_reads_it() -> None:
+    for seed in seeds(3):
+        rng = random.Random(seed)
+        for _ in range(2000):
+            tag, request = rng.choice(((entries.PUT, PUT), (entries.TXN, kube_txn(revision=9))))
+            request_id, user = rng.getrandbits(rng.randint(1, 64)), rng.choice((b"", b"", b"u"))
+            auth = user and entries.auth_header(user, 1)
+            data = bytearray(entries.encode(tag, request.SerializeToString(), request_id, auth))
+            assert (parse_fast_entry(bytes(data)) is None) == bool(user)
+            at = rng.randrange(-20, 8) % len(data)
+            data[at : at + rng.randrange(2)] = rng.randbytes(rng.randrange(2))
+            if (fast := parse_fast_entry(bytes(data))) is None:
+                continue
+            entry = entries.decode(bytes(data))
+            assert not entry.header.username
+            if type(fast) is FastTxn:
+                assert [field.name for field, _ in entry.ListFields()] == ["txn", "header"]
+                assert entry.txn.SerializeToString() == written_again(fast)
+            else:
+                assert [field.name for field, _ in entry.ListFields()] == ["put", "header"]
+                assert entry.put == PutRequest(key=fast.key, value=fast.value)
+
+
+@pytest.mark.parametrize("key", [b"key", b"k" * 130])
+def test_no_damaged_transaction_is_taken_for_another(key: bytes) -> None:
     """What is read by hand goes into the log as it is, where stock members read it too."""
-    raw = kube_txn(b"key", 300, b"value", 5).SerializeToString()
+    raw = kube_txn(key, 300, b"value", 5).SerializeToString()
     taken = 0
     for at in range(len(raw) + 1):
         assert (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from kvorum.proto.raftpb import (
     Snapshot,
     SnapshotMetadata,
 )
+from tests.seeds import seeds
 
 u64 = st.integers(0, 2**64 - 1)
 ids = st.lists(u64, max_size=4)
@@ -91,6 +93,31 @@ def test_the_heartbeat_of_a_stock_member_is_read_and_written() -> None:
     message = Message.decode(stock)
     assert message == Message(type=raftpb.MessageType.HEARTBEAT)
     assert message.encode(legacy_snapshot_field=True) == stock
+
+
+def test_the_fast_decoder_agrees_with_the_general_one_on_damaged_messages() -> None:
+    decoded = 0
+    for seed in seeds(3):
+        rng = random.Random(seed)
+        for _ in range(1000):
+            to, from_, term, log_term, index, commit = (
+                rng.getrandbits(rng.choice((0, 7, 20, 64))) for _ in range(6)
+            )
+            some = [Entry(0, term, index, rng.randbytes(3)) for _ in range(rng.randrange(3))]
+            message = Message(rng.randrange(17), to, from_, term, log_term, index, some, commit)
+            message.context = rng.choice((None, rng.randbytes(8), rng.randbytes(3)))
+            data = bytearray(message.encode(legacy_snapshot_field=rng.random() < 0.5))
+            assert Message.decode(bytes(data)) == message
+            at = rng.randrange(len(data))
+            data[at : at + rng.randrange(2)] = rng.randbytes(rng.randrange(2))
+            try:
+                ours = Message.decode(bytes(data))
+            except DecodeError:
+                continue
+            decoded += 1
+            # An unknown field at the end leaves the message to the general decoder.
+            assert ours == Message.decode(bytes(data) + b"\x78\x00")
+    assert decoded > 1000
 
 
 def test_packed_lists_of_ids_are_read_too() -> None:

@@ -34,7 +34,7 @@ from kvorum.rpc.listener import bind
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.der import Cert
-from kvorum.tls.dialer import open_streams
+from kvorum.tls.dialer import open_stream
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.trust import CLIENT_AUTH, Trust
@@ -84,7 +84,8 @@ async def connected(
 
     async def ask(data: bytes) -> bytes:
         connect = partial(loop.create_connection, host="127.0.0.1", port=port.getsockname()[1])
-        reader, writer = await open_streams(connect, TlsClient(client, NO_LOG).session(host), 1024)
+        reader = asyncio.StreamReader()
+        writer = await open_stream(connect, TlsClient(client, NO_LOG).session(host), reader)
         try:
             name = await reader.readline()
             writer.write(data)

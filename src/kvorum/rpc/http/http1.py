@@ -152,6 +152,15 @@ class Http1Connection:
     def send_body(self, data: bytes) -> None:
         self._write(h11.Data(data=data))
 
+    def send_chunk(self, data: bytes) -> None:
+        """Write a part of a body of unknown length now."""
+        if self._output or not data or self._machine.their_http_version != b"1.1":
+            self.send_body(data)
+            self.flush()
+        else:
+            # A chunk does not change h11's state, and costs it more than a Raft message does.
+            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))
+
     def flush(self) -> None:
         """Write the buffered output, so that a complete response takes one write."""
         output, self._output = self._output, []
@@ -381,8 +390,7 @@ class Http1Exchange:
         if connection is None:
             return True
         if not self._is_head:
-            connection.send_body(data)
-            connection.flush()
+            connection.send_chunk(data)
         return not connection.is_write_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:

@@ -38,6 +38,7 @@ from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
+from kvorum.proto.fast_path import parse_fast_entry
 from kvorum.proto.fast_requests import FastPut, FastTxn
 from kvorum.proto.membership_pb2 import (
     ClusterMemberAttrSetRequest,
@@ -132,6 +133,13 @@ class Applier:
             entries.AUTHENTICATE: self.authenticate,
             **{entries.tag_of(name): method for name, method in auth_changes.items()},
         }
+
+    def entry_method(self, data: bytes) -> tuple[ApplyMethod, Any]:
+        """Like `method`, for an encoded entry."""
+        fast = None if self._auth.enabled else parse_fast_entry(data)
+        if fast is None:
+            return self.method(entries.decode(data))
+        return self.compare_and_put if type(fast) is FastTxn else self.put_fast, fast
 
     def method(self, request: InternalRaftRequest | V2Request) -> tuple[ApplyMethod, Any]:
         """Return the apply method and its argument for an entry without a local waiter.

@@ -13,7 +13,6 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.errors import CompactedError, DecodeError, WireError
-from kvorum.proto import entries
 from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType
 from kvorum.raft import ConfChangeError
 from kvorum.server.apply.state import State
@@ -135,7 +134,7 @@ class ApplyLoop:
             The monotonic time at which it finished.
         """
         try:
-            method, request = self._applier.method(entries.decode(data))
+            method, request = self._applier.entry_method(data)
         except DecodeError as error:
             # Other members may have applied it: stop rather than diverge.
             advice = "run the etcd that wrote it on this member's data, which may be sound"

@@ -64,7 +64,6 @@ class State:
         proposals: takes the state's own proposals, such as the NOSPACE alarm.
         snapshotter: compacts the Raft log when older members must not receive it.
         guarded: runs a callback and treats its errors as fatal.
-        before_long_change: called before a change that blocks the event loop.
     """
 
     def __init__(
@@ -75,7 +74,6 @@ class State:
         snapshotter: SnapshotTrigger,
         *,
         guarded: Callable[[Callable[[], object]], None],
-        before_long_change: Callable[[], None],
         log: Logger,
     ) -> None:
         self._options = options
@@ -121,7 +119,6 @@ class State:
             rules=dataclasses.replace(
                 rules, hash_compactions=rules.hash_compactions or options.compact_hash_check
             ),
-            before_long_change=before_long_change,
             on_compacted=self._compacted,
             stored=index,
         )

@@ -159,10 +159,6 @@ class RaftTransport(Protocol):
     """The peer transport, as the server uses it."""
 
     def send(self, messages: list[Message]) -> None: ...
-    def flush(self) -> None:
-        """Write buffered messages now, before a long event loop iteration."""
-        ...
-
     def send_from_thread(self, messages: list[Message]) -> None:
         """Send from another thread's event loop, while the member's loop is blocked."""
         ...
@@ -188,9 +184,6 @@ class NoPeers:
         assert not messages, messages
 
     def send_from_thread(self, messages: list[Message]) -> None:
-        """Do nothing."""
-
-    def flush(self) -> None:
         """Do nothing."""
 
     def add_peer(self, member_id: int, urls: Sequence[str]) -> None:

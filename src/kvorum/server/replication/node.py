@@ -433,17 +433,20 @@ class Node:
                         # Retry at the next tick: the old leader may be gone
                         read.requested_s = -READ_RETRY_S
                 others: list[Message] = []
+                append: Message | None = None
                 committed: Message | None = None
                 for message in ready.messages:
                     kind = message.type
                     if kind == LOCAL_APPEND:
-                        self._append(message, ready.must_sync)
+                        append = message
                     elif kind == LOCAL_APPLY:
                         committed = message
                     else:
                         others.append(message)
-                if others:
-                    self._deliver(others)
+                # Send first: peers then write and apply while this member does.
+                self._deliver(others)
+                if append is not None:
+                    self._append(append, ready.must_sync)
                 for state in ready.read_states:
                     self._on_read_index(state.context, state.index)
                 if committed is not None:
@@ -562,6 +565,7 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
             check_quorum=True,
             pre_vote=options.pre_vote,
             async_storage_writes=True,
+            fewer_messages=True,
         )
     )
 
