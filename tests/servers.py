@@ -104,8 +104,6 @@ def server_environment(extra: Mapping[str, str] | None = None) -> dict[str, str]
         source = str(Path(spec.submodule_search_locations[0]).parent)
         known = env.get("PYTHONPATH", "")
         env["PYTHONPATH"] = f"{source}{os.pathsep}{known}" if known else source
-    if fronts := os.environ.get("KVORUM_TEST_FRONTS"):
-        env["ETCD_FRONT_PROCESSES"] = fronts  # all tests are to pass with them, too
     env.update(extra or {})
     return env
 
@@ -178,8 +176,6 @@ class Server:
         if self.process is not None and self.process.poll() is None:
             raise ServerError(f"{self.name} runs already as process {self.process.pid}")
         env = server_environment(self.env)
-        if any(flag.startswith("--front-processes") for flag in self.extra_flags):
-            env.pop("ETCD_FRONT_PROCESSES", None)  # a member refuses to have both
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.command, *self.flags()],

@@ -30,7 +30,6 @@ STANDARD_TERMS = {
     "cures?": "remediation, auto-recovery",
     "folders?": "directory, prefix",
     "founders?": "initial members",
-    "fronts": "frontend workers",
     "heirs?": "transferee, subclass",
     "pieces?": "chunk, incremental segment",
     "pulse": "heartbeat thread",

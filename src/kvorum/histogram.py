@@ -38,11 +38,6 @@ class Histogram:
         self.counts[0 if value <= self._lowest else bisect_left(self.bounds, value)] += 1
         self.sum += value
 
-    def observe_all(self, value: float, count: int) -> None:
-        """Observe `count` values whose mean is `value`."""
-        self.counts[bisect_left(self.bounds, value)] += count
-        self.sum += value * count
-
     def cumulative(self) -> list[int]:
         """Return the cumulative counts. The last is the total."""
         return list(accumulate(self.counts))

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.test_front_processes import fronts_of
 from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import PREFIX, RawHttp2, grpc_frame
 from tests.servers import Server, start_server
@@ -54,9 +53,7 @@ def open_file_limit(wanted: int) -> Iterator[int]:
 
 
 def open_files(server: Server) -> int:
-    """Of the member and its fronts."""
-    pids = (server.pid, *fronts_of(server.pid))
-    return sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in pids)
+    return len(list(Path(f"/proc/{server.pid}/fd").iterdir()))
 
 
 def connect_idle(server: Server, count: int, opened: contextlib.ExitStack) -> None:

@@ -97,10 +97,9 @@ def _same_by_the_gateway(url: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fronts", [0, 1])
-def test_busy_connection_gets_every_page_and_every_put_acknowledged(fronts: int) -> None:
+def test_busy_connection_gets_every_page_and_every_put_acknowledged() -> None:
     with (
-        start_server(extra_flags=[f"--front-processes={fronts}"]) as server,
+        start_server() as server,
         Calls(server.target) as calls,
     ):
         for number in range(7):

@@ -15,7 +15,7 @@ GRANTS = {
     "roleless": {},
 }
 """Nobody but root may read the areas `s` and `w`."""
-VARIANTS = ([], ["--emulated-version=3.5"], ["--front-processes=1"])
+VARIANTS = ([], ["--emulated-version=3.5"])
 
 
 def outcome(send, method, token, fields):

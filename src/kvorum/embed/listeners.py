@@ -8,26 +8,21 @@ metrics   health checks and metrics (`--listen-metrics-urls`)
 
 from __future__ import annotations
 
-import errno
 import socket
-import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import Url, parse_url, with_port
 from kvorum.config.config import Config
 from kvorum.embed.audit import open_auditing
 from kvorum.embed.open_files import client_connections_max
 from kvorum.embed.tls import Security
 from kvorum.embed.tracing import open_tracing
-from kvorum.errors import ConfigError
 from kvorum.logs.logger import Level, Logger
 from kvorum.resolving import is_wildcard
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.app import ClientServer, client_services
 from kvorum.rpc.endpoints.app import Endpoints
-from kvorum.rpc.frontend.setup import Setup, resolve_worker_count
 from kvorum.rpc.gateway.gateway import Gateway
 from kvorum.rpc.http.access import Access
 from kvorum.rpc.listener import Listener, bind
@@ -36,9 +31,6 @@ from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.unix_sockets import bind_unix, remove_file
 from kvorum.server.interfaces.clients import CallerResolver, HealthSource
 from kvorum.tls.handshakes import Secured
-
-if TYPE_CHECKING:
-    from kvorum.rpc.frontend.supervisor import FrontendSupervisor
 
 PEER_USER_TIMEOUT_MS: Final = 5_000
 """TCP_USER_TIMEOUT of peer connections, which inherit it from the listening socket.
@@ -49,9 +41,6 @@ healed.
 """
 METRICS_CONNECTIONS_MAX: Final = 32
 """A separate limit, so that probes succeed even when client connections are exhausted."""
-REBIND_TIMEOUT_S: Final = 2.0
-"""How long to retry binding: a killed member's frontend workers briefly keep its ports."""
-REBIND_INTERVAL_S: Final = 0.02
 LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
@@ -71,10 +60,8 @@ class Sockets:
                 clients. No socket stays bound.
         """
         self.clients_max = client_connections_max()
-        self.client_tls = security.client_info
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
-        self._wait_s = REBIND_TIMEOUT_S if resolve_worker_count(config.frontend_workers) else 0.0
         self.secured: dict[socket.socket, Secured] = {}
         """The TLS settings of each TLS listener."""
         try:
@@ -111,7 +98,7 @@ class Sockets:
             place = text if url.is_any_port else url.socket_path if url.is_unix else url.address
             if not (url.is_any_port or url.is_unix) and is_wildcard(url.host):
                 place = f":{url.port}"  # one dual-stack socket
-            listener = places.get(place) or self._listen_when_free(url)
+            listener = places.get(place) or self._listen(url)
             places[place] = listener
             bound.append(text if url.is_unix else with_port(text, listener.getsockname()[1]))
             if url.secure:
@@ -121,17 +108,6 @@ class Sockets:
         for listener in plain & self.secured.keys():
             self.secured[listener] = self.secured[listener]._replace(allows_plain=True)
         return list(places.values()), tuple(bound)
-
-    def _listen_when_free(self, url: Url) -> socket.socket:
-        until_s = monotonic_s() + self._wait_s
-        while True:
-            try:
-                return self._listen(url)
-            except ConfigError as error:
-                is_in_use = getattr(error.__cause__, "errno", None) == errno.EADDRINUSE
-                if not is_in_use or monotonic_s() >= until_s:
-                    raise
-            time.sleep(REBIND_INTERVAL_S)
 
     def _listen(self, url: Url) -> socket.socket:
         if url.is_unix:
@@ -203,75 +179,31 @@ class ClientServices:
             secured=sockets.secured,
             log=log,
         )
-        self.client = self._client_listeners(config, api)
+        self.client = self._client_listeners(config)
 
-    def _client_listeners(
-        self, config: Config, api: MemberServer
-    ) -> list[Listener | FrontendSupervisor]:
+    def _client_listeners(self, config: Config) -> list[Listener]:
         app, log, sockets = self._endpoints.client, self._log, self._sockets
         gateway = self._gateway = Gateway(self.services, config.version)
         enabled = gateway if config.enable_grpc_gateway else None
         access = Access(config.cors, config.host_whitelist)
-        has_http_urls = bool(sockets.http)
         acceptor = Acceptor(log, sockets.clients_max)
-        frontends = resolve_worker_count(config.frontend_workers)
-        first = Listener(
-            () if frontends else sockets.client,
-            None if has_http_urls else app,
-            self.services,
-            gateway=enabled,
-            access=access,
-            config=config,
-            acceptor=acceptor,
-            secured=sockets.secured,
-            log=log,
-        )
-        found = [self._frontends(frontends, config, api, first) if frontends else first]
-        if has_http_urls:
-            found.append(
-                Listener(
-                    sockets.http,
-                    app,
-                    None,
-                    gateway=enabled,
-                    access=access,
-                    config=config,
-                    acceptor=acceptor,
-                    secured=sockets.secured,
-                    log=log,
-                )
+        separate = ((sockets.client, None, self.services), (sockets.http, app, None))
+        return [
+            Listener(
+                bound,
+                http,
+                grpc,
+                gateway=enabled,
+                access=access,
+                config=config,
+                acceptor=acceptor,
+                secured=sockets.secured,
+                log=log,
             )
-        return found
-
-    def _frontends(
-        self, count: int, config: Config, api: MemberServer, listener: Listener
-    ) -> FrontendSupervisor:
-        """Create the frontend workers that accept client connections instead of `listener`."""
-        from kvorum.rpc.frontend.supervisor import FrontendSupervisor  # noqa: PLC0415 - rare
-
-        sockets = self._sockets
-        secured = list(map(sockets.secured.get, sockets.client))
-        setup = Setup(
-            config=config,
-            ports=[how and how.allows_plain for how in secured],
-            tls=sockets.client_tls,
-            # A single worker may need two file descriptors per client.
-            connections_max=sockets.clients_max // max(count, 2),
-            # With tracing, calls must reach the member with their original headers.
-            unary=frozenset(() if self._tracing else self.services.unary_methods),
-        )
-        frontends = FrontendSupervisor(
-            count,
-            sockets.client,
-            setup,
-            app=self.services,
-            server=api,
-            listener=listener,
-            log=self._log,
-            tls=next((how.server for how in secured if how), None),
-        )
-        self._endpoints.frontend_usage = frontends.usage
-        return frontends
+            for bound, http, grpc in (
+                separate if sockets.http else [(sockets.client, app, self.services)]
+            )
+        ]
 
     async def start_metrics(self) -> None:
         """Serve health checks and metrics, even before the member is ready."""

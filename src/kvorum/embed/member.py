@@ -116,6 +116,11 @@ class Member:
         config, log = self.config, self.log
         log.info("starting an etcd server", **start_fields(config))
         warn_of_permissions(config.data_path, log)
+        if config.frontend_workers:
+            log.warn(
+                "--frontend-workers has no effect: frontend workers were removed, because they "
+                "cost more CPU than they took off the member's event loop"
+            )
         peer = self._peer = Listener(
             sockets.peer, not_started, None, config=config, secured=sockets.secured, log=log
         )

@@ -30,7 +30,7 @@ from kvorum.tls.handshakes import (
 BACKLOG: Final = 4096
 """Length of a port's listen backlog."""
 ACCEPTS_AT_ONCE_MAX: Final = 32
-"""Default for `at_once`, for a port on which no other process accepts."""
+"""Connections accepted per port and event loop iteration."""
 HANDSHAKES_MAX: Final = 1024
 """TLS handshakes in flight, over all ports.
 
@@ -47,18 +47,10 @@ class Acceptor:
 
     Args:
         connections_max: limit on open connections, over all ports.
-        at_once: connections accepted per port and event loop iteration.
     """
 
-    def __init__(
-        self,
-        log: Logger,
-        connections_max: float = math.inf,
-        *,
-        at_once: int = ACCEPTS_AT_ONCE_MAX,
-    ) -> None:
+    def __init__(self, log: Logger, connections_max: float = math.inf) -> None:
         self._connections_max = connections_max
-        self._at_once = at_once
         self._log = log
         self._ports: dict[socket.socket, tuple[Callable[[], asyncio.Protocol], Secured | None]] = {}
         self._opening: set[asyncio.Task[None]] = set()
@@ -123,7 +115,7 @@ class Acceptor:
         if room <= 0:
             self._pause("client connection limit reached; new connections are queued")
             return
-        for _ in range(int(min(room, self._at_once))):
+        for _ in range(int(min(room, ACCEPTS_AT_ONCE_MAX))):
             try:
                 accepted, address = port.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

@@ -41,8 +41,7 @@ class ConnectionOptions(Options):
 
     frontend_workers: int = option(
         0,
-        "Number of frontend worker processes, which handle TLS and HTTP/2 for clients (0 disables "
-        "them; -1 chooses by CPU count, and uses none with one or two CPUs).",
+        "Has no effect, and logs a warning: frontend workers were removed.",
         Section.MEMBER,
         kind=Kind.INT,
         least=-1,

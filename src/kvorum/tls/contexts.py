@@ -62,24 +62,12 @@ class _Side:
         files: tuple[str, ...],
         load: Callable[[TlsInfo], Loaded],
         log: Logger,
-        fallback: TlsInfo | None = None,
     ) -> None:
         self.info = info
-        self._loaded = Reloaded(
-            files, partial(load, info), log, partial(load, fallback) if fallback else None
-        )
+        self._loaded = Reloaded(files, partial(load, info), log)
         self._revoked: Reloaded[dict[int, datetime]] | None = None
         if info.crl_file:
-            self._revoked = Reloaded(
-                [info.crl_file],
-                partial(revoked_serials, info.crl_file),
-                log,
-                partial(revoked_serials, fallback.crl_file) if fallback else None,
-            )
-
-    def usable_files(self) -> dict[str, bytes]:
-        """Return the last valid contents of the files, by path."""
-        return self._loaded.contents() | (self._revoked.contents() if self._revoked else {})
+            self._revoked = Reloaded([info.crl_file], partial(revoked_serials, info.crl_file), log)
 
     def certificates(self) -> tuple[Certificate, ...]:
         """Return the certificates in use."""
@@ -123,15 +111,14 @@ class TlsServer(_Side):
     Args:
         info: The files and settings.
         log: Receives reload messages.
-        fallback: Copies of the files, used until those of `info` are valid.
 
     Raises:
         ConfigError: A file is unusable.
     """
 
-    def __init__(self, info: TlsInfo, log: Logger, fallback: TlsInfo | None = None) -> None:
+    def __init__(self, info: TlsInfo, log: Logger) -> None:
         files = (info.cert_file, info.key_file, info.trusted_ca_file)
-        super().__init__(info, files, _load_server, log, fallback)
+        super().__init__(info, files, _load_server, log)
 
     def session(self) -> Session:
         """Return a session for an accepted connection."""

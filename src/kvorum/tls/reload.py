@@ -35,29 +35,17 @@ class Reloaded(Generic[T]):
         paths: The files. Empty paths are ignored.
         make: Builds the value. Its errors must name the file.
         log: Receives reload messages.
-        fallback: Builds the initial value if the files are invalid.
 
     Raises:
         ConfigError: The initial value cannot be built.
     """
 
-    def __init__(
-        self,
-        paths: Iterable[str],
-        make: Callable[[], T],
-        log: Logger,
-        fallback: Callable[[], T] | None = None,
-    ) -> None:
+    def __init__(self, paths: Iterable[str], make: Callable[[], T], log: Logger) -> None:
         self._paths = tuple(filter(None, paths))
         self._make = make
         self._log = log
-        try:
-            self._contents = self._read()
-            self._value = self._made()
-        except ConfigError:
-            if fallback is None:
-                raise
-            self._contents, self._value = {}, fallback()
+        self._contents = self._read()
+        self._value = self._made()
         self._stamps: Stamps | None = None
         self._invalid: Stamps = ()
         self._retry_s = 0.0
@@ -71,11 +59,6 @@ class Reloaded(Generic[T]):
             with self._renewing:
                 self._renew(stamps)
         return self._value
-
-    def contents(self) -> dict[str, bytes]:
-        """Return the last valid contents of the files, by path."""
-        self.now()
-        return self._contents
 
     def _renew(self, stamps: Stamps) -> None:
         if stamps == self._invalid and monotonic_s() < self._retry_s:

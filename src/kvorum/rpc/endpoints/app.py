@@ -71,19 +71,13 @@ class Endpoints:
         changes_level = pprof or version < LOG_LEVEL_BEFORE
         self._log_level = LogLevel(log, on_log_level) if changes_level else None
         self.pauses = GcPauses()
-        self.frontend_usage: Callable[[], dict[str, float]] = dict
-        """Resource usage of the frontend workers, added to this process's metrics."""
         sources: list[Source] = [server.metrics, calls, self._health.values, self._process]
         if self._checks is not None:
             sources.append(self._checks.values)
         self._metrics = MetricsEndpoint(sources)
 
     def _process(self) -> Values:
-        values = dict(process_values(self.pauses))
-        for name, more in self.frontend_usage().items():
-            if isinstance(own := values.get(name), int | float):
-                values[name] = own + more
-        return values
+        return process_values(self.pauses)
 
     async def client(self, request: HttpRequest) -> HttpResponse:
         """Handle a request on a client port."""

@@ -126,11 +126,6 @@ class GrpcApp(CallServer):
         self._callers = callers
 
     @property
-    def is_open(self) -> bool:
-        """Whether calls need neither authorization nor the learner check."""
-        return self._guard is None and not self.users.enabled
-
-    @property
     def knows_certificates(self) -> bool:
         """Whether clients are authenticated by their certificate's common name."""
         return self.users.enabled and self._callers.by_certificate

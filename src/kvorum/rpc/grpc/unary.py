@@ -271,12 +271,6 @@ class UnaryCall:
         self._server.metrics.finished(self._metrics, took_s, ended)
 
 
-def send_response(stream: Stream, response: bytes) -> None:
-    """Send a complete successful response and close the stream."""
-    if not send_ok(stream, response):
-        _send_in_frames(stream, response)
-
-
 def _send_in_frames(stream: Stream, response: bytes) -> None:
     connection = stream.connection
     # Calls that started before the congestion can no longer wait, so bound their responses.

@@ -1,6 +1,6 @@
 """The authorization gate: a caller's only path to Raft proposals and store reads.
 
-Every route (gRPC, the gateway, frontend workers, locks and elections) passes a request through
+Every route (gRPC, the gateway, locks and elections) passes a request through
 `guarded` or `admits` before its method runs, so a denied request reads nothing and is never
 proposed. `rbac_policy` lists what each RPC requires.
 """

@@ -6,14 +6,13 @@ Writes are validated here before they are proposed, so an invalid one never reac
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 
 from kvorum.mvcc import checks, txn_envelope
 from kvorum.mvcc import txn as transactions
 from kvorum.mvcc.range_stream import RangeChunks, check_range_stream
 from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto import capabilities, entries, strict
-from kvorum.proto.fast_path import parse_fast_put
 from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
@@ -28,7 +27,7 @@ from kvorum.server.api.rbac_policy import RANGE_STREAM, TXN
 from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
+from kvorum.server.interfaces.proposal import ApplyMethod
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
@@ -56,20 +55,12 @@ class KvApi:
         self._propose = access.propose
         self._propose_canonical = access.propose_canonical
         self._read = access.read
-        self._propose_batch = parts.proposals.propose_batch
         self._range_reader = parts.range_reader
         self._txn_checker = TxnChecker(state.store, parts.range_reader)
         self._get_now = parts.range_reader.get
         self._put_fast = state.applier.put_fast
         self._is_stopping = parts.is_stopping
         self.wait_linearizable = parts.reads.wait_linearizable
-
-    def _is_batching(self) -> bool:
-        """Return whether fast-path requests may be batched, which bypasses the auth gate."""
-        return not self._state.auth.enabled
-
-    def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        return self._range_reader.get_all(raws) if self._is_batching() else []
 
     def range(self, request: RangeRequest | FastGet, raw: bytes = b"") -> ReadResponse:
         if isinstance(request, FastGet):
@@ -102,12 +93,6 @@ class KvApi:
         ):
             return self._state.quota.reject_no_space()
         return self._propose(entries.PUT, raw, self._applier.put, request)
-
-    def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
-        cost = sum(map(len, raws)) + PUT_OVERHEAD_BYTES * len(raws)
-        if not (self._is_batching() and self._within_quota(cost)):
-            return []
-        return self._propose_batch(entries.PUT, raws, self._put_fast, parse_fast_put)
 
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response:
         checks.check_delete_range(request)

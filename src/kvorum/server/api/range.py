@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
@@ -78,24 +78,6 @@ class RangeReader:
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
         return response
-
-    def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        store, started_s = self._store, monotonic_s()
-        if self.is_busy or not self._reads.is_new_enough():
-            return []
-        header = self._headers.at(store.revision)
-        responses = []
-        for raw in raws:
-            response = requests.get_fast(store, raw[2 : 2 + raw[1]], header)
-            responses.append(response)
-            if len(response) > SMALL_GET_BYTES_MAX:
-                self.charge(len(response) // BYTES_PER_WORK)
-                if self.is_busy:
-                    store.counters.ranges -= len(responses)  # each is retried separately
-                    return []
-        count = len(raws)
-        self._ranges_s.observe_all((monotonic_s() - started_s) / count, count)
-        return responses
 
     def range(self, request: RangeRequest) -> bytes | LongRead:
         store, started_s = self._store, monotonic_s()

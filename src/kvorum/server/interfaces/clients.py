@@ -45,14 +45,6 @@ class KvServer(Protocol):
     """The KV service. `raw` is the encoded form of `request`."""
 
     def range(self, request: RangeRequest | FastGet, raw: bytes = b"") -> ReadResponse: ...
-    def get_all(self, raws: Sequence[bytes]) -> list[bytes]:
-        """Serve a batch of fast-path gets.
-
-        Returns:
-            The responses. If empty, nothing was done: call `range` for each.
-        """
-        ...
-
     def range_stream(self, request: RangeRequest) -> AsyncIterator[bytes]:
         """Yield encoded RangeResponses whose concatenation is the response of `range`.
 
@@ -62,14 +54,6 @@ class KvServer(Protocol):
         ...
 
     def put(self, request: PutRequest | FastPut, raw: bytes) -> Response: ...
-    def put_all(self, raws: Sequence[bytes]) -> list[Proposal]:
-        """Propose a batch of fast-path puts.
-
-        Returns:
-            The proposals. If empty, nothing was done: call `put` for each.
-        """
-        ...
-
     def delete_range(self, request: DeleteRangeRequest, raw: bytes) -> Response: ...
     def txn(self, request: TxnRequest | FastTxn, raw: bytes) -> Response | ReadResponse: ...
     def compact(self, request: CompactionRequest, raw: bytes) -> Response: ...

@@ -24,14 +24,12 @@ class Proposal:
         term: the Raft term in which it left the proposal queue; 0 until then.
         is_over: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
-        call_context: context of whoever sets `waiter`.
         waiter: called once on completion, unless cancelled. It is cleared first: it references the
             proposal, and the cycle would keep the request in memory until the next garbage
             collection, thousands of requests later.
     """
 
     __slots__ = (
-        "call_context",
         "deadline_s",
         "error",
         "is_over",
@@ -41,8 +39,6 @@ class Proposal:
         "term",
         "waiter",
     )
-
-    call_context: Any
 
     def __init__(self, method: ApplyMethod, request: Any, deadline_s: float) -> None:
         self.method = method

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -203,21 +203,6 @@ class Node:
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._pump)
-
-    def propose_all(self, batch: Sequence[bytes]) -> bool:
-        """Queue all proposals or none. After False, `propose` raises the reason."""
-        if self._stopped:
-            return False
-        limits, size_bytes = self._limits, self._proposals_bytes + sum(map(len, batch))
-        if (
-            len(self._proposals) + len(batch) > limits.count_max
-            or size_bytes > limits.size_bytes_max
-        ):
-            return False
-        self._proposals += batch
-        self._proposals_bytes = size_bytes
-        self._schedule()
-        return True
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a membership change.

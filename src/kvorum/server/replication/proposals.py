@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from kvorum.clock import monotonic_s
@@ -108,32 +108,6 @@ class Proposals:
         proposal = Proposal(method, request, monotonic_s() + self._timeout_s)
         self.pending.add(data, proposal)
         return proposal
-
-    def propose_batch(
-        self,
-        tag: bytes,
-        raws: Sequence[bytes],
-        method: ApplyMethod,
-        parse: Callable[[bytes], Any],
-    ) -> list[Proposal]:
-        """Propose a batch of canonically encoded requests.
-
-        Returns:
-            The proposals. If empty, nothing was proposed: propose each separately.
-        """
-        node, next_id, add = self.node, self._ids.next, self.pending.add
-        batch = [entries.encode(tag, raw, next_id()) for raw in raws]
-        if (
-            self.authorize is not None
-            or max(map(len, batch)) > self._size_max
-            or not node.propose_all(batch)
-        ):
-            return []
-        deadline_s = monotonic_s() + self._timeout_s
-        proposals = [Proposal(method, parse(raw), deadline_s) for raw in raws]
-        for data, proposal in zip(batch, proposals, strict=True):
-            add(data, proposal)
-        return proposals
 
     def propose_data(self, data: bytes, method: ApplyMethod, request: Any) -> asyncio.Future[bytes]:
         """Propose an entry that is already encoded."""

@@ -124,15 +124,6 @@ async def test_denied_request_reads_nothing_and_never_enters_the_log(tmp_path, v
         assert not server.state.alarms.active()
 
 
-async def test_batches_of_plain_requests_are_declined_under_authentication(tmp_path):
-    async with running(tmp_path) as server:
-        get = rpc.RangeRequest(key=b"s").SerializeToString()
-        assert server.api.get_all([get])
-        await enable_auth(server)
-        assert server.api.get_all([get]) == []
-        assert server.api.put_all([rpc.PutRequest(key=b"s", value=b"v").SerializeToString()]) == []
-
-
 def lag(server, monkeypatch):
     """Make reads wait for the next entry, as on a follower that is one entry behind."""
     index = server.state.applied.index + 1
