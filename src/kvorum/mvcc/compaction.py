@@ -14,8 +14,8 @@ Source: docs/facts/disk.md, "Compaction".
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING
 
@@ -31,6 +31,7 @@ STEP_ROWS = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
 READ_ROWS = 1000
 """The most rows scanned per step."""
+_END: list[bytes] = []
 
 
 class Compaction:
@@ -42,9 +43,10 @@ class Compaction:
     """
 
     __slots__ = (
+        "_dropped",
+        "_found",
         "_hashing",
         "_reached",
-        "_removed",
         "_started_s",
         "_store",
         "done",
@@ -73,7 +75,9 @@ class Compaction:
         self._store = store
         self._reached = b""
         """Rows below this key may be deleted."""
-        self._removed = chain(known, self._find_removed())
+        self._dropped = deque(known)
+        """Rows that the index has dropped, and the backend still has."""
+        self._found = self._find_removed()
         self._started_s = monotonic()
         self._hashing = hashing
         self.revision = revision
@@ -102,15 +106,12 @@ class Compaction:
         self._reached = first_row(self.revision + 1)
         if self._hashing is not None:
             self._reached = first_row(self._hash_step(self._hashing) + 1)
-        rows, is_last = self._next_removed(rows_max or STEP_ROWS)
-        delete = store.backend.delete
-        for row in rows:
-            delete(KEY, row)
-        self.rows_removed += len(rows)
+        rows_max = rows_max or STEP_ROWS
+        is_last = self._drop_more(rows_max)
+        has_deleted = self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
-        counters.rows_compacted += len(rows)
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
-        if rows or not is_last or self._hashing is not None:
+        if has_deleted or not is_last or self._hashing is not None:
             return True
         self.took_s = now_s - self._started_s
         counters.compaction_totals_ms.observe(self.took_s * 1000)
@@ -123,19 +124,27 @@ class Compaction:
             store.on_compacted(self)
         return bool(store.compactions)
 
-    def _next_removed(self, rows_max: int) -> tuple[list[bytes], bool]:
-        """Return the next rows to delete, dropped from the index, and whether they are the last."""
-        rows: list[bytes] = []
-        for row in self._removed:
-            if row is None:
-                return rows, False
-            rows.append(row)
-            if len(rows) >= rows_max:
-                return rows, False
-        return rows, True
+    def delete_dropped(self, rows_max: int = STEP_ROWS) -> bool:
+        """Delete rows that the index has dropped. Returns False if the two agree already."""
+        dropped, delete = self._dropped, self._store.backend.delete
+        count = min(rows_max, len(dropped))
+        for _ in range(count):
+            delete(KEY, dropped.popleft())
+        self.rows_removed += count
+        self._store.counters.rows_compacted += count
+        return count > 0
 
-    def _find_removed(self) -> Iterator[bytes | None]:
-        """Yield the rows to delete, ordered by their successors. None marks the end of a step."""
+    def _drop_more(self, rows_max: int) -> bool:
+        """Drop rows from the index until a batch awaits deletion. Returns whether that was all."""
+        while len(self._dropped) < rows_max:
+            rows = next(self._found, _END)
+            if rows is _END or rows is None:
+                return rows is _END
+            self._dropped += rows
+        return False
+
+    def _find_removed(self) -> Iterator[list[bytes] | None]:
+        """Drop each key's compacted rows and yield them. None marks the end of a step."""
         store, last = self._store, first_row(self.revision + 1)
         buried = first_row(self.revision) if store.rules.keep_tombstone_at_compact else last
         index = store.index
@@ -153,11 +162,11 @@ class Compaction:
                 if record == row:
                     continue  # the key's only revision
                 if is_tombstone(row) and row < buried:
-                    yield from drop(key, row + b"\0") or (row,)  # the index may have dropped it
+                    yield drop(key, row + b"\0") or [row]  # the index may have dropped it
                 elif record.startswith(row) or (
                     record >= last and index.last_before(key, record, last) == row
                 ):
-                    yield from drop(key, row)
+                    yield drop(key, row)
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""

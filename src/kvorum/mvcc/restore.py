@@ -8,6 +8,7 @@ Source: docs/facts/disk.md, "Revisions".
 
 from __future__ import annotations
 
+import heapq
 from bisect import bisect
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from kvorum.clock import monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import key_of, parse
+from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk
 from kvorum.mvcc.record import CREATE_AT, MARK_AT, TOMBSTONE_NUMBERS, first_known, is_alive
 from kvorum.mvcc.revision import (
     NEVER_COMPACTED,
@@ -155,6 +157,8 @@ def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
     restorer = Restorer(index, leases, max(finished, scheduled))
     rows = backend.scan(KEY)
     revision = restorer.run(rows if log is None else _log_progress(rows, backend.count(KEY), log))
+    for _ in pack(index):
+        pass
     return StoredIndex(index, leases, revision, finished, scheduled)
 
 
@@ -184,7 +188,20 @@ def read_index(database: DatabaseFile) -> Generator[None, None, StoredIndex]:
     leases: dict[bytes, int] = {}
     restorer = Restorer(index, leases, max(finished, scheduled))
     revision = yield from restorer.steps(database.rows(KEY.name))
+    yield from pack(index)
     return StoredIndex(index, leases, revision, finished, scheduled)
+
+
+def pack(index: KeyIndex) -> Iterator[None]:
+    """Pack the records of a new index, in steps, if it has more than may stay unpacked."""
+    records = index.records
+    if len(records) <= index.loose_max:
+        return
+    ordered = heapq.merge(index.live, index.dead)
+    while keys := list(islice(ordered, CHUNK_KEYS_MAX)):
+        index.packed.append(Chunk.of(keys, map(records.pop, keys)))
+        yield
+    records.clear()  # frees the table
 
 
 def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:

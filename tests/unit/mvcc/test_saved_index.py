@@ -16,12 +16,13 @@ from hypothesis import strategies as st
 
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc import saved_index
-from kvorum.mvcc.restore import StoredIndex, build_index, open_index
+from kvorum.mvcc.restore import StoredIndex, build_index, open_index, pack
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV, revision_key
+from tests.seeds import seeds
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.model import Model
 from tests.unit.mvcc.stores import Client, open_client
@@ -244,6 +245,49 @@ def test_a_compaction_that_was_broken_off_is_ended(saver: Saver) -> None:
     client.finish_compactions()
     client.backend.commit()
     assert_equal(saver.reopen(), build_index(client.backend))
+
+
+@pytest.mark.parametrize("rules", [V3_6, V3_5])
+def test_an_index_saved_at_any_step_of_a_compaction_is_used(rules: Rules) -> None:
+    for seed in seeds(6):
+        random = Random(seed)
+        with open_client(7, 8, rules=rules) as client:
+            for _ in range(60):
+                change_something(client, random)
+            client.finish_compactions()
+            for _ in range(60):
+                client.put(b"%d" % random.randrange(5))
+            saver = Saver(client)
+            client.store.compact(client.store.revision - random.randrange(10))
+            while client.store.compactions:
+                client.store.step_compaction(random.randint(1, 7))
+                saver.save()
+                for _ in range(random.randrange(2)):
+                    client.store.step_compaction(random.randint(1, 7))
+                stored = saver.reopen()
+                assert stored.saved
+                if random.random() < 0.3:
+                    client.restart(stored)
+            client.backend.commit()
+            assert_equal(saver.reopen(), build_index(client.backend))
+            assert client.backend.count(KEY) == sum_of_rows(saver)
+
+
+def sum_of_rows(saver: Saver) -> int:
+    saver.save()
+    keeps = saver.client.store.rules.keep_tombstone_at_compact
+    marks = [mark for mark, _ in saver.client.backend.range(MARKS, b"", None)]
+    return saved_index.read_saved(saver.path, marks, keeps_tombstone=keeps).rows
+
+
+def test_an_index_from_all_rows_is_packed_beyond_the_loose_keys(saver: Saver) -> None:
+    saver.client.backend.commit()
+    wanted, found = build_index(saver.client.backend), build_index(saver.client.backend)
+    assert not list(pack(found.index))
+    found.index.loose_max = 100
+    assert list(pack(found.index))
+    assert not found.index.records
+    assert_equal(found, wanted)
 
 
 def test_a_saved_index_behind_the_last_compaction_is_not_used(saver: Saver) -> None:

@@ -28,7 +28,7 @@ from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
-from kvorum.mvcc.saved_index import MARK_BYTES, Saving
+from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, MARKS
@@ -131,6 +131,8 @@ class IndexSaver:
     async def _save(self, *, is_last: bool = False) -> None:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
+        while settle_compaction(store):  # noqa: ASYNC110 - work in steps, not a wait
+            await asyncio.sleep(0)
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()
