@@ -21,7 +21,7 @@ TESTS ?= tests
 # Parallel test processes; the tests of a file stay in one. The default is twice the number of
 # cores, because tests wait for other processes more than they compute.
 JOBS ?= $(shell $(BIN)/python -c 'import os; print(2 * len(os.sched_getaffinity(0)))')
-# COMPILED=1 runs test, bench, robustness and soak on the compiled build, without the tests that
+# COMPILED=1 runs test, bench-single, robustness and soak on the compiled build, without the tests that
 # patch compiled modules. OPTIMIZE=0 builds five times faster, and runs slower.
 COMPILED ?=
 BUILD := $(if $(COMPILED),build/compiled)
@@ -39,7 +39,7 @@ LOWEST_TESTS := tests/compat/test_smoke.py tests/unit/cli/shared/test_progress.p
 # Tests start thousands of Python processes, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help up check test lowest interop wheel lint format docs bench robustness soak clean
+.PHONY: help up check test lowest interop wheel release lint format docs bench bench-single robustness soak clean
 .PHONY: stock stock32 stock33 stock36 stock37 kubernetes
 
 help:  ## list the targets
@@ -64,6 +64,9 @@ wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled f
 	$(BIN)/python -m hatchling build --target wheel
 	$(COMPILE)
 
+release: $(VENV)/.dev  ## build the sdist and both wheels into dist/, and run a cluster from each
+	$(BIN)/python tools/release.py dist
+
 lint: $(VENV)/.dev  ## style, types, import layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -77,7 +80,10 @@ format: $(VENV)/.dev  ## apply ruff's fixes and formatting
 docs: $(VENV)/.docs  ## build the documentation site into build/site, checking links and anchors
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-bench: $(VENV)/.interop $(STOCK)/.done $(BUILD)  ## benchmark against stock etcd 3.5.1 (half an hour; needs Go)
+bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done build/compiled  ## three members under Kubernetes' load, beside stock (15 minutes; needs Go)
+	$(BIN)/python -m bench.production $(BENCH)
+
+bench-single: $(VENV)/.interop $(STOCK)/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5.1 (half an hour)
 	$(BIN)/python -m bench.run $(BENCH)
 
 robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running members (minutes)
@@ -134,7 +140,7 @@ $(LOWEST)/.done: $(VENV)/bin/python pyproject.toml tools/lowest_versions.py
 		--requirement $(LOWEST)/requirements.txt hypothesis pytest pytest-asyncio
 	@touch $@
 
-COMPILE = HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BIN)/python -m hatchling build --target wheel
+COMPILE = HATCH_BUILD_HOOKS_ENABLE=true $(BIN)/python -m hatchling build --target wheel
 
 build/compiled: pyproject.toml $(shell find src tools/compiled_modules.py -name '*.py')
 	rm -rf $@ build/wheel

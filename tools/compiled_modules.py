@@ -1,4 +1,4 @@
-"""Build hook of the second wheel of `make wheel`: mypyc compiles the modules of `pyproject.toml`.
+"""Build hook of the compiled wheel: mypyc compiles the modules listed in `pyproject.toml`.
 
 Their source is in the wheel too: tracebacks show it.
 """
@@ -10,10 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
-from setuptools import Distribution
-
-# isort: split
-from mypyc.build import mypycify  # looks whether setuptools is there
 
 OPTIMIZE = os.environ.get("OPTIMIZE", "2")
 """As in gcc's `-O2`. 0 takes a fifth of the time, and is for tests."""
@@ -21,6 +17,10 @@ OPTIMIZE = os.environ.get("OPTIMIZE", "2")
 
 class CompiledModules(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        # Imported here: Hatch loads this file before it installs the hook's dependencies.
+        from setuptools import Distribution  # noqa: I001, PLC0415 - mypyc needs it imported first
+        from mypyc.build import mypycify  # noqa: PLC0415
+
         # The build runs in the folder of the project, and its paths get into the extensions.
         paths = [
             str(Path("src/kvorum", folder, f"{name}.py"))

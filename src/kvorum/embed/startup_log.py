@@ -9,7 +9,7 @@ import os
 import sys
 from typing import Any, Final
 
-import kvorum.raft.core
+import kvorum
 from kvorum.cluster.urls import format_initial_cluster
 from kvorum.config.config import Config
 from kvorum.config.gates import GATES
@@ -17,10 +17,10 @@ from kvorum.embed.bootstrap import initial_cluster
 from kvorum.golang.text import duration_text, format_duration
 from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
 from kvorum.proto.versions import Version
+from kvorum.server.api.metrics import IS_COMPILED
 from kvorum.wal import exists
 
 GIT_SHA: Final = f"kvorum-{kvorum.__version__}"
-IS_COMPILED: Final = not str(kvorum.raft.core.__file__).endswith(".py")
 GO_VERSION: Final = f"none (CPython {sys.version.split()[0]}{', compiled' * IS_COMPILED})"
 _BLANK: Final = "<redacted>"
 _GO_MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}

@@ -17,10 +17,12 @@ REPOSITORY = "localhost/kvorum"
 
 _KUBEADM_IMAGE = re.compile(r".+/etcd:v?(\d{1,9})\.(\d{1,9})\.(\d{1,9})(-[\w.-]+)?(@.+)?")
 
-_INSTALL_SSH = """\
+_DEBIAN_PYTHON = re.compile(r"(.*/)?python:(?!.*(alpine|windows)).+")
+
+_INSTALL = """\
 # hadolint ignore=DL3008
 RUN apt-get update \\
-    && apt-get install --yes --no-install-recommends openssh-client \\
+    && apt-get install --yes --no-install-recommends {} \\
     && rm -rf /var/lib/apt/lists/*
 """
 
@@ -44,14 +46,22 @@ def containerfile_text(base: str, extras: str, version: Version) -> str:
         extras: comma-separated package extras.
         version: the etcd version that the image emulates.
     """
-    ssh = _INSTALL_SSH if "backup-sftp" in extras else ""
+    ssh = _INSTALL.format("openssh-client") if "backup-sftp" in extras else ""
+    if _DEBIAN_PYTHON.fullmatch(base):
+        compiler = _INSTALL.format("gcc libc6-dev") + "ARG COMPILED=true"
+    else:
+        compiler = "# Set it to true if the base has a C compiler and Python's headers.\n"
+        compiler += "ARG COMPILED=false"
     return f"""\
 # In a clone of Kvorum: podman build --file deploy/Containerfile --tag {image_name(version)} .
 FROM {base} AS build
+{compiler}
 COPY pyproject.toml README.md LICENSE /kvorum/
+COPY tools/compiled_modules.py /kvorum/tools/
 COPY src /kvorum/src
 RUN python3 -m venv /opt/kvorum \\
-    && /opt/kvorum/bin/pip install --no-cache-dir {json.dumps(f"/kvorum[{extras}]")}
+    && HATCH_BUILD_HOOKS_ENABLE="$COMPILED" \\
+    /opt/kvorum/bin/pip install --no-cache-dir {json.dumps(f"/kvorum[{extras}]")}
 
 FROM {base}
 {ssh}COPY --from=build /opt/kvorum /opt/kvorum

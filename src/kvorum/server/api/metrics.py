@@ -6,11 +6,12 @@ One collection takes about 50 µs, mostly to count the database pages in use.
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import Any, Final
 
 from kvorum.cluster.ids import hex_id
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
+from kvorum.raft import core
 from kvorum.server.apply.state import State
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.maintenance.lease_expiry import LeaseManager
@@ -21,6 +22,8 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
+
+IS_COMPILED: Final = not str(core.__file__).endswith(".py")
 
 
 class MetricsCollector:
@@ -78,6 +81,7 @@ class MetricsCollector:
         }
         return {
             **labelled,
+            "kvorum_server_compiled": int(IS_COMPILED),
             "etcd_server_quota_backend_bytes": options.quota_bytes,
             "etcd_debugging_auth_revision": self._state.auth.revision,
         }

@@ -33,6 +33,7 @@ SERVER: tuple[Family, ...] = (
         "Always 1; the label is the Python version.",
         "server_go_version",
     ),
+    gauge("kvorum_server_compiled", "1 in the compiled build, 0 in pure Python."),
     gauge("etcd_server_id", "Always 1; the label is the member ID in hex.", "server_id"),
     gauge(
         "etcd_server_feature_enabled", "1 if the feature gate is enabled, else 0.", "name", "stage"

@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from pathlib import Path
 from shutil import which
@@ -118,15 +119,19 @@ def test_the_containerfile_follows_the_rules_for_such_files(
 def test_what_the_containerfile_copies_can_be_installed(tmp_path: Path) -> None:
     """Its steps but for the image: a build would have to fetch one."""
     text = (FOLDER / "Containerfile").read_text()
-    copied = [line.split()[1:-1] for line in re.findall(r"^COPY (?!--).*", text, re.M)]
     source = tmp_path / "kvorum"
-    source.mkdir()
-    for name in (name for names in copied for name in names):
-        path = FOLDER.parent / name
-        if path.is_dir():
-            shutil.copytree(path, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-        else:
-            shutil.copy(path, source)
+    for *names, target in map(str.split, re.findall(r"^COPY (?!--)(.*)", text, re.M)):
+        directory = tmp_path / target.lstrip("/")
+        directory.mkdir(parents=True, exist_ok=True)
+        for path in (FOLDER.parent / name for name in names):
+            if path.is_dir():
+                ignored = shutil.ignore_patterns("__pycache__")
+                shutil.copytree(path, directory, ignore=ignored, dirs_exist_ok=True)
+            else:
+                shutil.copy(path, directory)
+    hook = tomllib.loads((source / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
+    assert (source / hook["targets"]["wheel"]["hooks"]["custom"]["path"]).exists()
+    assert "ARG COMPILED=true" in text
     command = [sys.executable, "-m", "pip", "wheel", "--no-deps", f"--wheel-dir={tmp_path}"]
     done = subprocess.run([*command, str(source)], capture_output=True, text=True, check=False)
     if "No matching distribution found for hatchling" in done.stderr:
