@@ -23,11 +23,12 @@ Each needs an ACK and may change every stream's window. Clients that estimate ba
 occasionally.
 """
 SETTINGS_PERIOD_S: Final = 60.0
-PING_ACK_DELAY_S: Final = 0.05
+PING_ACK_DELAY_S: Final = 0.25
 """Delay of the ACK for a frequent BDP (bandwidth-delay product) ping.
 
 grpc-go clients send one after each response unless the previous one is outstanding, so an immediate
-ACK doubles the socket writes. There is no delay while the client's window is too small: the pings
+ACK doubles the socket writes. The delay also makes them choose larger windows, and so send fewer
+WINDOW_UPDATE frames. There is no delay while the client's window is too small: the pings
 exist to detect that.
 """
 
