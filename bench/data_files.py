@@ -54,33 +54,32 @@ DEADLINE_S = 1800.0
 Row = tuple[bytes, bytes]
 
 
-def key_rows(count: int) -> Iterator[list[Row]]:
+def key_rows(count: int, keys: int, value_bytes: int) -> Iterator[list[Row]]:
     """The rows of the bucket `key`: the same ones at every call."""
     noise = random.Random(7).randbytes(4 * MIB)
     for first in range(0, count, CHUNK_ROWS):
         rows = []
         for number in range(first, min(first + CHUNK_ROWS, count)):
-            at = number * 37 % (len(noise) - VALUE_BYTES)
-            key = b"/registry/pods/default/%08d" % number
+            at = number * 37 % (len(noise) - value_bytes)
+            key = b"/registry/pods/default/%08d" % (number % keys)
             revision = number + 2
             pair = KeyValue(
                 key=key,
-                create_revision=revision,
+                create_revision=number % keys + 2,
                 mod_revision=revision,
-                version=1,
-                value=noise[at : at + VALUE_BYTES],
+                version=number // keys + 1,
+                value=noise[at : at + value_bytes],
             )
             rows.append((revision_key(revision, 0), pair.SerializeToString()))
         yield rows
 
 
-def make_snapshot(path: Path, size_mib: int) -> None:
-    """A snapshot file with a trailer, as `snapshot save` writes it."""
-    count = size_mib * MIB // (PAGE_BYTES // ROWS_PER_PAGE)
+def make_snapshot(path: Path, count: int, keys: int, value_bytes: int) -> None:
+    """A snapshot file of `count` revisions, with a trailer, as `snapshot save` writes it."""
     rows: dict[bytes, Callable[[], Iterator[Sequence[Row]]]] = {
         bucket.name: lambda: iter(()) for bucket in BUCKETS
     }
-    rows[KEY.name] = lambda: key_rows(count)
+    rows[KEY.name] = lambda: key_rows(count, keys, value_bytes)
     rows[META.name] = lambda: iter(
         [[(CONSISTENT_INDEX, encode_u64(count + 10)), (TERM, encode_u64(2))]]
     )
@@ -179,7 +178,8 @@ def main() -> None:
     our_results: dict[str, Figures] = {}
     with tempfile.TemporaryDirectory(prefix="kvorum-data-") as name:
         snapshot = Path(name) / "snapshot.db"
-        make_snapshot(snapshot, chosen.mib)
+        count = chosen.mib * MIB // (PAGE_BYTES // ROWS_PER_PAGE)
+        make_snapshot(snapshot, count, count, VALUE_BYTES)
         print(f"snapshot of {snapshot.stat().st_size / MIB:.0f} MiB", flush=True)
         for _ in range(chosen.rounds):
             Round("stock", theirs, snapshot).measure(theirs, stock_results)

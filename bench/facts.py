@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.servers import Server
 
-from kvorum.embed.startup_log import IS_COMPILED
+from kvorum.server.api.metrics import IS_COMPILED
 
 
 def cpu_model() -> str:

@@ -30,7 +30,7 @@ from bench.loadgen import LoadError, build
 from bench.report import plain_table, write
 from bench.results import KVORUM, STOCK, Results, number
 from bench.secured import Sides, secured
-from kvorum.embed.startup_log import IS_COMPILED
+from kvorum.server.api.metrics import IS_COMPILED
 
 RESULTS = Path(__file__).parent / "results"
 READY_DEADLINE_S = 60.0

@@ -33,8 +33,6 @@ from kvorum.wal import WalSnapshot
 TRIMMED_SINCE: Final = Version(3, 6)
 """Since this version `--snapshot-count` concerns only the disk. Source: etcd (memorySnapshotCount).
 """
-SPARE_ENTRIES: Final = 10_000
-"""Entries kept in memory beyond `--snapshot-catchup-entries`: the default snapshot count."""
 TRIM_ENTRIES: Final = 1_000
 """The fewest entries that are trimmed at once."""
 
@@ -75,7 +73,7 @@ class SnapshotTrigger:
         self._log = log
         self._retains_raft_log = retains_raft_log
         self._applied_index = 0
-        self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > SPARE_ENTRIES
+        self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > TRIM_ENTRIES
         self._wanted = False
         self._leaves_log = False
         self._sealed: _Sealed | None = None
@@ -93,7 +91,7 @@ class SnapshotTrigger:
     def _trim(self, node: Node) -> None:
         """Compact the in-memory Raft log between two snapshots."""
         storage, index = self._storage, self._applied_index
-        keep_from = index - self._options.snapshot_catchup_entries - SPARE_ENTRIES
+        keep_from = index - self._options.snapshot_catchup_entries
         if node.is_leader():  # else a slow follower would be sent one snapshot after another
             keep_from = min([keep_from, *node.matched().values()])
         if keep_from - storage.first_index() < TRIM_ENTRIES or self._retains_raft_log():

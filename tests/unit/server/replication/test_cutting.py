@@ -167,7 +167,6 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
     has_learner: bool,
     is_trimmed: bool,
 ) -> None:
-    monkeypatch.setattr(snapshot_trigger, "SPARE_ENTRIES", 20)
     monkeypatch.setattr(snapshot_trigger, "TRIM_ENTRIES", 5)
     options = {**SMALL, "snapshot_count": 500, "emulated_version": version}
     async with running(tmp_path, **options) as server:
@@ -178,7 +177,7 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
         server._snapshotter.advance(server.node)
         storage = server.node._storage
         kept = storage.last_index() - storage.first_index() + 1
-        assert 30 <= kept <= 35 if is_trimmed else kept > 200
+        assert 10 <= kept <= 15 if is_trimmed else kept > 200
         assert files_of(tmp_path) == []
         await put_many(server, 400, b"more/")
         await eventually(lambda: files_of(tmp_path))
