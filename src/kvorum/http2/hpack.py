@@ -62,7 +62,8 @@ class HeaderDecoder:
 
     __slots__ = (
         "_dynamic",
-        "_good_names",
+        "_good_fields",
+        "_literal_at",
         "_saw_bad_value",
         "_size",
         "_size_max",
@@ -78,7 +79,9 @@ class HeaderDecoder:
         """Cache of `decode` results by block. The hot path reads it directly."""
         self.is_malformed = False
         """The last block is not a valid request. Such a block is never cached."""
-        self._good_names: list[bytes] = []
+        self._good_fields: list[tuple[bytes, bytes]] = []
+        self._literal_at = 0
+        """The position of the last literal field in its block."""
         self._saw_bad_value = False
 
     def decode(self, block: bytes) -> DecodedHeaders:
@@ -98,10 +101,12 @@ class HeaderDecoder:
         except HPACKDecodingError as error:
             raise _bad(f"bad Huffman code: {error}") from error
         # Calls with deadlines differ in only one value, so validate their names once.
-        names = [field[0] for field in headers]
-        if names != self._good_names or self._saw_bad_value:
+        good, at = self._good_fields, self._literal_at
+        if at < len(good) == len(headers) and good[at][0] == headers[at][0]:
+            good[at] = headers[at]
+        if good != headers or self._saw_bad_value:
             self.is_malformed = not is_well_formed(headers)
-            self._good_names = [] if self.is_malformed else names
+            self._good_fields = [] if self.is_malformed else list(headers)
         if changed:
             self.known.clear()
         elif self.is_malformed:
@@ -130,6 +135,7 @@ class HeaderDecoder:
                 field = self._entry(index)
             elif first & 0xC0 == 0x40:  # 6.2.1: literal with incremental indexing
                 field, offset = self._literal(block, offset, 0x3F)
+                self._literal_at = len(headers)
                 self._insert(field)
                 changed = True
             elif first & 0xE0 == 0x20:  # 6.3: table size update
@@ -142,6 +148,7 @@ class HeaderDecoder:
                 continue
             else:  # 6.2.2, 6.2.3: literal without indexing, or never indexed
                 field, offset = self._literal(block, offset, 0x0F)
+                self._literal_at = len(headers)
             headers.append(field)
         if len(headers) > UNCOUNTED_FIELDS or end > TABLE_BYTES_MAX:
             # Checked last: repeated references to a table entry copy nothing.
@@ -159,8 +166,11 @@ class HeaderDecoder:
         raise _bad("HPACK index out of range")
 
     def _literal(self, block: bytes, offset: int, mask: int) -> tuple[tuple[bytes, bytes], int]:
-        index, offset = _integer(block, offset, mask)
-        name = b""
+        index, name = block[offset] & mask, b""
+        if index < mask:
+            offset += 1
+        else:
+            index, offset = _integer(block, offset, mask)
         if index:
             name = self._entry(index)[0]
         else:

@@ -34,7 +34,6 @@ import os
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
-from itertools import islice
 from operator import itemgetter
 from pathlib import Path
 from struct import Struct
@@ -62,7 +61,6 @@ LONG_KEYS_TABLE: Final = b"kvorum.longKeys"
 READERS_MAX: Final = 126
 
 CHUNK_BYTES_MAX: Final = 8 * MIB  # a scan's chunk ends at this size
-SLICE_ROWS: Final = 32  # rows read between two checks of that size
 
 META_PAGES: Final = 2
 _BBOLT_MAGIC: Final = b"\xed\xda\x0c\xed"
@@ -237,18 +235,16 @@ class Environment:
             self._cursors[bucket.index] = cursor
         if not _move_to(cursor, start):
             return [], True
-        found = cursor.iternext()
         rows: list[Row] = []
-        size, done = 0, False
-        while len(rows) < rows_max and size < CHUNK_BYTES_MAX and not done:
-            wanted = min(SLICE_ROWS, rows_max - len(rows))
-            part = list(islice(found, wanted))
-            rows += part
-            size += sum([len(value) for _, value in part])
-            done = len(part) < wanted or (end is not None and part[-1][0] >= end)
-        if end is not None:
-            del rows[bisect_left(rows, end, key=_first) :]
-        return rows, done
+        size = 0
+        for row in cursor.iternext():
+            if end is not None and row[0] >= end:
+                break
+            rows.append(row)
+            size += len(row[1])
+            if size >= CHUNK_BYTES_MAX or len(rows) >= rows_max:
+                return rows, False
+        return rows, True
 
     def count(self, bucket: Bucket) -> int:
         """Return the number of rows in a bucket without long keys."""

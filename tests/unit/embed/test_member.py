@@ -15,7 +15,7 @@ from kvorum.client import Client, ClientOptions
 from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, WireError
 from kvorum.wal import lock_newest
-from tests.servers import free_port
+from tests.servers import free_port, start_server
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 20.0
@@ -309,3 +309,10 @@ async def test_a_stop_ends_watches(watched: Member) -> None:
             assert response.events[0].kv.value == b"1"
             await asyncio.wait_for(watched.stop(), DEADLINE_S)
     assert all(is_free(int(url.rpartition(":")[2])) for url in watched.client_urls)
+
+
+@pytest.mark.parametrize("flag", ["--frontend-workers=2", "--front-processes=-1"])
+def test_the_flag_of_the_removed_frontend_workers_warns(flag: str) -> None:
+    with start_server(extra_flags=[flag]) as server:
+        assert "--frontend-workers has no effect" in server.log_text()
+        assert server.pids() == [server.pid]

@@ -156,7 +156,7 @@ def test_a_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
     backend.commit()
     sizes = [len(chunk) for chunk in backend.scan(KEY)]
     assert sum(sizes) == 100
-    assert max(sizes) <= 32
+    assert max(sizes) == 8
 
 
 def test_what_is_put_behind_a_running_scan_is_seen_by_it(backend: Backend) -> None:
