@@ -7,7 +7,7 @@ goes. The seed fixes the requests of each client, but not how they interleave.
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from random import Random
 
 import pytest
@@ -103,13 +103,15 @@ def state_of(member):
 
 def converged_state(members):
     """Leases go on expiring, so one look may differ; a divergence stays."""
-    deadline, states = time.monotonic() + CONVERGE_S, None
+    deadline, states, refusals = time.monotonic() + CONVERGE_S, None, Counter()
     while time.monotonic() < deadline:
-        with suppress(Refused):  # a stock member may not know its own token yet
+        try:
             states = [state_of(member) for member in members]
             if all(state == states[0] for state in states):
                 return states[0]
-    assert states is not None
+        except Refused as refusal:  # a stock member may not know its own token yet
+            refusals[refusal.args] += 1
+    assert states is not None, refusals
     assert states[1:] == [states[0]] * len(states[1:])
     raise AssertionError("unreachable")
 

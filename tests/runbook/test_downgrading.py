@@ -90,6 +90,13 @@ def wait_written(writer: Writer, count: int = 2 * SNAPSHOT_COUNT) -> None:
     wait_until(lambda: len(writer.acknowledged) >= wanted, "writes are acknowledged")
 
 
+def wait_ended(cluster: Cluster, index: int) -> None:
+    port = cluster.members[index].peer_port
+    wait_until(
+        lambda: get("127.0.0.1", "/downgrade/enabled", port)[1] == "false", "the downgrade ends"
+    )
+
+
 def check_nothing_lost(cluster: Cluster, writer: Writer) -> None:
     cluster.wait_equal_hashes()
     assert [writer.missing(target) for target in cluster.targets] == [set()] * 3
@@ -101,17 +108,17 @@ def test_stock_3_5_takes_the_members_over_one_by_one_and_kvorum_takes_them_back(
     with Writer(cluster.targets) as writer:
         wait_written(writer)
         allow_downgrade(cluster)
-        for index in leader_second(cluster):
+        first, *_, last = order = leader_second(cluster)
+        for index in order:
+            if index == last:  # a stock 3.5 leader ends the downgrade without waiting for it
+                cluster.move_leader(first)
+                wait_ended(cluster, last)
             stop(cluster, index)
             assert is_stocks(cluster, index)
-            start_as(cluster, index, "stock3.5")
+            start_as(cluster, index, "stock3.5", "--experimental-downgrade-check-time=200ms")
             wait_written(writer)
         for index in range(3):
-            port = cluster.members[index].peer_port
-            wait_until(
-                lambda port=port: get("127.0.0.1", "/downgrade/enabled", port)[1] == "false",
-                "the downgrade ends",
-            )
+            wait_ended(cluster, index)
         for index in leader_second(cluster):
             stop(cluster, index)
             start_as(cluster, index, "kvorum")

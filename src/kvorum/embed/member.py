@@ -167,7 +167,7 @@ class Member:
         await server.stop()
         if graceful and not server.failed.done():
             target, is_requested = (
-                server.state.cluster.downgrade_target,
+                server.state.export_target,
                 server.maintenance.exports_on_shutdown,
             )
             if target or is_requested or self.config.format_on_stop == FORMAT_ETCD:

@@ -80,6 +80,11 @@ class State:
         self.proposals = proposals
         self._snapshotter = snapshotter
         self._guarded = guarded
+        self.unfinished_downgrade: Version | None = None
+        """The target of a downgrade that a stock member has ended. Not persisted.
+
+        A 3.5 leader does so once the cluster version is down, while newer members still run.
+        """
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
@@ -280,6 +285,14 @@ class State:
             self._log.info("storing new hash", hash=value, **hashed)
 
     # The cluster version.
+
+    @property
+    def export_target(self) -> Version | None:
+        """The version for which a downgrade wants this member's data directory, if any."""
+        target = self.unfinished_downgrade
+        if target is not None and self.cluster.version == target < self._options.version.cluster:
+            return target
+        return self.cluster.downgrade_target
 
     def check_not_downgraded(self) -> None:
         """Raise DowngradeError if this member is too old for its cluster."""

@@ -132,9 +132,9 @@ class DowngradeManager:
         return version.short if self._version >= REFUSED_PRECONDITION_SINCE else str(version)
 
     async def _set(self, target: Version | None) -> None:
-        request = DowngradeInfoSetRequest(
-            enabled=target is not None, ver="" if target is None else str(target)
-        )
+        # Stock ignores the version of a cancellation. Here it tells ours from a stock leader's.
+        version = target or self._cluster.downgrade_target or self._version
+        request = DowngradeInfoSetRequest(enabled=target is not None, ver=str(version))
         await self._propose(entries.DOWNGRADE_INFO_SET, request)
 
     # The monitor.

@@ -99,7 +99,7 @@ class Asked:
     async def _propose(self, tag: bytes, request: DowngradeInfoSetRequest) -> bytes:
         assert tag == entries.DOWNGRADE_INFO_SET
         target = Version(3, 5) if request.enabled else None
-        assert (request.ver == "3.5.0") is request.enabled
+        assert request.ver == "3.5.0" or not (request.enabled or self.cluster.downgrade_target)
         self.cluster.set_downgrade_target(target)
         return b""
 
