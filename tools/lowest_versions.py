@@ -19,7 +19,7 @@ def lowest_versions() -> dict[str, str]:
             requirements += [one for one in more if not one.startswith("kvorum[")]
     versions = {}
     for requirement in requirements:
-        match = re.fullmatch(r"([\w.-]+)>=([\w.]+)(,<[\w.]+)?", requirement)
+        match = re.fullmatch(r"([\w.-]+)>=([\w.]+)(,<[\w.]+)?(;.+)?", requirement)
         if match is None:
             sys.exit(f"{requirement}: expected NAME>=VERSION or NAME>=VERSION,<VERSION")
         versions[match[1]] = match[2]

@@ -1,11 +1,15 @@
 """Run a member inside a Python program: `async with Member(Config(...))`."""
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from kvorum.config.config import Config
     from kvorum.embed.member import Member
+
+if sys.platform != "linux":
+    raise ImportError(f"{__name__} needs Linux, and cannot run on {sys.platform}", name=__name__)
 
 __all__ = ["Config", "Member"]
 

@@ -9,6 +9,8 @@ PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
 def main() -> None:
     """Run the `etcd` console script."""
+    if sys.platform != "linux":
+        sys.exit(f"Error: etcd needs Linux, and cannot run on {sys.platform}")
     gc.disable()  # GC during imports finds nothing and costs a tenth of startup
     warnings.showwarning = lambda *_, **__: None  # until the log is open
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above

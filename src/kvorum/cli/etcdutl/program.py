@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 
 from kvorum.cli.etcdutl.root import ROOT
@@ -10,6 +11,8 @@ from kvorum.cli.shared.program import run_main, run_program
 
 def main() -> None:
     """Run the process's command line."""
+    if sys.platform != "linux":
+        sys.exit(f"Error: etcdutl needs Linux, and cannot run on {sys.platform}")
     run_main(run)
 
 

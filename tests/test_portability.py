@@ -1,0 +1,100 @@
+"""macOS and Windows, as far as Linux can show: the markers, and runs without the server's parts."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+from tests.servers import server_environment, start_server
+
+PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
+SERVER_PACKAGES = {
+    "bcrypt": "bcrypt",
+    "google-crc32c": "google_crc32c",
+    "h11": "h11",
+    "lmdb": "lmdb",
+    "PyJWT": "jwt",
+    "sortedcontainers": "sortedcontainers",
+    "uvloop": "uvloop",
+    "wsproto": "wsproto",
+}
+"""The module of each package that is installed on Linux alone."""
+CLIENT_PARTS = {"aliases", "client", "errors", "facade", "golang", "http2", "option", "proto"}
+
+ELSEWHERE = f"""
+import asyncio, ctypes, sys, urllib.request, uuid  # these choose their parts by the real platform
+sys.platform = "darwin"
+sys.modules.update(dict.fromkeys({[*SERVER_PACKAGES.values(), "fcntl", "pwd", "resource"]}))
+"""
+
+
+def run_python(program: str, *args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-c", program, *args],
+        env=server_environment(),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def run_elsewhere(name: str, *args: str) -> subprocess.CompletedProcess[str]:
+    return run_python(f"{ELSEWHERE}from kvorum.cli.{name} import main; main()", *args)
+
+
+@pytest.mark.parametrize("platform", ["linux", "darwin", "win32"])
+def test_markers_leave_out_only_the_packages_of_the_server(platform: str) -> None:
+    requirements = map(Requirement, tomllib.loads(PYPROJECT.read_text())["project"]["dependencies"])
+    left_out = {
+        requirement.name
+        for requirement in requirements
+        if requirement.marker and not requirement.marker.evaluate({"sys_platform": platform})
+    }
+    assert left_out == (set() if platform == "linux" else SERVER_PACKAGES.keys())
+
+
+def test_importing_the_clients_loads_nothing_of_the_server() -> None:
+    done = run_python(
+        "import sys; before = set(sys.modules)\n"
+        "from kvorum import AsyncEtcd, Etcd; from kvorum.client import *\n"
+        "print(*sys.modules.keys() - before)"
+    )
+    modules = [name.split(".") for name in done.stdout.split()]
+    packages = {path[0] for path in modules} - sys.stdlib_module_names
+    assert packages - {"google"} == {"hpack", "kvorum"}, done.stderr
+    assert {path[1] for path in modules if path[0] == "kvorum" and path[1:]} <= CLIENT_PARTS
+
+
+@pytest.mark.parametrize("line", ["etcd --version", "etcd gateway --help", "etcdutl version"])
+def test_server_commands_elsewhere_say_that_they_need_linux(line: str) -> None:
+    name, *args = line.split()
+    done = run_elsewhere(name, *args)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr == f"Error: {name} needs Linux, and cannot run on darwin\n"
+
+
+def test_embed_elsewhere_raises_import_error() -> None:
+    done = run_python(
+        f"{ELSEWHERE}try: from kvorum.embed import Member\nexcept ImportError as error: print(error)"
+    )
+    assert done.stdout == "kvorum.embed needs Linux, and cannot run on darwin\n", done.stderr
+
+
+def test_client_elsewhere_works_without_the_packages_of_the_server() -> None:
+    program = f"""{ELSEWHERE}from kvorum import Etcd
+with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.cache("") as cache, etcd.lock("job") as lock:
+    etcd.put("key", "value", guard=lock)
+    cache.sync()
+    print(cache["key"])
+"""
+    with start_server() as server:
+        done = run_python(program, server.target)
+        assert done.stdout == "value\n", done.stderr
+        done = run_elsewhere("etcdctl", f"--endpoints={server.target}", "get", "key")
+        assert done.stdout == "key\nvalue\n", done.stderr
