@@ -70,9 +70,7 @@ def wait_for_keys(etcd: Etcd, prefix: str, count: int) -> None:
 def test_gunicorn_workers_share_a_lock(
     etcd: Etcd, target: str, tmp_path: Path, flags: str, workers_count: int, waiters_count: int
 ) -> None:
-    # With --preload the application must patch, as the guide says: the worker would do it too late.
-    patch = "import gevent.monkey; gevent.monkey.patch_all()" if "gevent --preload" in flags else ""
-    (tmp_path / "app.py").write_text(patch + APP)
+    (tmp_path / "app.py").write_text(APP)
     port = free_port()
     command = [sys.executable, "-m", "gunicorn", f"--bind=127.0.0.1:{port}", "--timeout=120"]
     command += [f"--workers={workers_count}", *flags.split(), "app:app"]

@@ -151,11 +151,12 @@ class User:
         held = [holder.token for holder in record.holders if holder.is_held]
         assert len(held) <= 1, f"the lock is held with each of the tokens {held}"
         await self.write(lock)
-        if self._rng.random() < 0.3:
+        if overstays := self._rng.random() < 0.3:
             record.holders.remove(lock)
             await self._lose(lock.token)
         await self._pause()
         await self.write(lock)
+        record.counts["overstays"] += overstays
         record.holders.discard(lock)
         try:
             await self.call(lock.release)

@@ -109,7 +109,7 @@ async def inject_all(cluster: Cluster, proxy: Proxy, record: Record, plan: Plan,
         await asyncio.sleep(rng.choice(plan.lengths_s))
         await asyncio.to_thread(end)
         record.counts[fault] += 1
-    await wait_for_more(record, "Etcd guarded writes", "AsyncEtcd guarded writes", "fenced writes")
+    await wait_for_more(record, "Etcd guarded writes", "AsyncEtcd guarded writes", "overstays")
 
 
 async def run(cluster: Cluster, proxy: Proxy, plan: Plan, seed: int) -> tuple[Record, int]:
