@@ -17,6 +17,7 @@ from kvorum.client.watcher import Watcher
 from kvorum.errors import (
     CompactedError,
     FutureRevisionError,
+    NoLeaderError,
     StatusError,
     UnavailableError,
     WireError,
@@ -195,7 +196,7 @@ class PrefixCache(Mapping[bytes, KeyValue]):
             return None
         if not self._matches(summary):
             return None
-        watcher = Mirror(self._client, self._prefix, self.revision).changes()
+        watcher = Mirror(self._client, self._prefix, self.revision).changes(require_leader=True)
         watcher.history.add(summary.header)
         return watcher
 
@@ -206,18 +207,25 @@ class PrefixCache(Mapping[bytes, KeyValue]):
         self._lists_count += 1
         changes = (Change(key, old.get(key), new.get(key)) for key in sorted(old.keys() | new))
         self._publish(mirror.revision, [change for change in changes if change.old != change.new])
-        return mirror.changes()
+        return mirror.changes(require_leader=True)
 
     async def _follow(self, watcher: Watcher) -> None:
-        """Apply changes until the watch has had to reconnect."""
+        """Apply changes until the watch has had to reconnect.
+
+        The watch requires a leader. Otherwise, with a load balancer as the only endpoint, it would
+        stay on a member that is cut off.
+        """
         self._may_resume = False
         watcher.on_resumed = watcher.cancel
-        async with watcher:
-            async for response in watcher:
-                for revision, events in groupby(response.events, lambda one: one.kv.mod_revision):
-                    self._publish(revision, [self._apply(event) for event in events])
-        self.revision = watcher.next_revision - 1
-        self._may_resume = True
+        try:
+            async with watcher:
+                async for response in watcher:
+                    for revision, events in groupby(response.events, lambda e: e.kv.mod_revision):
+                        self._publish(revision, [self._apply(event) for event in events])
+        except NoLeaderError:
+            self.revision, self._may_resume = watcher.next_revision - 1, True
+            raise
+        self.revision, self._may_resume = watcher.next_revision - 1, True
 
     def _apply(self, event: Event) -> Change:
         key = event.kv.key

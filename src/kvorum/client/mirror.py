@@ -42,10 +42,13 @@ class Mirror:
                 return
             start = response.kvs[-1].key + b"\0"
 
-    def changes(self) -> Watcher:
-        """Return a watcher for all changes after `revision`."""
+    def changes(self, *, require_leader: bool = False) -> Watcher:
+        """Return a watcher for all changes after `revision`. See `Client.watch`."""
         watcher = self._client.watch(
-            self._prefix or EVERYTHING_AFTER, self._end, start_revision=self.revision + 1
+            self._prefix or EVERYTHING_AFTER,
+            self._end,
+            start_revision=self.revision + 1,
+            require_leader=require_leader,
         )
         watcher.history.add(self._header)
         return watcher

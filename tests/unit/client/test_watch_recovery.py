@@ -268,3 +268,18 @@ async def test_login_moves_on_from_a_hung_member(server: Server) -> None:
             await client.authenticate()
     finally:
         hung.close()
+
+
+async def test_cache_with_one_endpoint_leaves_a_stream_without_a_leader() -> None:
+    member = HistoryMember()  # as a load balancer, whose next stream may reach another member
+    async with (
+        serving(member),
+        Client([member.endpoint], options=QUICK) as client,
+        PrefixCache(client, b"k") as cache,
+    ):
+        await until(lambda: len(member.created) == 1)
+        assert member.metadata[member.calls.index(WATCH.path)]["hasleader"] == "true"
+        member.revision = member.read_revision = 60  # a new list would skip to this revision
+        member.outgoing.put_nowait(NoLeaderError())
+        await until(lambda: len(member.created) == 2)
+        assert (member.created[1].start_revision, cache.revision) == (51, 50)
