@@ -81,7 +81,8 @@ def test_server_commands_elsewhere_say_that_they_need_linux(line: str) -> None:
 
 def test_embed_elsewhere_raises_import_error() -> None:
     done = run_python(
-        f"{ELSEWHERE}try: from kvorum.embed import Member\nexcept ImportError as error: print(error)"
+        f"{ELSEWHERE}try: from kvorum.embed import Member\n"
+        "except ImportError as error: print(error)"
     )
     assert done.stdout == "kvorum.embed needs Linux, and cannot run on darwin\n", done.stderr
 
