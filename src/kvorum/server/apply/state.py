@@ -66,6 +66,12 @@ class State:
         guarded: runs a callback and treats its errors as fatal.
     """
 
+    unfinished_downgrade: Version | None = None
+    """The target of a downgrade that a stock member has ended. Not persisted.
+
+    A 3.5 leader does so once the cluster version is down, while newer members still run.
+    """
+
     def __init__(
         self,
         options: ServerOptions,
@@ -80,11 +86,6 @@ class State:
         self.proposals = proposals
         self._snapshotter = snapshotter
         self._guarded = guarded
-        self.unfinished_downgrade: Version | None = None
-        """The target of a downgrade that a stock member has ended. Not persisted.
-
-        A 3.5 leader does so once the cluster version is down, while newer members still run.
-        """
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
