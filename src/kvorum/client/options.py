@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvorum.aliases import Alias, accept_aliases
+from kvorum.client.calls import limits
 
 MIB = 1024 * 1024
-SEND_BYTES_MAX = 2 * MIB
-RECEIVE_BYTES_MAX = 2**31 - 1
+SEND_BYTES_MAX = limits.SEND_BYTES_MAX
+RECEIVE_BYTES_MAX = limits.RECEIVE_BYTES_MAX
 
 
 @accept_aliases
@@ -37,7 +38,7 @@ class ClientOptions:
     round_robin: bool = True
     """Balance requests over the endpoints. If false, use one endpoint until it fails."""
     spread = Alias("round_robin")
-    read_attempt_s: float = 2.0
+    read_attempt_s: float = limits.READ_ATTEMPT_S
     """Time after which an unanswered read is retried on another endpoint, so that a hung member
     cannot use up the timeout.
 
@@ -89,4 +90,4 @@ class WatchLimits:
     events_size_bytes_max: int = 64 * MIB
 
 
-KEEPALIVE_TIME_S_MIN = 10.0
+KEEPALIVE_TIME_S_MIN = limits.KEEPALIVE_TIME_S_MIN

@@ -1,6 +1,6 @@
 """Runs the asynchronous classes for blocking callers, on one background loop per process.
 
-No lock is used here: one could be held during a `fork`, or be created before gevent's patching.
+No lock is waited for: one could be held during a `fork`, or be created before gevent's patching.
 """
 
 from __future__ import annotations
@@ -14,13 +14,20 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
+from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Final, Self
 
+from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.retry import Deadline
 from kvorum.facade.resource import R, check_callback, log
 
 CLEANUP_S_MAX: Final = 2.0
+UNARY_METHODS: Final = frozenset(
+    {"get", "get_entry", "get_prefix", "leader", "put", "put_if_not_exists", "replace"}
+    | {"delete", "delete_prefix", "transaction"}
+)
+"""The methods of `AsyncEtcd` that await only unary calls, and so can run in the caller's thread."""
 
 _loops: dict[int, _Loop] = {}
 """By process ID. A child keeps its parent's objects: finalizers could write to shared sockets."""
@@ -52,6 +59,10 @@ class _Loop:
             else:
                 new.loop.close()
         return found
+
+    def check_caller(self) -> None:
+        if self.thread_id == threading.get_ident():
+            raise RuntimeError("a blocking call on the client's own event loop would never return")
 
     def _run(self) -> None:
         self.thread_id = threading.get_ident()
@@ -87,8 +98,7 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
     its cleanup. If it succeeds nevertheless, `undo` is called on the loop.
     """
     background = _Loop.current()
-    if background.thread_id == threading.get_ident():
-        raise RuntimeError("a blocking call on the client's own event loop would never return")
+    background.check_caller()
     loop = background.loop
     inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
     tasks: list[asyncio.Task[None]] = []
@@ -204,23 +214,68 @@ class Blocking:
 class BlockingClient(Blocking):
     """The base of `Etcd`."""
 
-    _opened = None
+    def __init__(self, new_twin: Callable[[], Any]) -> None:
+        super().__init__(new_twin)
+        self._inlines: dict[int, _Inline] = {}
 
     def __enter__(self) -> Self:
         self._entered_in.add(os.getpid())
         return self
 
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
-        return run(partial(getattr(self._open(), name), *args, **kwargs))
+        inline = self._inlines.get(os.getpid()) or self._start()
+        if name in UNARY_METHODS:
+            return inline.call(name, args, kwargs)
+        try:
+            return super()._call(name, *args, **kwargs)
+        finally:
+            if self._twin.client.transport.closed:
+                inline.direct.close()
 
     def _open(self) -> Any:
         """Return the twin, which from its first use lives as long as this object."""
+        if os.getpid() not in self._inlines:
+            self._start()
+        return self._twin
+
+    def _start(self) -> _Inline:
         twin = self._twin
-        if self._opened is not twin:
-            self._opened = twin
+        new = _Inline(twin)
+        inline = self._inlines.setdefault(os.getpid(), new)
+        if inline is new:
             _Loop.current().spawn(twin.__aenter__)
             weakref.finalize(self, _close, twin, os.getpid()).atexit = False
-        return twin
+        return inline
+
+
+class _Inline:
+    """A copy of an `AsyncEtcd` whose unary calls block, so that its coroutines never suspend."""
+
+    def __init__(self, twin: Any) -> None:
+        self._background = _Loop.current()
+        self.direct = DirectCalls(twin.client.transport, self._background.loop, run)
+        client = twin.client
+        services = {
+            name: _changed(getattr(client, name), _transport=self.direct)
+            for name in ("kv", "leases")
+        }
+        client = _changed(client, **services)
+        self._twin = _changed(twin, client=client, _context=_changed(twin._context, client=client))
+
+    def call(self, name: str, args: tuple[object, ...], kwargs: dict[str, object]) -> Any:
+        self._background.check_caller()
+        try:
+            getattr(self._twin, name)(*args, **kwargs).send(None)
+        except StopIteration as done:
+            return done.value
+        raise AssertionError(f"{name} awaits more than unary calls")
+
+
+def _changed(original: R, **attributes: object) -> R:
+    other = copy(original)
+    for name, value in attributes.items():
+        setattr(other, name, value)
+    return other
 
 
 def _close(twin: Any, pid: int) -> None:

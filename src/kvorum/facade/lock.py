@@ -15,7 +15,7 @@ from typing import Any, Self
 from kvorum.client import Client, compare_create, op_put
 from kvorum.client.background import stop
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.client.calls.retry import Deadline
+from kvorum.client.calls.retry import Deadline, checked_timeout
 from kvorum.client.concurrency.queue import first_operation, key_of, wait_deleted, wait_for_turn
 from kvorum.client.errors import LockLostError
 from kvorum.errors import KvorumError, UnavailableError
@@ -52,10 +52,11 @@ class AsyncLock:
         self._name = context.codec.encode(name)
         self._value = context.codec.encode(value)
         self._ttl_s = checked_ttl(ttl_s)
-        self._timeout_s = timeout_s
+        self._timeout_s = checked_timeout(timeout_s)
         # Without this, a holder that has lost the lock would be guarded by its successor's key.
         self._local = asyncio.Lock()
         self._hold: _Hold | None = None
+        self._was_acquired = False
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -95,6 +96,7 @@ class AsyncLock:
             self._local.release()
             await lease.revoke()
             raise
+        self._was_acquired = True
 
     async def release(self) -> None:
         """Release the lock.
@@ -182,6 +184,8 @@ class AsyncLock:
 
     async def _commit(self, client: Client, request: TxnRequest, timeout_s: Timeout) -> TxnResponse:
         """Commit a transaction only if the lock is held at that revision."""
+        if not self._was_acquired:
+            raise RuntimeError("the lock given as guard was not acquired")
         hold = self._held()
         txn = client.kv.txn().when(compare_create(hold.key, "=", hold.created))
         response = await txn.then(RequestOp(request_txn=request)).commit(timeout_s=timeout_s)

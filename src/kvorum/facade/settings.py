@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TypedDict
+from typing import Any, TypedDict
 
 from kvorum.client import Client, ClientOptions, TlsOptions, parse_endpoint
+from kvorum.client.calls.retry import checked_timeout
 from kvorum.errors import ConfigError
 from kvorum.option import listed
 
@@ -34,14 +35,26 @@ def new_client(endpoints: Sequence[str], settings: Settings) -> Client:
     options = settings.get("options") or ClientOptions()
     if "timeout_s" in settings:
         options = replace(options, timeout_s=settings["timeout_s"])
+    checked_timeout(options.timeout_s)
     return Client(
-        [_with_port(text.strip()) for text in listed(endpoints)],
+        [_with_port(text.strip()) for text in _texts(endpoints)],
         user=settings.get("user"),
         password=settings.get("password"),
         token=settings.get("token"),
         tls=settings.get("tls"),
         options=options,
     )
+
+
+def _texts(endpoints: Any) -> tuple[str, ...]:
+    is_many = isinstance(endpoints, Iterable) and not isinstance(endpoints, bytes)
+    texts = listed(endpoints) if is_many else (endpoints,)
+    for text in texts:
+        if not isinstance(text, str):
+            raise TypeError(
+                f"endpoints must be strings like 'host:2379', not {type(text).__name__}"
+            )
+    return texts
 
 
 def _with_port(text: str) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Generic, Self
 
 from kvorum.client import Watcher
-from kvorum.client.calls.retry import Deadline
+from kvorum.client.calls.retry import Deadline, checked_timeout
 from kvorum.client.history import History
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
@@ -119,7 +119,7 @@ class AsyncWatch(Resource, Generic[T]):
             await self
         if timeout_s is None:
             return await self._receive()
-        limit = asyncio.timeout(timeout_s)
+        limit = asyncio.timeout(checked_timeout(timeout_s))
         try:
             async with limit:
                 await self._receive()

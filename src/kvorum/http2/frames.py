@@ -5,7 +5,6 @@ Source: RFC 9113, sections 4, 6 and 7.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
@@ -47,22 +46,31 @@ SETTING_TABLE_SIZE, SETTING_PUSH, SETTING_MAX_STREAMS, SETTING_WINDOW = 1, 2, 3,
 SETTING_FRAME_SIZE, SETTING_HEADER_LIST = 5, 6
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Limits of one connection."""
+    """Limits of one connection. Not a dataclass, whose import would slow etcdctl down."""
 
-    concurrent_streams: int = 100_000
-    """Further streams get REFUSED_STREAM, which the client may retry."""
-    stream_window: int = 4 * 1024 * 1024
-    """Receive window of a stream; at least one message."""
-    stream_buffer_bytes: int = 4 * 1024 * 1024
-    """Unsent data of one stream above which its sender is paused."""
-    unsent_bytes: int = 256 * 1024 * 1024
-    """Unsent data of all streams above which new requests wait."""
-    held_bytes: int = 256 * 1024 * 1024
-    """Buffered partial requests of all streams. A call that exceeds it fails."""
-    output_bytes: int = 1024 * 1024
-    """Data queued for the socket, however large the client's windows are."""
+    def __init__(
+        self,
+        *,
+        concurrent_streams: int = 100_000,
+        stream_window: int = 4 * 1024 * 1024,
+        stream_buffer_bytes: int = 4 * 1024 * 1024,
+        unsent_bytes: int = 256 * 1024 * 1024,
+        held_bytes: int = 256 * 1024 * 1024,
+        output_bytes: int = 1024 * 1024,
+    ) -> None:
+        self.concurrent_streams: Final = concurrent_streams
+        """Further streams get REFUSED_STREAM, which the client may retry."""
+        self.stream_window: Final = stream_window
+        """Receive window of a stream; at least one message."""
+        self.stream_buffer_bytes: Final = stream_buffer_bytes
+        """Unsent data of one stream above which its sender is paused."""
+        self.unsent_bytes: Final = unsent_bytes
+        """Unsent data of all streams above which new requests wait."""
+        self.held_bytes: Final = held_bytes
+        """Buffered partial requests of all streams. A call that exceeds it fails."""
+        self.output_bytes: Final = output_bytes
+        """Data queued for the socket, however large the client's windows are."""
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:

@@ -3,8 +3,8 @@
 After the first request every field is a one-byte table index. So whole blocks are cached until the
 dynamic table changes; a block that changes it costs one lookup per field.
 
-The static table and the Huffman code come from the `hpack` library. Its own decoder takes 15 to 20
-µs per block, a third of a put.
+The `hpack` library's decoder takes 15 to 20 µs per block, a third of a put. Even its tables are not
+used, because importing them takes as long as a whole run of stock etcdctl.
 
 Source: RFC 7541; the numbers in comments are its sections.
 """
@@ -15,12 +15,9 @@ from collections import deque
 from functools import lru_cache
 from typing import Final
 
-from hpack.exceptions import HPACKDecodingError
-from hpack.table import HeaderTable
-
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.headers import DecodedHeaders, find_forbidden_byte, is_well_formed
-from kvorum.http2.huffman import decode_huffman
+from kvorum.http2.huffman import HuffmanError, decode_huffman
 
 TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""
@@ -35,7 +32,21 @@ UNCOUNTED_FIELDS: Final = 12
 """Up to this many fields from the table or a short block fit in HEADER_LIST_BYTES_MAX."""
 INTEGER_BYTES_MAX: Final = 5
 
-_STATIC: Final = tuple(HeaderTable.STATIC_TABLE)
+_STATIC_FIELDS: Final = b"""
+:authority :method=GET :method=POST :path=/ :path=/index.html :scheme=http :scheme=https :status=200
+:status=204 :status=206 :status=304 :status=400 :status=404 :status=500 accept-charset
+accept-encoding=gzip,+deflate accept-language accept-ranges accept access-control-allow-origin age
+allow authorization cache-control content-disposition content-encoding content-language
+content-length content-location content-range content-type cookie date etag expect expires from host
+if-match if-modified-since if-none-match if-range if-unmodified-since last-modified link location
+max-forwards proxy-authenticate proxy-authorization range referer refresh retry-after server
+set-cookie strict-transport-security transfer-encoding user-agent vary via www-authenticate
+"""
+"""Appendix A, with + for a space."""
+_STATIC: Final = tuple(
+    (field.partition(b"=")[0], field.partition(b"=")[2].replace(b"+", b" "))
+    for field in _STATIC_FIELDS.split()
+)
 _STATIC_COUNT: Final = len(_STATIC)
 _DYNAMIC_FIELD: Final = 0x80 | _STATIC_COUNT + 1
 """Encoding of the indexed field for the newest dynamic table entry."""
@@ -95,7 +106,7 @@ class HeaderDecoder:
             headers, changed = self._decode(block)
         except IndexError:
             raise _bad("truncated header block") from None
-        except HPACKDecodingError as error:
+        except HuffmanError as error:
             raise _bad(f"bad Huffman code: {error}") from error
         # Calls with deadlines differ in only one value, so validate their names once.
         names = [field[0] for field in headers]

@@ -1,8 +1,7 @@
 """HPACK Huffman decoder that consumes a byte per step.
 
-gRPC clients send a different timeout with every call, so it cannot be cached. The `hpack` library's
-table consumes a nibble per step; pairs of its steps are combined here on first use. For 9
-characters this takes a third of the time of its decoder.
+gRPC clients send a different timeout with every call, so it cannot be cached. A node of the code's
+tree is numbered by its bits after a leading 1, so the root is 1.
 
 Source: RFC 7541, 5.2 and appendix B.
 """
@@ -11,36 +10,49 @@ from __future__ import annotations
 
 from typing import Final
 
-from hpack.exceptions import HPACKDecodingError
-from hpack.huffman_table import (
-    HUFFMAN_COMPLETE,
-    HUFFMAN_EMIT_SYMBOL,
-    HUFFMAN_FAIL,
-    HUFFMAN_TABLE,
+_CODE_BITS: Final = (
+    "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca"
+    "d67777777777777777777777878djde6f56565666577666567655677777fbeds"
+    "kmkkmmmnmnnnnnonoomnonnnnlmnmnnomlkmmnnlnmmolmnnllmlnmnnkmmmnmmn"
+    "qqkjmnmpqqqrrqopjlqrrqrollqqsrrrkoklmllnmmppooqnqrqqrrrrrsrrrrrq"
 )
+"""The length of each byte's code, as a digit in base 36. The code is canonical."""
+_END_OF_STRING: Final = 2**31 - 1
+
+
+class HuffmanError(ValueError):
+    """A Huffman-coded string is invalid or incomplete."""
+
+
+def _leaves() -> dict[int, bytes]:
+    leaves: dict[int, bytes] = {}
+    node, depth = 1, 0
+    for bits, byte in sorted((int(digit, 36), byte) for byte, digit in enumerate(_CODE_BITS)):
+        node <<= bits - depth
+        leaves[node] = bytes((byte,))
+        node, depth = node + 1, bits
+    return leaves
 
 
 class _Steps(dict[int, tuple[int, bytes]]):
-    """Lazy transition table: `state | byte` to the next state (shifted) and the emitted symbols.
+    """Lazy transition table: `node << 8 | byte` to the next node (shifted) and the symbols.
 
-    At most 65,536 entries: 256 states times 256 bytes.
+    At most 65,536 entries: 256 inner nodes times 256 bytes.
     """
 
     def __missing__(self, at: int) -> tuple[int, bytes]:
-        state, symbols = at >> 8, b""
-        for nibble in (at >> 4 & 0xF, at & 0xF):
-            state, flags, symbol = HUFFMAN_TABLE[state << 4 | nibble]
-            if flags & HUFFMAN_FAIL:
-                raise HPACKDecodingError("Invalid Huffman string")
-            if flags & HUFFMAN_EMIT_SYMBOL:
-                symbols += bytes((symbol,))
-        step = self[at] = (state << 8 | (_COMPLETE if flags & HUFFMAN_COMPLETE else 0), symbols)
+        node, symbols = at >> 8, b""
+        for shift in range(7, -1, -1):
+            node = node << 1 | at >> shift & 1
+            if node == _END_OF_STRING:
+                raise HuffmanError("Invalid Huffman string")
+            if node in _LEAVES:
+                node, symbols = 1, symbols + _LEAVES[node]
+        step = self[at] = (node << 8, symbols)
         return step
 
 
-_COMPLETE: Final = 1 << 16
-"""Marks an accepting state."""
-_STATE: Final = 0xFF00
+_LEAVES: Final = _leaves()
 _STEPS: Final = _Steps()
 
 
@@ -48,12 +60,13 @@ def decode_huffman(data: bytes) -> bytes:
     """Decode a Huffman-coded string.
 
     Raises:
-        HPACKDecodingError: the code is invalid or incomplete.
+        HuffmanError: the code is invalid or incomplete.
     """
-    state, steps, parts = _COMPLETE, _STEPS, []
+    state, steps, parts = 1 << 8, _STEPS, []
     for byte in data:
-        state, symbols = steps[state & _STATE | byte]
+        state, symbols = steps[state | byte]
         parts.append(symbols)
-    if not state & _COMPLETE:
-        raise HPACKDecodingError("Incomplete Huffman string")
+    node = state >> 8
+    if node > 0xFF or node & node + 1:  # the padding is up to seven 1 bits
+        raise HuffmanError("Incomplete Huffman string")
     return b"".join(parts)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
-from kvorum.client.calls.dial import CLOSED, HANDSHAKE_FAILED
+from kvorum.client.calls.dial import HANDSHAKE_FAILED
+from kvorum.client.calls.status import CLOSED
 from kvorum.errors import WireError
 
 _WANTS_CERTIFICATE: Final = (

@@ -186,13 +186,14 @@ class Listener:
             self._drained.set_result(None)
 
 
-def client_limits(config: RpcConfig) -> Limits:
+def client_limits(config: RpcConfig, **others: int) -> Limits:
     """Return the HTTP/2 limits of a gRPC client connection."""
     return Limits(
         concurrent_streams=config.max_concurrent_streams,
         stream_window=min(
             WINDOW_MAX, max(STREAM_WINDOW_MIN, config.message_bytes_max + HEAD_BYTES)
         ),
+        **others,
     )
 
 

@@ -13,6 +13,8 @@ from tests.servers import server_environment
 START = """
 import asyncio, os, signal, sys, threading, time
 from kvorum import Etcd
+from kvorum.client.calls import direct
+direct.CALLS_BEFORE_DIAL = 2  # use both kinds of connection
 etcd = Etcd.from_env(timeout_s=30)
 """
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all()\n"
@@ -82,11 +84,25 @@ if not os.fork():
 assert os.wait()[1] == 0
 """
 
+BUSY_FORK = """
+def read(key):
+    return [etcd.get(key) for _ in range(50)] == [key] * 50
+
+for key in "abc":
+    etcd.put(key, key)
+reader = gevent.spawn(read, "a")
+gevent.sleep(0.002)  # the child inherits a greenlet that waits for a response
+if not (pid := os.fork()):
+    os._exit(not read("b"))
+assert read("c") and reader.get() and os.waitpid(pid, 0)[1] == 0
+"""
+
 PROGRAMS = {
     "interrupt": START + INTERRUPT,
     "fork": START + FORK,
     "gevent": GEVENT + START + GREENLETS,
     "gevent-then-fork": GEVENT + START + FORK,
+    "gevent-then-fork-in-a-call": GEVENT + START + BUSY_FORK,
     "fork-then-gevent": START + PRELOAD,
 }
 

@@ -122,9 +122,18 @@ def test_an_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
         ("lease", lambda: etcd.put("a", "1", lease="x")),
         ("callback", lambda: etcd.watch("a", callback=3)),
         ("callback", lambda: etcd.cache("a", callback=3)),
+        ("timeout_s", lambda: etcd.put("a", "1", timeout_s="1")),
+        ("timeout_s", lambda: etcd.status(timeout_s="1")),
+        ("timeout_s", lambda: etcd.lock("a", timeout_s="1")),
+        ("timeout_s", lambda: etcd.watch("a").poll("1")),
+        ("timeout_s", lambda: Etcd(timeout_s="1")),
+        ("endpoints", lambda: Etcd(2379)),
+        ("endpoints", lambda: Etcd(("localhost", 2379))),
     ):
         with pytest.raises(TypeError, match=f"{name} must be"):
             call()
+    with pytest.raises(RuntimeError, match="guard was not acquired"):
+        etcd.put("a", "1", guard=etcd.lock("job"))
     assert etcd.get("a") is None
 
 

@@ -130,3 +130,9 @@ def test_what_we_write_is_read_by_another_decoder(fields: list[tuple[bytes, byte
     for name, value, indexed in fields:
         block = (indexed_literal if indexed else literal)(name, value)
         assert [tuple(one) for one in decoder.decode(block, raw=True)] == [(name, value)]
+
+
+def test_the_static_table_is_that_of_the_library() -> None:
+    for index in range(1, 62):
+        block = bytes((0x80 | index,))
+        assert list(HeaderDecoder().decode(block)) == hpack.Decoder().decode(block, raw=True)

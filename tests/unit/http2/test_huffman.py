@@ -10,7 +10,7 @@ from hpack.huffman_table import decode_huffman as library_decode
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.http2.huffman import decode_huffman
+from kvorum.http2.huffman import HuffmanError, decode_huffman
 
 ENCODER = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
 
@@ -25,7 +25,7 @@ def test_any_bytes_are_taken_or_refused_as_the_library_does(data: bytes) -> None
     try:
         wanted = library_decode(data)
     except HPACKDecodingError:
-        with pytest.raises(HPACKDecodingError):
+        with pytest.raises(HuffmanError):
             decode_huffman(data)
     else:
         assert decode_huffman(data) == wanted

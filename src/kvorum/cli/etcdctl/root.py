@@ -156,7 +156,7 @@ ENDPOINT = Group(
     "Check the health, status and KV hash of endpoints",
     {
         "hashkv": f"{_COMMANDS}.endpoint:hash_kv",
-        "health": f"{_COMMANDS}.endpoint:health",
+        "health": f"{_COMMANDS}.health:health",
         "status": f"{_COMMANDS}.endpoint:status",
     },
 )
@@ -166,7 +166,7 @@ MEMBER = Group(
     "Manage the cluster's members",
     {
         "add": f"{_COMMANDS}.member:member_add",
-        "list": f"{_COMMANDS}.member:member_list",
+        "list": f"{_COMMANDS}.member_list:member_list",
         "promote": f"{_COMMANDS}.member:member_promote",
         "remove": f"{_COMMANDS}.member:member_remove",
         "update": f"{_COMMANDS}.member:member_update",

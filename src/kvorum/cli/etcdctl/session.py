@@ -58,15 +58,6 @@ class Session:
         return is_new(status.version)
 
 
-def settings_of(call: Context, known_variables: frozenset[str] = frozenset()) -> Settings:
-    """Load the settings from flags and the environment, and run SRV discovery.
-
-    Raises:
-        CommandError: The settings conflict, or SRV discovery found no endpoint.
-    """
-    return with_discovered(load_settings(call, known_variables))
-
-
 def run(
     call: Context,
     body: Body,

@@ -7,9 +7,9 @@ from typing import TypeVar
 
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.passwords import prompt_password
-from kvorum.cli.shared.settings import Settings
+from kvorum.cli.shared.settings import Settings, tls_options
 from kvorum.cli.shared.stdio import write_error
-from kvorum.client import Client, ClientOptions, Failure, TlsOptions
+from kvorum.client import Client, ClientOptions, Failure
 from kvorum.client.calls.srv import LookupFailedError, client_endpoints
 from kvorum.client.options import RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError
@@ -61,20 +61,6 @@ def new_client(
 
 def _positive(value: NumberT, otherwise: NumberT) -> NumberT:
     return value if value > 0 else otherwise
-
-
-def tls_options(settings: Settings) -> TlsOptions | None:
-    """Return the TLS options; None to use TLS only for https endpoints."""
-    configured = bool(
-        settings.cert or settings.key or settings.cacert or not settings.insecure_transport
-    )
-    if configured:
-        return TlsOptions(
-            ca_file=settings.cacert or None,
-            cert_file=settings.cert or None,
-            key_file=settings.key or None,
-        )
-    return None
 
 
 def with_discovered(settings: Settings) -> Settings:

@@ -24,6 +24,8 @@ TYPE_CHECKING = False  # see kvorum.cli.shared
 if TYPE_CHECKING:
     from typing import Any
 
+    from kvorum.client.calls.tls import TlsOptions
+
 PREFIX = "ETCDCTL_"
 NS = 1_000_000_000
 
@@ -70,6 +72,19 @@ class Settings:
         other = Settings.__new__(Settings)
         vars(other).update(vars(self), **changes)
         return other
+
+
+def tls_options(settings: Settings) -> TlsOptions | None:
+    """Return the TLS options; None to use TLS only for https endpoints."""
+    if settings.insecure_transport and not (settings.cert or settings.key or settings.cacert):
+        return None
+    from kvorum.client.calls.tls import TlsOptions  # noqa: PLC0415 - imports dataclasses
+
+    return TlsOptions(
+        ca_file=settings.cacert or None,
+        cert_file=settings.cert or None,
+        key_file=settings.key or None,
+    )
 
 
 def variable_of(flag: str) -> str:

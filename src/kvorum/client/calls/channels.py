@@ -12,7 +12,7 @@ import weakref
 from contextlib import suppress
 
 from kvorum.client.calls.connection import Connection
-from kvorum.client.calls.dial import DIAL_TIMED_OUT, Dialer
+from kvorum.client.calls.dial import DIAL_TIMED_OUT, Dialer, Route
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.grpc_call import GrpcCall
 from kvorum.client.calls.retry import Deadline
@@ -89,10 +89,18 @@ class Channels:
         """Start a call, which ends at the deadline or after `limit_s`. Raises like `connect`."""
         connection = await self.connect(endpoint, deadline)
         timeout_s = deadline.left_s() if limit_s is None else limit_s
-        authority = endpoint.host if endpoint.is_unix else endpoint.address
         is_secure = self._dialer.is_secure(endpoint)
-        headers = request_headers(authority, is_secure, path, metadata, timeout_s)
+        headers = request_headers(endpoint.authority, is_secure, path, metadata, timeout_s)
         return GrpcCall(connection, headers, request, timeout_s)
+
+    def established(self, loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> Connection | None:
+        """Return a loop's connection to an endpoint if it works. Any thread may ask."""
+        connection = self._current.get((loop, endpoint.text))
+        return connection if connection is not None and connection.http2.can_open() else None
+
+    def route_of(self, connection: Connection) -> Route | None:
+        """Return how a blocking connection can reach the same server, if it can."""
+        return connection.raw and self._dialer.route_of(connection.endpoint, connection.raw)
 
     def _get(self, endpoint: Endpoint) -> Connection:
         if self.closed:

@@ -14,19 +14,17 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Final, cast
 
-from kvorum.client.calls.dial import CLOSED, DIAL_TIMED_OUT, describe_loss
+from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.calls.endpoint import Endpoint
+from kvorum.client.calls.limits import LIMITS, UNSENT_BYTES_MAX
+from kvorum.client.calls.status import CLOSED, PING_TIMED_OUT, describe_loss
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
 from kvorum.errors import ConfigError
 from kvorum.http2.client import ClientConnection, ResponseReceiver
-from kvorum.http2.frames import Limits
 from kvorum.http2.streams import Stream
 
-LIMITS: Final = Limits(stream_buffer_bytes=256 * 1024)
 DIAL_S_MIN: Final = 5.0
 """A dial outlasts its callers' timeouts by up to this, so that a slow handshake serves a retry."""
-UNSENT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Flow control bounds data, but not the ACKs for a server that pings and never reads."""
 FRESH_S: Final = 0.005
 """After a longer silence, `catch_up` is worth its system call."""
 CATCH_UP_ITERATIONS_MAX: Final = 16
@@ -47,7 +45,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
-        self._raw: socket.socket | None = None
+        self.raw: socket.socket | None = None
         self._greeted = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.http2 = ClientConnection(self._schedule_flush, LIMITS)
@@ -57,13 +55,13 @@ class Connection(asyncio.Protocol):
     async def _run(self, dial: Dial) -> None:
         try:
             async with asyncio.timeout(max(self._options.dial_timeout_s, DIAL_S_MIN)):
-                self._raw = await dial(self.endpoint, self)
+                self.raw = await dial(self.endpoint, self)
                 await self._greeted.wait()
         except (OSError, ConfigError) as error:  # the system's CAs are read on first use
             self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
             return
         await self._keep_alive()
-        self._close("keepalive ping failed to receive ACK within timeout")
+        self._close(PING_TIMED_OUT)
 
     async def _keep_alive(self) -> None:
         """Ping a silent server, and return when it does not respond."""
@@ -92,10 +90,10 @@ class Connection(asyncio.Protocol):
         A write on a connection that the server has closed meanwhile could not be retried.
         """
         for _ in range(CATCH_UP_ITERATIONS_MAX):
-            if self._raw is None or self.http2.is_draining:
+            if self.raw is None or self.http2.is_draining:
                 return
             try:
-                self._raw.recv(1, socket.MSG_PEEK)
+                self.raw.recv(1, socket.MSG_PEEK)
             except BlockingIOError:
                 return
             except OSError:
@@ -122,10 +120,6 @@ class Connection(asyncio.Protocol):
         stream = self.http2.open(headers, body, receiver)
         self._flush()
         return stream
-
-    def cancel(self, stream: Stream) -> None:
-        """Reset a stream."""
-        self.http2.cancel(stream)
 
     def close(self) -> None:
         """Close the connection. Its calls raise `ClientClosedError`."""

@@ -11,12 +11,13 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
+from kvorum.client.calls.status import CLOSED, describe_loss, go_text
 from kvorum.client.calls.tls import EXPIRED, UNKNOWN_AUTHORITY, ClientTls, TlsOptions
 
 if TYPE_CHECKING:
@@ -24,22 +25,17 @@ if TYPE_CHECKING:
 
 DIAL_TIMED_OUT: Final = "connection timed out"
 HANDSHAKE_FAILED: Final = "authentication handshake failed: "
-CLOSED: Final = "connection closed"
 STAGGER_S: Final = 0.25
 """The head start of each address of a host name over the next."""
-_ALERTS: Final = {
-    "unknown ca": "unknown certificate authority",
-    "certificate expired": "expired certificate",
-    "certificate revoked": "revoked certificate",
-    "certificate unknown": "unknown certificate",
-}
-"""OpenSSL's names of alerts, where Go's differ."""
 _VERIFY_TEXTS: Final = {
     **dict.fromkeys((2, 18, 19, 20, 21), UNKNOWN_AUTHORITY),
     **dict.fromkeys((9, 10), EXPIRED),
     **dict.fromkeys((62, 64), "certificate is valid for other names"),
 }
 """By the X509_V_ERR codes of OpenSSL's x509_vfy.h."""
+
+Route = tuple[int, Any, "SSLContext | None", str]
+"""An address family, a socket address, and for TLS the context and the server's name."""
 
 
 class Dialer:
@@ -70,6 +66,18 @@ class Dialer:
         if held.received:
             protocol.data_received(held.received)
         return held.sock
+
+    def route_of(self, endpoint: Endpoint, sock: socket.socket) -> Route | None:
+        """Return the route of a dialed socket, unless it needs a proxy or Go's TLS rules."""
+        context = self._tls.context if self._tls and self.is_secure(endpoint) else None
+        if endpoint.text in self._needs_go_rules:
+            return None
+        if endpoint.is_unix:
+            return sock.family, _path_of(endpoint), context, _server_name(endpoint)
+        with suppress(OSError):  # it has been closed
+            if proxy_for(endpoint.host, _port_of(endpoint), os.environ) is None:
+                return sock.family, sock.getpeername(), context, _server_name(endpoint)
+        return None
 
     async def _open_verified(self, endpoint: Endpoint) -> _Held:
         sock = await _open_socket(endpoint)
@@ -124,8 +132,7 @@ async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | N
     loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
     held = _Held(sock)
-    name = endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
-    tls = {} if context is None else {"ssl": context, "server_hostname": name}
+    tls = {} if context is None else {"ssl": context, "server_hostname": _server_name(endpoint)}
     try:
         await create(lambda: held, sock=sock, **tls)
     except OSError as error:
@@ -138,12 +145,24 @@ async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | N
     return held
 
 
+def _server_name(endpoint: Endpoint) -> str:
+    return endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
+
+
+def _path_of(endpoint: Endpoint) -> str:
+    return unquote(endpoint.address, errors="surrogateescape")
+
+
+def _port_of(endpoint: Endpoint) -> int:
+    return int(endpoint.address.rpartition(":")[2])
+
+
 async def _open_socket(endpoint: Endpoint) -> socket.socket:
     if endpoint.is_unix:
         if not hasattr(socket, "AF_UNIX"):
             raise OSError(f"dial unix {endpoint.address}: this system has no Unix sockets")
-        return await _connect(socket.AF_UNIX, unquote(endpoint.address, errors="surrogateescape"))
-    host, port = endpoint.host, int(endpoint.address.rpartition(":")[2])
+        return await _connect(socket.AF_UNIX, _path_of(endpoint))
+    host, port = endpoint.host, _port_of(endpoint)
     proxy = proxy_for(host, port, os.environ)
     if proxy is None:
         return await _connect_to_any(host, port)
@@ -210,7 +229,7 @@ async def _connect(family: int, address: Any) -> socket.socket:
         else:
             host, port = address[:2]
             target = f"tcp [{host}]:{port}" if ":" in host else f"tcp {host}:{port}"
-        raise OSError(f"dial {target}: connect: {_go_text(error)}") from None
+        raise OSError(f"dial {target}: connect: {go_text(error)}") from None
     return sock
 
 
@@ -221,21 +240,3 @@ def _closed_on_error(sock: socket.socket) -> Iterator[None]:
     except BaseException:
         sock.close()
         raise
-
-
-def describe_loss(error: Exception | None) -> str:
-    """Return why a connection ended."""
-    if reason := getattr(error, "reason", None):  # an `ssl.SSLError`
-        _, is_alert, alert = reason.lower().replace("_", " ").partition(" alert ")
-        if is_alert:
-            return f"remote error: tls: {_ALERTS.get(alert, alert)}"
-        if reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
-            return "tls: first record does not look like a TLS handshake"
-        return f"tls: {reason.lower().replace('_', ' ')}"
-    return CLOSED if error is None or isinstance(error, ConnectionError) else _go_text(error)
-
-
-def _go_text(error: Exception) -> str:
-    number = getattr(error, "errno", None)
-    text = os.strerror(number) if number else str(error)
-    return text[:1].lower() + text[1:]

@@ -65,6 +65,11 @@ class Endpoint:
         """The name that the server's certificate must be valid for."""
         return "localhost" if self.is_unix else self.address.rpartition(":")[0].strip("[]")
 
+    @property
+    def authority(self) -> str:
+        """The value of HTTP/2's `:authority`."""
+        return self.host if self.is_unix else self.address
+
 
 _WEB_SCHEMES = {"http": TlsUse.NEVER, "https": TlsUse.ALWAYS}
 _SOCKET_SCHEMES = {"unix": TlsUse.IF_CONFIGURED, "unixs": TlsUse.ALWAYS}
@@ -177,6 +182,8 @@ class EndpointRing:
 
     Unary requests rotate over the endpoints, or use the current one if `round_robin` is off.
     Rotation skips a failed endpoint for `FAILED_S`, unless all others have failed too.
+
+    Another thread may call `next` while the event loop uses the ring.
     """
 
     __slots__ = ("_failed_s", "_index", "_round_robin", "_turn", "endpoints")
@@ -195,16 +202,17 @@ class EndpointRing:
     @property
     def current(self) -> Endpoint:
         """The endpoint that streams use."""
-        return self.endpoints[self._index]
+        endpoints = self.endpoints
+        return endpoints[self._index % len(endpoints)]
 
     def next(self) -> Endpoint:
         """Return the endpoint for the next unary request."""
         endpoints = self.endpoints
         if not self._round_robin:
-            return endpoints[self._index]
+            return self.current
         for _ in endpoints:
-            self._turn = (self._turn + 1) % len(endpoints)
-            endpoint = endpoints[self._turn]
+            self._turn = turn = (self._turn + 1) % len(endpoints)
+            endpoint = endpoints[turn]
             if not self._failed_s or not self._has_failed(endpoint):
                 return endpoint
         return self.current
@@ -229,9 +237,4 @@ class EndpointRing:
 
     def _has_failed(self, endpoint: Endpoint) -> bool:
         failed_s = self._failed_s.get(endpoint)
-        if failed_s is None:
-            return False
-        if monotonic() - failed_s < FAILED_S:
-            return True
-        del self._failed_s[endpoint]
-        return False
+        return failed_s is not None and monotonic() - failed_s < FAILED_S

@@ -12,6 +12,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
+from math import isnan
+from numbers import Real
 from time import monotonic
 
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
@@ -34,12 +36,28 @@ WARN_INTERVAL_S = 60.0
 _log = logging.getLogger("kvorum.client")
 
 
+def checked_timeout(timeout_s: float | None) -> float | None:
+    """Return a caller's timeout as a float.
+
+    Raises:
+        TypeError, ValueError: It is not a number.
+    """
+    if timeout_s is None:
+        return None
+    if not isinstance(timeout_s, (float, int, Real)):
+        raise TypeError(f"timeout_s must be a number or None, not {type(timeout_s).__name__}")
+    if isnan(timeout_s):
+        raise ValueError("timeout_s must be a number or None, not nan")
+    return float(timeout_s)
+
+
 class Deadline:
     """The deadline of a request, shared by all its attempts. A timeout of None never expires."""
 
     __slots__ = ("_end_s",)
 
     def __init__(self, timeout_s: float | None) -> None:
+        timeout_s = checked_timeout(timeout_s)
         self._end_s = None if timeout_s is None else monotonic() + timeout_s
 
     def left_s(self) -> float | None:

@@ -1,21 +1,32 @@
-"""The headers of gRPC requests, and the status of responses.
+"""The headers of gRPC requests, the status of responses, and why a connection ended.
 
 Source: gRPC over HTTP/2; gRPC's "HTTP to gRPC Status Code Mapping"; texts: grpc-go.
 """
 
 from __future__ import annotations
 
+import os
 from functools import lru_cache
 from math import ceil
-from typing import Final, NamedTuple
-from urllib.parse import unquote_to_bytes
+from typing import TYPE_CHECKING, Final
 
-from kvorum.client.calls.token import Metadata
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError, from_wire
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.hpack import literal
 
+if TYPE_CHECKING:
+    from kvorum.client.calls.token import Metadata
+
+CLOSED: Final = "connection closed"
+PING_TIMED_OUT: Final = "keepalive ping failed to receive ACK within timeout"
+_ALERTS: Final = {
+    "unknown ca": "unknown certificate authority",
+    "certificate expired": "expired certificate",
+    "certificate revoked": "revoked certificate",
+    "certificate unknown": "unknown certificate",
+}
+"""OpenSSL's names of alerts, where Go's differ."""
 _TIMEOUT_MAX: Final = 99_999_999
 _HTTP_CODES: Final = {
     b"400": Code.INTERNAL,
@@ -54,7 +65,7 @@ def request_headers(
     return block
 
 
-class Head(NamedTuple):
+class Head:
     """The meaning of a response's headers or trailers.
 
     Attributes:
@@ -63,9 +74,8 @@ class Head(NamedTuple):
         text: The status message.
     """
 
-    is_grpc: bool
-    code: Code
-    text: str
+    def __init__(self, is_grpc: bool, code: Code, text: str) -> None:
+        self.is_grpc, self.code, self.text = is_grpc, code, text
 
 
 def read_head(headers: DecodedHeaders) -> Head:
@@ -80,7 +90,12 @@ def _parse(fields: dict[bytes, bytes]) -> Head:
     http_status, kind = fields.get(b":status", b"200"), fields.get(b"content-type", b"")
     is_grpc = http_status == b"200" and kind.startswith(b"application/grpc")
     if b"grpc-status" in fields:
-        text = unquote_to_bytes(fields.get(b"grpc-message", b"")).decode(errors="replace")
+        message = fields.get(b"grpc-message", b"")
+        if b"%" in message:
+            from urllib.parse import unquote_to_bytes  # noqa: PLC0415 - slow to import
+
+            message = unquote_to_bytes(message)
+        text = message.decode(errors="replace")
         return Head(is_grpc, _CODES.get(fields[b"grpc-status"], Code.UNKNOWN), text)
     if http_status != b"200":
         text = f"unexpected HTTP status code received from server: {repr(http_status)[2:-1]}"
@@ -98,3 +113,36 @@ def wire_error(code: Code, text: str, endpoint: str) -> WireError:
     if code is Code.UNAVAILABLE and isinstance(error, StatusError):
         return ConnectionLostError(text, endpoint)  # from a proxy, or a member that is stopping
     return error
+
+
+def attempt_limit_s(attempt_s: float | None, left_s: float | None) -> float | None:
+    """Return the time limit of one attempt, or None if the deadline comes first."""
+    return (
+        None if attempt_s is not None and left_s is not None and attempt_s >= left_s else attempt_s
+    )
+
+
+def attempt_error(error: WireError, attempt_s: float | None) -> WireError:
+    """Return the error of an attempt. One that outlasted its own limit has lost its connection."""
+    if attempt_s is not None and isinstance(error, DeadlineExceededError):
+        return ConnectionLostError(f"no response within {attempt_s:g} s", error.endpoint)
+    return error
+
+
+def describe_loss(error: Exception | None) -> str:
+    """Return why a connection ended."""
+    if reason := getattr(error, "reason", None):  # an `ssl.SSLError`
+        _, is_alert, alert = reason.lower().replace("_", " ").partition(" alert ")
+        if is_alert:
+            return f"remote error: tls: {_ALERTS.get(alert, alert)}"
+        if reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
+            return "tls: first record does not look like a TLS handshake"
+        return f"tls: {reason.lower().replace('_', ' ')}"
+    return CLOSED if error is None or isinstance(error, ConnectionError) else go_text(error)
+
+
+def go_text(error: Exception) -> str:
+    """Return a system error's text as Go prints it."""
+    number = getattr(error, "errno", None)
+    text = os.strerror(number) if number else str(error)
+    return text[:1].lower() + text[1:]

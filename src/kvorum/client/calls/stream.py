@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic
+from typing import TYPE_CHECKING, Generic
 
 from google.protobuf.message import DecodeError
 
-from kvorum.client.calls.endpoint import Endpoint
-from kvorum.client.calls.grpc_call import GrpcCall
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
-from kvorum.client.calls.token import Metadata
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import Code, StatusError, WireError
+
+if TYPE_CHECKING:
+    from kvorum.client.calls.endpoint import Endpoint
+    from kvorum.client.calls.grpc_call import GrpcCall
+    from kvorum.client.calls.token import Metadata
 
 
 class Stream(Generic[RequestT, ResponseT]):

@@ -27,7 +27,7 @@ _OLD_REVISION = "auth: revision in header is old"
 """Error texts of members before 3.6. Source: docs/facts/client.md, "Errors"."""
 _NO_TOKEN = "auth: user name is empty"
 
-Authenticate = Callable[[AuthenticateRequest], Awaitable[AuthenticateResponse]]
+Authenticate = Callable[[AuthenticateRequest, float | None], Awaitable[AuthenticateResponse]]
 
 
 def is_old_revision(error: WireError) -> bool:
@@ -38,7 +38,7 @@ def is_old_revision(error: WireError) -> bool:
 class TokenSource:
     """Fetches the auth token on first use, and again when a member rejects it."""
 
-    __slots__ = ("_authenticate", "_lock", "_metadata", "_request")
+    __slots__ = ("_authenticate", "_lock", "_request", "cached")
 
     def __init__(
         self,
@@ -53,9 +53,10 @@ class TokenSource:
             raise ConfigError("token cannot be combined with user and password")
         self._request = None if user is None else AuthenticateRequest(name=user, password=password)
         self._authenticate = authenticate
-        self._metadata: Metadata | None = () if user is None else None
+        self.cached: Metadata | None = () if user is None else None
+        """None until the next login."""
         if given is not None:
-            self._metadata = (("token", given),)
+            self.cached = (("token", given),)
         self._lock = asyncio.Lock()
 
     @property
@@ -63,23 +64,23 @@ class TokenSource:
         """Whether a token can be fetched."""
         return self._request is not None
 
-    async def metadata(self) -> Metadata:
-        """Return the auth metadata for a call.
+    async def metadata(self, timeout_s: float | None = None) -> Metadata:
+        """Return the auth metadata for a call. `timeout_s` replaces a login's default timeout.
 
         Raises:
             AuthFailedError: The user or password is wrong.
         """
-        if self._metadata is not None:
-            return self._metadata
+        if self.cached is not None:
+            return self.cached
         async with self._lock:  # concurrent calls share one fetch
-            if self._metadata is None:
-                self._metadata = await self._fetch()
-        return self._metadata
+            if self.cached is None:
+                self.cached = await self._fetch(timeout_s)
+        return self.cached
 
-    async def _fetch(self) -> Metadata:
+    async def _fetch(self, timeout_s: float | None) -> Metadata:
         assert self._request is not None
         try:
-            response = await self._authenticate(self._request)
+            response = await self._authenticate(self._request, timeout_s)
         except AuthNotEnabledError:
             return ()  # no token is needed
         return (("token", response.token),)
@@ -89,7 +90,7 @@ class TokenSource:
         if not self.has_user:
             return False
         if isinstance(error, UserEmptyError) or error.message == _NO_TOKEN:
-            return not self._metadata  # auth was disabled at the last fetch
+            return not self.cached  # auth was disabled at the last fetch
         is_invalid = isinstance(error, InvalidAuthTokenError) or error.message == _INVALID_TOKEN
         return is_invalid or is_old_revision(error)
 
@@ -98,5 +99,5 @@ class TokenSource:
 
         Only the token that the call used is dropped, so concurrent failures cause one refresh.
         """
-        if self.renews(error) and self._metadata == metadata:
-            self._metadata = None
+        if self.renews(error) and self.cached == metadata:
+            self.cached = None

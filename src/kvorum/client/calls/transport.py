@@ -9,18 +9,18 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvorum.client.calls.channels import Channels
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
 from kvorum.client.calls.grpc_call import GrpcCall
 from kvorum.client.calls.methods import AUTHENTICATE, RANGE, Method, RequestT, ResponseT
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
+from kvorum.client.calls.status import attempt_error, attempt_limit_s
 from kvorum.client.calls.stream import Stream, decode
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource, is_old_revision
 from kvorum.client.errors import (
-    ConnectionLostError,
     DeadlineExceededError,
     TransportError,
 )
@@ -48,10 +48,18 @@ class Failure:
     error: WireError
 
 
+class FirstAttempt(NamedTuple):
+    """The endpoint that a blocking caller chose, and the error if it made the attempt itself."""
+
+    endpoint: Endpoint
+    error: WireError | None = None
+    token: Metadata = ()
+
+
 class Transport:
     """Executes the RPCs of all of a client's services."""
 
-    __slots__ = ("_always", "_channels", "_on_failure", "_token", "options", "ring")
+    __slots__ = ("_channels", "_on_failure", "_token", "always", "options", "ring")
 
     def __init__(
         self,
@@ -69,11 +77,21 @@ class Transport:
         self._channels = Channels(options, tls)
         self._token = TokenSource(user, password, self._authenticate, token)
         self._on_failure = on_failure
-        self._always = REQUIRE_LEADER if options.require_leader else ()
+        self.always = REQUIRE_LEADER if options.require_leader else ()
+        """The metadata of every unary call."""
 
     @property
     def closed(self) -> bool:
         return self._channels.closed
+
+    @property
+    def channels(self) -> Channels:
+        return self._channels
+
+    @property
+    def cached_token(self) -> Metadata | None:
+        """The auth metadata for a call, or None if a login must come first."""
+        return self._token.cached
 
     async def close(self) -> None:
         """Close all connections. Calls in flight raise `ClientClosedError`."""
@@ -83,7 +101,7 @@ class Transport:
         """Return a transport on the same connections with another caller's token, for proxying."""
         other = copy(self)
         other._token = TokenSource(None, None, self._authenticate, token)
-        other._always = REQUIRE_LEADER if require_leader else ()
+        other.always = REQUIRE_LEADER if require_leader else ()
         return other
 
     async def unary(
@@ -95,6 +113,7 @@ class Transport:
         endpoint: str | None = None,
         report: bool = True,
         search_s: float | None = None,
+        first: FirstAttempt | None = None,
     ) -> ResponseT:
         """Make a unary call, with retries, and return the response.
 
@@ -106,6 +125,7 @@ class Transport:
             report: Whether to pass failures to `on_failure`.
             search_s: Stop starting new attempts after this time (default: `timeout_s`). The last
                 attempt may run longer.
+            first: Continue from this attempt. A failed one is repeated only if that is safe.
 
         Raises:
             WireError: A class from `kvorum.errors` or `kvorum.client.errors`.
@@ -118,11 +138,15 @@ class Transport:
         retry: Retry | None = None
         attempt_timeout_s = self.options.read_attempt_s
         while True:
-            target = ring.next()
+            target = ring.next() if first is None else first.endpoint
             attempt_s = attempt_timeout_s if method.is_read and len(ring) > 1 else None
             try:
+                if first is not None and first.error is not None:
+                    self._token.on_error(first.token, first.error)
+                    raise first.error
                 return await self._attempt(target, method, message, deadline, attempt_s)
             except WireError as error:
+                first = None
                 attempt_timeout_s *= 2
                 if retry is None:
                     retry = self.retry(ring, search, is_read=method.is_read)
@@ -151,20 +175,15 @@ class Transport:
         metadata: Metadata = ()
         if method is not AUTHENTICATE:
             metadata = await self._metadata_for(endpoint, deadline)
-        left_s = deadline.left_s()
-        if attempt_s is not None and left_s is not None and attempt_s >= left_s:
-            attempt_s = None
+        attempt_s = attempt_limit_s(attempt_s, deadline.left_s())
         call = await self._channels.start(
-            endpoint, method.path, request, (*metadata, *self._always), deadline, attempt_s
+            endpoint, method.path, request, (*metadata, *self.always), deadline, attempt_s
         )
         try:
             return decode(method, await call.read_only())
         except WireError as error:
             self._token.on_error(metadata, error)
-            if attempt_s is not None and isinstance(error, DeadlineExceededError):
-                text = f"no response within {attempt_s:g} s"
-                raise ConnectionLostError(text, endpoint.text) from None
-            raise
+            raise attempt_error(error, attempt_s) from None
         finally:
             call.cancel()
 
@@ -172,7 +191,15 @@ class Transport:
         """Return the token. Connect before a login, so that an unreachable member is skipped."""
         if self._token.has_user:
             await self._channels.connect(endpoint, deadline)
-        return await self._token.metadata()
+        if (cached := self._token.cached) is not None:
+            return cached
+        try:
+            async with asyncio.timeout(deadline.left_s()) as limit:  # another call's login too
+                return await self._token.metadata(deadline.left_s())
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise DeadlineExceededError(endpoint.text) from None
 
     def _check_size(
         self, method: Method[RequestT, ResponseT], size_bytes: int, endpoint: Endpoint
@@ -201,12 +228,15 @@ class Transport:
         """
         await self._token.metadata()
 
-    async def _authenticate(self, request: AuthenticateRequest) -> AuthenticateResponse:
-        # A hung member uses up one dial timeout, so allow one for each endpoint.
-        dial_s, request_s = self.options.dial_timeout_s, self.options.timeout_s
-        timeout_s = dial_s * len(self.ring)
-        if request_s is not None:
-            timeout_s = min(timeout_s, max(dial_s, request_s))
+    async def _authenticate(
+        self, request: AuthenticateRequest, timeout_s: float | None
+    ) -> AuthenticateResponse:
+        if timeout_s is None:
+            # A hung member uses up one dial timeout, so allow one for each endpoint.
+            dial_s, request_s = self.options.dial_timeout_s, self.options.timeout_s
+            timeout_s = dial_s * len(self.ring)
+            if request_s is not None:
+                timeout_s = min(timeout_s, max(dial_s, request_s))
         return await self.unary(AUTHENTICATE, request, timeout_s=timeout_s)
 
     async def open_stream(

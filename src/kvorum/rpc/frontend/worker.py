@@ -16,7 +16,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 import uvloop
@@ -311,7 +310,7 @@ class FrontendListener(Listener):
             None,
             config=setup.config,
             # The member buffers for a slow client, so the worker need not.
-            limits=replace(client_limits(setup.config), stream_buffer_bytes=FRAME_BYTES_MAX),
+            limits=client_limits(setup.config, stream_buffer_bytes=FRAME_BYTES_MAX),
             acceptor=Acceptor(log, setup.connections_max, at_once=1),
             secured=secured,
             log=log,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvorum.cli.etcdctl.connection_errors import describe_attempt, describe_connection
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, DeadlineExceededError
-from kvorum.client.calls.dial import CLOSED
+from kvorum.client.calls.status import CLOSED
 from kvorum.errors import EmptyKeyError
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, Failure
+from kvorum.client import Client, DeadlineExceededError, Failure
 from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, PUT, RANGE
 from kvorum.errors import (
     AuthFailedError,
@@ -28,6 +28,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from tests.unit.client.fakes import FakeMember, fail, serving
+from tests.unit.server.members import eventually
 
 
 class GuardedMember(FakeMember):
@@ -62,6 +63,27 @@ async def test_calls_that_begin_together_share_one_token() -> None:
     async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert member.calls.count(AUTHENTICATE.path) == 1
+
+
+async def test_a_login_has_the_timeout_of_each_call() -> None:
+    async def authenticate(request: AuthenticateRequest, context: Any) -> AuthenticateResponse:
+        limits_s.append(context.time_remaining())
+        await released.wait()
+        return await member.authenticate(request, context)
+
+    member, released, limits_s = GuardedMember(), asyncio.Event(), []
+    member.unary[AUTHENTICATE.path] = authenticate
+    async with (
+        serving(member),
+        Client(member.endpoint, user="u", password="pw") as client,
+    ):
+        patient = asyncio.create_task(client.kv.get(b"k", timeout_s=600))
+        await eventually(lambda: limits_s)
+        with pytest.raises(DeadlineExceededError):
+            await client.kv.get(b"k", timeout_s=0.05)
+        released.set()
+        await patient
+        assert limits_s[0] > 500
 
 
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)

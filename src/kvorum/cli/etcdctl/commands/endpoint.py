@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from time import perf_counter_ns
 
+from kvorum.cli.etcdctl.commands.health import CLUSTER_TEXT, HEALTH_KEY
 from kvorum.cli.etcdctl.display import EndpointHash, EndpointHealth, EndpointStatus, display_of
 from kvorum.cli.etcdctl.session import (
     Session,
@@ -12,10 +13,9 @@ from kvorum.cli.etcdctl.session import (
     endpoints_of,
     make_client,
     run,
-    settings_of,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.connection import resolve_password
+from kvorum.cli.shared.connection import resolve_password, with_discovered
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import Stamp
 from kvorum.cli.shared.pflag import BOOL, INT64
@@ -27,14 +27,9 @@ from kvorum.golang.text import format_duration
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmResponse
 
-_CLUSTER_TEXT = "use all members of the cluster instead of --endpoints"
-
-HEALTH_KEY = b"health"
-"""The key that a health check reads. It need not exist."""
-
 
 @command("status", "", "Show the status of each endpoint")
-@flag("cluster", BOOL, False, _CLUSTER_TEXT)
+@flag("cluster", BOOL, False, CLUSTER_TEXT)
 def status(call: Context) -> None:
     async def body(session: Session) -> None:
         statuses, failed = [], False
@@ -58,7 +53,7 @@ def status(call: Context) -> None:
 
 
 @command("hashkv", "", "Show the KV history hash of each endpoint")
-@flag("cluster", BOOL, False, _CLUSTER_TEXT)
+@flag("cluster", BOOL, False, CLUSTER_TEXT)
 @flag("rev", INT64, 0, "hash up to this revision (0 means the current revision)")
 def hash_kv(call: Context) -> None:
     async def body(session: Session) -> None:
@@ -80,10 +75,13 @@ def hash_kv(call: Context) -> None:
     run(call, body)
 
 
-@command("health", "", "Check the health of each endpoint")
-@flag("cluster", BOOL, False, _CLUSTER_TEXT)
-def health(call: Context) -> None:
-    settings = settings_of(call)
+def check_health(call: Context, settings: Settings) -> None:
+    """Print the health of each endpoint.
+
+    Raises:
+        CommandError: One is unhealthy.
+    """
+    settings = with_discovered(settings)
     display = display_of(settings)
     settings = resolve_password(settings)
     healths = asyncio.run(_healths(call, settings))

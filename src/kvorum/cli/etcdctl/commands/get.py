@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from time import monotonic
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
 
-from kvorum.cli.etcdctl.commands.get_direct import try_call
-from kvorum.cli.etcdctl.commands.get_wire import encode_request, keys_and_values
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
-from kvorum.cli.etcdctl.keylines import key_lines
+from kvorum.cli.etcdctl.unary import run_unary
+from kvorum.cli.etcdctl.wire import RANGE
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
-from kvorum.cli.shared.settings import Settings, load_settings
-from kvorum.cli.shared.stdio import write
+from kvorum.cli.shared.settings import load_settings
 
-TYPE_CHECKING = False  # see kvorum.cli.shared
 if TYPE_CHECKING:
-    from typing import Any
+    from kvorum.cli.etcdctl.display import Display
+    from kvorum.cli.etcdctl.plain import PlainDisplay
+    from kvorum.cli.etcdctl.session import Session
+    from kvorum.proto.rpc_pb2 import RangeResponse
 
 # Source: etcd's rpc.proto, SortOrder and SortTarget of RangeRequest.
 _ORDERS = {"": 0, "ASCEND": 1, "DESCEND": 2}
@@ -47,35 +48,39 @@ _TARGETS = {"": 0, "KEY": 0, "VERSION": 1, "CREATE": 2, "MODIFY": 3, "VALUE": 4}
 @flag("sort-by", STRING, "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION")
 def get(call: Context) -> None:
     fields = range_fields(call.args, call.flag_set.values)
-    settings = load_settings(call)
-    started_s = monotonic()
-    if _get_directly(call, settings, fields):
-        return
-    left_s = settings.command_timeout_s - (monotonic() - started_s)
-    # Importing the client library does not count against the command timeout.
-    from kvorum.cli.etcdctl.commands.get_client import read  # noqa: PLC0415
 
-    read(call, settings.replace(command_timeout_s=left_s), fields)
+    def show(display: Display | PlainDisplay, response: RangeResponse) -> None:
+        if call.get_bool("count-only") and display.name != "fields":
+            raise bad_args("--count-only is only for `--write-out=fields`")
+        value_only = call.get_bool("print-value-only")
+        if value_only and display.name != "simple":
+            raise bad_args("print-value-only is only for `--write-out=simple`")
+        display.get(response, value_only=value_only)
 
+    async def stream(session: Session) -> None:
+        show(session.display, await _streamed(session, fields))
 
-def _get_directly(call: Context, settings: Settings, fields: Mapping[str, int | bytes]) -> bool:
-    """Try the fast path without the client library. Return False if nothing was printed."""
-    if settings.write_out != "simple" or call.get_bool("stream") or call.get_bool("count-only"):
-        return False
-    response = try_call(settings, b"/etcdserverpb.KV/Range", encode_request(fields))
-    if response is None:
-        return False
-    value_only = call.get_bool("print-value-only")
-    write(
-        b"".join(
-            key_lines(key, value, is_hex=settings.hex, value_only=value_only)
-            for key, value in keys_and_values(response)
-        )
-    )
-    return True
+    if call.get_bool("stream"):
+        from kvorum.cli.etcdctl.session import run  # noqa: PLC0415 - see `unary`
+
+        run(call, stream)
+    else:
+        run_unary(load_settings(call), RANGE, fields, show)
 
 
-def range_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, int | bytes]:
+async def _streamed(session: Session, fields: Mapping[str, Any]) -> RangeResponse:
+    """Merge the chunks of a RangeStream, which avoids the message size limit."""
+    from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse  # noqa: PLC0415
+
+    whole = RangeResponse()
+    chunks = session.client.kv.range_stream(RangeRequest(**fields), timeout_s=session.timeout_s)
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            whole.MergeFrom(chunk)
+    return whole
+
+
+def range_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, Any]:
     """Return the RangeRequest fields for the arguments and flags of `get`.
 
     Raises:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
@@ -12,26 +11,6 @@ from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
 from kvorum.golang.values import GoParseError, parse_uint
-
-
-@command(
-    "list",
-    "",
-    "List the members of the cluster",
-    "With --write-out=simple each line has: ID, status, name, peer URLs, client URLs, whether the "
-    "member is a learner.",
-)
-@flag("consistency", STRING, "l", CONSISTENCY_TEXT, choices=CONSISTENCIES)
-def member_list(call: Context) -> None:
-    linearizable = not is_serializable(call.get_str("consistency"))
-
-    async def body(session: Session) -> None:
-        response = await session.client.cluster.member_list(
-            linearizable=linearizable, timeout_s=session.timeout_s
-        )
-        session.display.member_list(response)
-
-    run(call, body)
 
 
 @command(

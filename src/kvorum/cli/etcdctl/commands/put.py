@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from kvorum.cli.etcdctl.session import Session, run
+from kvorum.cli.etcdctl.unary import run_unary
+from kvorum.cli.etcdctl.wire import PUT
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, STRING
+from kvorum.cli.shared.settings import load_settings
 from kvorum.cli.shared.stdio import stdin
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.values import GoParseError, parse_int
-from kvorum.proto.rpc_pb2 import PutRequest
 
 _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 
@@ -30,19 +31,14 @@ _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 @flag("ignore-value", BOOL, False, "keep the key's current value")
 @flag("ignore-lease", BOOL, False, "keep the key's current lease")
 def put(call: Context) -> None:
-    request = put_request(call.args, call.flag_set.values, may_read_stdin=True)
-
-    async def body(session: Session) -> None:
-        response = await session.client.kv.put_request(request, timeout_s=session.timeout_s)
-        session.display.put(response)
-
-    run(call, body)
+    fields = put_fields(call.args, call.flag_set.values, may_read_stdin=True)
+    run_unary(load_settings(call), PUT, fields, lambda display, response: display.put(response))
 
 
-def put_request(
+def put_fields(
     words: Sequence[str], flags: Mapping[str, Any], *, may_read_stdin: bool
-) -> PutRequest:
-    """Build the request from the arguments and flags of `put`.
+) -> dict[str, Any]:
+    """Return the PutRequest fields for the arguments and flags of `put`.
 
     Raises:
         CommandError: They are invalid.
@@ -56,14 +52,14 @@ def put_request(
         lease = parse_int(flags["lease"], 16)
     except GoParseError as error:
         raise bad_args(f"bad lease ID ({error}), expecting ID in Hex") from None
-    return PutRequest(
-        key=to_bytes(words[0]),
-        value=value,
-        lease=lease,
-        prev_kv=flags["prev-kv"],
-        ignore_value=flags["ignore-value"],
-        ignore_lease=flags["ignore-lease"],
-    )
+    return {
+        "key": to_bytes(words[0]),
+        "value": value,
+        "lease": lease,
+        "prev_kv": flags["prev-kv"],
+        "ignore_value": flags["ignore-value"],
+        "ignore_lease": flags["ignore-lease"],
+    }
 
 
 def _value(words: Sequence[str], *, may_read_stdin: bool) -> bytes:

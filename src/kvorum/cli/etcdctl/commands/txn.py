@@ -11,8 +11,7 @@ from typing import TypeVar
 
 from kvorum.cli.etcdctl.commands.delete import delete, delete_request
 from kvorum.cli.etcdctl.commands.get import get, range_fields
-from kvorum.cli.etcdctl.commands.get_client import request_of
-from kvorum.cli.etcdctl.commands.put import put, put_request
+from kvorum.cli.etcdctl.commands.put import put, put_fields
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
 from kvorum.cli.etcdctl.commands.typed_words import split_args
 from kvorum.cli.etcdctl.session import Session, run
@@ -22,7 +21,7 @@ from kvorum.cli.shared.helptext import usage_of
 from kvorum.cli.shared.pflag import BOOL, FlagError, FlagSet
 from kvorum.cli.shared.stdio import stdin, write_error, write_text
 from kvorum.golang.quote import to_text
-from kvorum.proto.rpc_pb2 import RequestOp, TxnRequest
+from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 
 ItemT = TypeVar("ItemT")
 
@@ -104,9 +103,11 @@ def _operation(name: str, flag_set: FlagSet) -> RequestOp:
     words, flags = flag_set.arguments, flag_set.values
     match name:
         case "put":
-            return RequestOp(request_put=put_request(words, flags, may_read_stdin=False))
+            return RequestOp(
+                request_put=PutRequest(**put_fields(words, flags, may_read_stdin=False))
+            )
         case "get":
-            return RequestOp(request_range=request_of(range_fields(words, flags)))
+            return RequestOp(request_range=RangeRequest(**range_fields(words, flags)))
     return RequestOp(request_delete_range=delete_request(words, flags))
 
 

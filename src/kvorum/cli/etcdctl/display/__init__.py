@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointHealth, EndpointStatus
+from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatus
+from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.settings import Settings
 

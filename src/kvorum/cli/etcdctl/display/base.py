@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NoReturn, Protocol
 
+from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
@@ -42,16 +43,6 @@ class Changed(Protocol):
 
     @property
     def header(self) -> ResponseHeader: ...
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EndpointHealth:
-    """The result of a health check. `took` is a duration in Go's format."""
-
-    endpoint: str
-    healthy: bool
-    took: str = ""
-    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,11 +10,10 @@ from kvorum.cli.etcdctl.display.base import (
     Changed,
     Display,
     EndpointHash,
-    EndpointHealth,
     EndpointStatus,
 )
 from kvorum.cli.etcdctl.display.output_version import is_new
-from kvorum.cli.etcdctl.display.rows import truth
+from kvorum.cli.etcdctl.plain import EndpointHealth, truth
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import quote
 from kvorum.proto.alarms import alarm_name

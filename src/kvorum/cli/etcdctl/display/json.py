@@ -7,8 +7,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointHealth, EndpointStatus
+from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
 from kvorum.cli.etcdctl.display.responses import ResponseDisplay
+from kvorum.cli.etcdctl.plain import EndpointHealth
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.json import encode, fields_of
 from kvorum.proto.rpc_pb2 import (

@@ -7,26 +7,10 @@ from typing import Final
 
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
 from kvorum.cli.etcdctl.display.output_version import is_new
+from kvorum.cli.etcdctl.plain import truth
 from kvorum.golang.text import format_size
 from kvorum.proto.alarms import alarm_name
-from kvorum.proto.rpc_pb2 import NONE, AlarmMember, Member, StatusResponse
-
-
-def truth(value: bool) -> str:
-    """Format a boolean as Go does."""
-    return "true" if value else "false"
-
-
-def member_row(member: Member) -> list[str]:
-    return [
-        f"{member.ID:x}",
-        "started" if member.name else "unstarted",
-        member.name,
-        ",".join(member.peerURLs),
-        ",".join(member.clientURLs),
-        truth(member.isLearner),
-    ]
-
+from kvorum.proto.rpc_pb2 import NONE, AlarmMember, StatusResponse
 
 Column = tuple[str, Callable[[StatusResponse], str], bool]
 """The header, the cell formatter, and whether the column is new in 3.6."""

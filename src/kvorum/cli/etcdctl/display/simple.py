@@ -8,21 +8,18 @@ from kvorum.cli.etcdctl.display.base import (
     Changed,
     Display,
     EndpointHash,
-    EndpointHealth,
     EndpointStatus,
 )
 from kvorum.cli.etcdctl.display.roles import role_text
 from kvorum.cli.etcdctl.display.rows import (
     alarm_text,
     hash_table,
-    member_row,
     status_table,
-    truth,
 )
-from kvorum.cli.etcdctl.keylines import key_lines
-from kvorum.cli.shared.stdio import write, write_error, write_text
+from kvorum.cli.etcdctl.plain import PlainDisplay, truth, write_rows
+from kvorum.cli.shared.stdio import write, write_text
 from kvorum.golang.quote import quote, to_text
-from kvorum.proto.kv_pb2 import Event, KeyValue
+from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.rpc_pb2 import (
     AlarmResponse,
     AuthRoleGetResponse,
@@ -38,33 +35,18 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeResponse,
     LeaseTimeToLiveResponse,
     MemberAddResponse,
-    MemberListResponse,
     MemberPromoteResponse,
     MemberRemoveResponse,
     MemberUpdateResponse,
     MoveLeaderResponse,
-    PutResponse,
-    RangeResponse,
     ResponseHeader,
     TxnResponse,
     WatchResponse,
 )
 
 
-class SimpleDisplay(Display):
+class SimpleDisplay(PlainDisplay, Display):
     r"""Prints keys and values one per line, raw or (with `is_hex`) as `\x61`."""
-
-    name = "simple"
-
-    def __init__(self, *, is_hex: bool) -> None:
-        self._is_hex = is_hex
-
-    def get(self, response: RangeResponse, *, value_only: bool = False) -> None:
-        write(b"".join(self._kv(kv, value_only=value_only) for kv in response.kvs))
-
-    def put(self, response: PutResponse) -> None:
-        previous = self._kv(response.prev_kv) if response.HasField("prev_kv") else b""
-        write(b"OK\n" + previous)
 
     def delete(self, response: DeleteRangeResponse) -> None:
         write(b"%d\n" % response.deleted + b"".join(map(self._kv, response.prev_kvs)))
@@ -115,9 +97,6 @@ class SimpleDisplay(Display):
 
     def alarm(self, response: AlarmResponse) -> None:
         write_text("".join(f"{alarm_text(alarm)}\n" for alarm in response.alarms))
-
-    def member_list(self, response: MemberListResponse) -> None:
-        _write_rows([member_row(member) for member in response.members])
 
     def member_add(
         self, name: str, peer_urls: str, response: MemberAddResponse, *, as_learner: bool = False
@@ -173,30 +152,11 @@ class SimpleDisplay(Display):
     def role_list(self, response: AuthRoleListResponse) -> None:
         write_text("".join(f"{name}\n" for name in response.roles))
 
-    def endpoint_health(self, healths: Sequence[EndpointHealth]) -> None:
-        for health in healths:
-            if health.error:
-                write_error(
-                    f"{health.endpoint} is unhealthy: failed to commit proposal: {health.error}\n"
-                )
-            else:
-                write_text(
-                    f"{health.endpoint} is healthy: successfully committed proposal: "
-                    f"took = {health.took}\n"
-                )
-
     def endpoint_status(self, statuses: Sequence[EndpointStatus]) -> None:
-        _write_rows(status_table(statuses)[1])
+        write_rows(status_table(statuses)[1])
 
     def endpoint_hash_kv(self, hashes: Sequence[EndpointHash]) -> None:
-        _write_rows(hash_table(hashes)[1])
-
-    def _kv(self, kv: KeyValue, *, value_only: bool = False) -> bytes:
-        return key_lines(kv.key, kv.value, is_hex=self._is_hex, value_only=value_only)
-
-
-def _write_rows(rows: Sequence[Sequence[str]]) -> None:
-    write_text("".join(", ".join(row) + "\n" for row in rows))
+        write_rows(hash_table(hashes)[1])
 
 
 def _changed(member_id: int, what: str, header: ResponseHeader) -> str:

@@ -1,0 +1,78 @@
+"""The simple output format of the commonest commands, which run without the message classes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from kvorum.cli.shared.stdio import write, write_error, write_text
+
+if TYPE_CHECKING:
+    from kvorum.proto.kv_pb2 import KeyValue
+    from kvorum.proto.rpc_pb2 import Member, MemberListResponse, PutResponse, RangeResponse
+
+
+class EndpointHealth:
+    """The result of a health check. `took` is a duration in Go's format."""
+
+    def __init__(self, *, endpoint: str, healthy: bool, took: str = "", error: str = "") -> None:
+        self.endpoint, self.healthy, self.took, self.error = endpoint, healthy, took, error
+
+
+class PlainDisplay:
+    r"""The base of `SimpleDisplay`. With `is_hex`, keys and values are printed as `\x61`."""
+
+    name = "simple"
+
+    def __init__(self, *, is_hex: bool) -> None:
+        self._is_hex = is_hex
+
+    def get(self, response: RangeResponse, *, value_only: bool = False) -> None:
+        write(b"".join(self._kv(kv, value_only=value_only) for kv in response.kvs))
+
+    def put(self, response: PutResponse) -> None:
+        previous = self._kv(response.prev_kv) if response.HasField("prev_kv") else b""
+        write(b"OK\n" + previous)
+
+    def member_list(self, response: MemberListResponse) -> None:
+        write_rows([member_row(member) for member in response.members])
+
+    def endpoint_health(self, healths: Sequence[EndpointHealth]) -> None:
+        for health in healths:
+            if health.error:
+                write_error(
+                    f"{health.endpoint} is unhealthy: failed to commit proposal: {health.error}\n"
+                )
+            else:
+                write_text(
+                    f"{health.endpoint} is healthy: successfully committed proposal: "
+                    f"took = {health.took}\n"
+                )
+
+    def _kv(self, kv: KeyValue, *, value_only: bool = False) -> bytes:
+        last = self._shown(kv.value) + b"\n"
+        return last if value_only else self._shown(kv.key) + b"\n" + last
+
+    def _shown(self, value: bytes) -> bytes:
+        return b"".join(b"\\x%02x" % byte for byte in value) if self._is_hex else value
+
+
+def write_rows(rows: Sequence[Sequence[str]]) -> None:
+    """Print one line for each row."""
+    write_text("".join(", ".join(row) + "\n" for row in rows))
+
+
+def truth(value: bool) -> str:
+    """Format a boolean as Go does."""
+    return "true" if value else "false"
+
+
+def member_row(member: Member) -> list[str]:
+    return [
+        f"{member.ID:x}",
+        "started" if member.name else "unstarted",
+        member.name,
+        ",".join(member.peerURLs),
+        ",".join(member.clientURLs),
+        truth(member.isLearner),
+    ]

@@ -1,0 +1,147 @@
+"""Runs the commonest commands without asyncio and protobuf, whose imports dominate a run.
+
+The first attempt is made on a blocking connection. The client library gets every setting that this
+module does not cover, and continues after a failed attempt as if it had made it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Callable, Mapping
+from time import monotonic, perf_counter_ns
+from typing import TYPE_CHECKING, Any
+
+from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
+from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
+from kvorum.cli.shared.settings import Settings, tls_options
+from kvorum.client.calls.blocking import BlockingConnection, patience_s
+from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
+from kvorum.errors import ConfigError, WireError
+from kvorum.golang.text import format_duration
+
+if TYPE_CHECKING:
+    from kvorum.cli.etcdctl.display import Display
+    from kvorum.cli.etcdctl.session import Session
+
+    Show = Callable[[Display | PlainDisplay, Any], None]
+
+_ADDRESS = r"(?:(https?)://)?(([0-9A-Za-z.-]+):([0-9]{1,5}))"
+_PORT_MAX = 65_535
+
+
+def run_unary(settings: Settings, rpc: Rpc, fields: Mapping[str, int | bytes], show: Show) -> None:
+    """Make one call, and pass the printer and the response to `show`.
+
+    Raises:
+        CommandError
+    """
+    request, endpoints = rpc.encode(fields), settings.endpoints
+    connection = None
+    if endpoints and len(request) <= SEND_BYTES_MAX:
+        connection = _dial(settings, endpoints[os.urandom(1)[0] % len(endpoints)])
+    if connection is None:
+        _run_with_library(settings, rpc, fields, show, None)
+        return
+    timeout_s, started_s = settings.command_timeout_s, monotonic()
+    attempt_s = READ_ATTEMPT_S if rpc.is_read and len(endpoints) > 1 else None
+    try:
+        response = rpc.decode(connection.call(rpc.path, request, (), timeout_s, attempt_s))
+    except WireError as error:
+        failure = connection.endpoint, error
+    else:
+        show(PlainDisplay(is_hex=settings.hex), response)
+        return
+    finally:
+        connection.close()
+    rest = settings.replace(command_timeout_s=max(0.0, timeout_s - (monotonic() - started_s)))
+    _run_with_library(rest, rpc, fields, show, failure)
+
+
+def _run_with_library(
+    settings: Settings,
+    rpc: Rpc,
+    fields: Mapping[str, int | bytes],
+    show: Show,
+    failure: tuple[str, WireError] | None,
+) -> None:
+    from kvorum.cli.etcdctl.session import run_with  # noqa: PLC0415 - see the top
+    from kvorum.client.calls import endpoint, methods, transport  # noqa: PLC0415
+
+    method = getattr(methods, rpc.name)
+    first = failure and transport.FirstAttempt(endpoint.parse_endpoint(failure[0]), failure[1])
+
+    async def body(session: Session) -> None:
+        response = await session.client.transport.unary(
+            method, method.request(**fields), timeout_s=session.timeout_s, first=first
+        )
+        show(session.display, response)
+
+    run_with(settings, body)
+
+
+def show_if_healthy(settings: Settings, key: bytes) -> bool:
+    """Print the endpoints' health if all prove healthy at once, and return whether they did."""
+    healths = []
+    limit_s = patience_s(settings.command_timeout_s)
+    for endpoint in settings.endpoints:
+        start_ns = perf_counter_ns()
+        if (connection := _dial(settings, endpoint)) is None:
+            return False
+        try:
+            RANGE.decode(connection.call(RANGE.path, RANGE.encode({"key": key}), (), limit_s))
+            took = format_duration(perf_counter_ns() - start_ns)
+            if not connection.can_call():
+                return False
+            if ALARM_GET.decode(connection.call(ALARM_GET.path, b"", (), limit_s)).alarms:
+                return False
+        except WireError:
+            return False
+        finally:
+            connection.close()
+        healths.append(EndpointHealth(endpoint=endpoint, healthy=True, took=took))
+    PlainDisplay(is_hex=False).endpoint_health(healths)
+    return bool(healths)
+
+
+def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
+    """Return a connection, or None if the client library has to dial."""
+    parts = re.fullmatch(_ADDRESS, endpoint)
+    if parts is None or int(parts[4]) > _PORT_MAX or _needs_library(settings):
+        return None
+    scheme, authority, host, port = parts.groups()
+    context = None
+    try:
+        if (options := tls_options(settings)) is not None:
+            from kvorum.client.calls.tls import ClientTls  # noqa: PLC0415 - only TLS needs it
+
+            tls = ClientTls(options, verify=not settings.insecure_skip_tls_verify)
+            context = None if scheme == "http" else tls.context
+        elif scheme == "https":
+            return None
+        # A str host would import the IDNA codec.
+        addresses = socket.getaddrinfo(host.encode(), int(port), type=socket.SOCK_STREAM)
+    except (OSError, ConfigError):
+        return None
+    keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
+    end_s = monotonic() + patience_s(min(settings.command_timeout_s, settings.dial_timeout_s))
+    for family, *_, address in addresses:
+        connection = BlockingConnection(endpoint, authority, RECEIVE_BYTES_MAX, keepalive_s)
+        left_s = end_s - monotonic()
+        if left_s > 0 and connection.dial(family, address, context, host.rstrip("."), left_s):
+            return connection
+    return None
+
+
+def _needs_library(settings: Settings) -> bool:
+    return bool(
+        settings.write_out != "simple"
+        or settings.user
+        or settings.auth_jwt_token
+        or settings.discovery_srv
+        or settings.max_request_bytes
+        or settings.max_recv_bytes
+        or os.environ.get("HTTPS_PROXY")
+        or os.environ.get("https_proxy")
+    )

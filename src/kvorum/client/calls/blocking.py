@@ -1,0 +1,291 @@
+"""An HTTP/2 connection that the calling thread drives, for one unary call at a time.
+
+It saves `Etcd` a switch of threads, and etcdctl the import of asyncio. It makes only a request's
+first attempt: `Transport.unary` takes over any failure, so retries have one implementation. A
+failed dial is not reported either, since the transport dials again and gives the verdict.
+"""
+
+from __future__ import annotations
+
+import os
+import selectors
+import socket
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.calls.call_state import NOT_UNARY, CallState, framed
+from kvorum.client.calls.limits import KEEPALIVE_TIME_S_MIN, LIMITS, UNSENT_BYTES_MAX
+from kvorum.client.calls.status import (
+    CLOSED,
+    PING_TIMED_OUT,
+    attempt_error,
+    attempt_limit_s,
+    describe_loss,
+    request_headers,
+)
+from kvorum.client.errors import ConnectionLostError
+from kvorum.errors import WireError
+from kvorum.http2.client import ClientConnection
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from kvorum.client.calls.token import Metadata
+
+PATIENCE_S: Final = 0.25
+"""The longest that an optional step, such as a dial, may delay the transport."""
+_READ_BYTES: Final = 64 * 1024
+_CATCH_UP_READS_MAX: Final = 16
+_WAIT_S_MAX: Final = 3600.0
+"""poll rejects huge timeouts."""
+_NEVER: Final = float("inf")
+
+
+def patience_s(timeout_s: float | None) -> float:
+    """Return how long an optional step may take, leaving most of `timeout_s` to the transport."""
+    return PATIENCE_S if timeout_s is None else min(PATIENCE_S, timeout_s / 4)
+
+
+class BlockingConnection:
+    """A connection for one thread at a time. Any thread may call `abort`.
+
+    Args:
+        endpoint: The endpoint as the user wrote it.
+        authority: The value of `:authority`.
+        receive_bytes_max: The limit of a response.
+        keepalive_s: The silence after which a waiting call pings, and the timeout of the ping.
+    """
+
+    def __init__(
+        self,
+        endpoint: str,
+        authority: str,
+        receive_bytes_max: int,
+        keepalive_s: tuple[float, float],
+    ) -> None:
+        self.endpoint, self.receive_bytes_max = endpoint, receive_bytes_max
+        self.is_closed = self.is_closed_by_client = False
+        self.http2 = ClientConnection(lambda: None, LIMITS)
+        self.received_s = monotonic()
+        self._authority = authority
+        self._ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
+        self._ping_timeout_s = keepalive_s[1]
+        self._pinged_s: float | None = None
+        self._tls: _Tls | None = None
+        self._unsent = bytearray()
+        self._pid = os.getpid()
+
+    def dial(
+        self, family: int, address: Any, context: SSLContext | None, host: str, timeout_s: float
+    ) -> bool:
+        """Connect, and return whether a call can be made. If not, the connection is closed."""
+        end_s = monotonic() + timeout_s
+        try:
+            self._sock = socket.socket(family)
+        except OSError:
+            return False
+        # Not epoll or kqueue, whose state a forked child would share.
+        self._selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
+        self._key = self._selector.register(self._sock, selectors.EVENT_READ)
+        is_open = False
+        try:
+            self._connect(address, context, host)
+            while not self.http2.has_preface and not self.http2.closing and monotonic() < end_s:
+                self._exchange(end_s)
+            is_open = self.http2.can_open()
+        finally:
+            if not is_open:
+                self.close()
+        return is_open
+
+    def _connect(self, address: Any, context: SSLContext | None, host: str) -> None:
+        try:
+            self._sock.setblocking(False)
+            if context is not None:
+                self._tls = _Tls(context, host)
+            if not isinstance(address, str):
+                self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._sock.connect(address)
+        except BlockingIOError:
+            pass  # the first write waits for it
+        except (OSError, ValueError) as error:  # ValueError: TLS cannot send this host name
+            self._lose(error)
+
+    def can_call(self) -> bool:
+        """Process what has arrived, and return whether a call can be made.
+
+        A write on a connection that the server has closed meanwhile could not be retried.
+        """
+        for _ in range(_CATCH_UP_READS_MAX):
+            if not self._read():
+                break
+        return self.http2.can_open()
+
+    def call(
+        self,
+        path: str,
+        request: bytes,
+        metadata: Metadata,
+        timeout_s: float | None,
+        attempt_s: float | None = None,
+    ) -> bytes:
+        """Make a unary call. If `attempt_s` passes first, the connection counts as lost.
+
+        Raises:
+            WireError: The connection stays usable if `can_call` says so. After any other
+                exception, such as KeyboardInterrupt, it must be closed.
+        """
+        attempt_s = attempt_limit_s(attempt_s, timeout_s)
+        limit_s = timeout_s if attempt_s is None else attempt_s
+        headers = request_headers(self._authority, self._tls is not None, path, metadata, limit_s)
+        call = _Call(self, headers, request, limit_s)
+        try:
+            message = call.read()
+            if message is None or call.read() is not None:
+                raise ConnectionLostError(NOT_UNARY, self.endpoint)
+        except WireError as error:
+            call.cancel()
+            self._write()  # the reset
+            raise attempt_error(error, attempt_s) from None
+        return message
+
+    def wait(self, end_s: float) -> None:
+        """Wait for the server until `end_s` at most, and ping it if it is silent."""
+        if self._pinged_s is None:
+            self._exchange(min(end_s, self.received_s + self._ping_after_s))
+            if monotonic() >= self.received_s + self._ping_after_s:
+                self._pinged_s = monotonic()
+                self.http2.ping()
+            return
+        self._exchange(min(end_s, self._pinged_s + self._ping_timeout_s))
+        if self._pinged_s is not None and monotonic() >= self._pinged_s + self._ping_timeout_s:
+            self.http2.lost(PING_TIMED_OUT)
+
+    def abort(self) -> None:
+        """Make a call in flight raise `ClientClosedError`."""
+        self.is_closed_by_client = True
+        with suppress(OSError):
+            self._sock.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self.http2.lost(CLOSED)
+        self._selector.close()
+        self._sock.close()
+        self.is_closed = True
+
+    def _exchange(self, end_s: float) -> None:
+        self._write()
+        if self.http2.closing:
+            self.http2.lost(CLOSED)
+            return
+        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0)
+        if events != self._key.events:
+            self._key = self._selector.modify(self._sock, events)
+        self._selector.select(min(end_s - monotonic(), _WAIT_S_MAX))
+        if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our socket
+            import threading  # noqa: PLC0415
+
+            threading.Event().wait()
+        self._read()
+
+    def _write(self) -> None:
+        http2, tls, unsent = self.http2, self._tls, self._unsent
+        try:
+            while not http2.closing:
+                if not unsent:
+                    http2.refill()
+                if tls is not None:
+                    unsent += tls.encrypt(http2)
+                elif http2.output:
+                    unsent += b"".join(http2.take_output())
+                if not unsent:
+                    return
+                del unsent[: self._sock.send(unsent)]
+        except BlockingIOError:
+            if len(unsent) > UNSENT_BYTES_MAX:
+                http2.lost("the server does not read")
+        except OSError as error:
+            self.can_call()  # the server may have responded before it closed
+            self._lose(error)
+
+    def _read(self) -> bool:
+        """Process the next bytes, and return whether there were any."""
+        try:
+            data = self._sock.recv(_READ_BYTES)
+            if not data:
+                self.http2.lost(CLOSED)
+                return False
+            self.received_s, self._pinged_s = monotonic(), None
+            if self._tls is None:
+                self.http2.receive(data)
+            else:
+                self._tls.decrypt(data, self.http2)
+        except BlockingIOError:
+            return False
+        except OSError as error:
+            self._lose(error)
+            return False
+        return True
+
+    def _lose(self, error: Exception) -> None:
+        if isinstance(error, OSError) and error.errno is None:
+            raise error  # from a signal handler, such as an alarm's TimeoutError
+        self.http2.lost(describe_loss(error))
+
+
+class _Call(CallState):
+    __slots__ = ("_end_s",)
+    _connection: BlockingConnection
+
+    def __init__(
+        self,
+        connection: BlockingConnection,
+        headers: bytes,
+        request: bytes,
+        timeout_s: float | None,
+    ) -> None:
+        super().__init__(connection, connection.endpoint)
+        self._end_s = _NEVER if timeout_s is None else monotonic() + timeout_s
+        self._stream = connection.http2.open(headers, framed(request), self)
+
+    def read(self) -> bytes | None:
+        while (message := self._take()) is None and not self._is_done:
+            self._connection.wait(self._end_s)
+            if not self._is_done and self._is_due():
+                self._expire()
+        return message
+
+    def _is_due(self) -> bool:
+        return monotonic() >= self._end_s
+
+
+class _Tls:
+    """TLS in memory. An `SSLSocket` would fall back to plain text once `abort` has shut it down."""
+
+    def __init__(self, context: SSLContext, host: str) -> None:
+        import ssl  # noqa: PLC0415 - only TLS needs it
+
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._session = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._wants_read = ssl.SSLWantReadError
+        self._is_verified = False
+
+    def encrypt(self, http2: ClientConnection) -> bytes:
+        if not self._is_verified:
+            self.decrypt(b"", http2)  # starts the handshake
+        if self._is_verified and http2.output:
+            self._session.write(b"".join(http2.take_output()))
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes, http2: ClientConnection) -> None:
+        self._incoming.write(data)
+        try:
+            if not self._is_verified:
+                self._session.do_handshake()
+                self._is_verified = True
+            while plain := self._session.read(_READ_BYTES):
+                http2.receive(plain)
+        except self._wants_read:
+            return
+        http2.lost(CLOSED)

@@ -1,0 +1,154 @@
+"""Unary calls for blocking callers, whose transport runs on a background loop.
+
+Handing a call to the loop's thread costs as much CPU as the call. So a busy caller gets a second
+connection to the endpoint, and drives it itself. One thread at a time does that; the others, every
+login and every retry use the loop.
+
+The connection is closed when idle, because nothing would answer a member that is shutting down.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from collections.abc import Awaitable, Callable
+from time import monotonic
+from typing import Any, Final
+
+from kvorum.client.calls.blocking import BlockingConnection, patience_s
+from kvorum.client.calls.connection import Connection
+from kvorum.client.calls.endpoint import Endpoint
+from kvorum.client.calls.methods import Method, RequestT, ResponseT
+from kvorum.client.calls.retry import Deadline
+from kvorum.client.calls.stream import decode
+from kvorum.client.calls.transport import FirstAttempt, Transport
+from kvorum.errors import WireError
+
+IDLE_S: Final = 1.0
+CALLS_BEFORE_DIAL: Final = 20
+"""So many calls without a pause of `IDLE_S` suggest that a dial will pay off."""
+
+
+class DirectCalls:
+    """Stands in for `transport` in unary calls. `unary` blocks, and never suspends.
+
+    Args:
+        transport: The transport.
+        loop: Its event loop.
+        run: Runs a coroutine function on that loop, and waits for its result.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        loop: asyncio.AbstractEventLoop,
+        run: Callable[[Callable[[], Awaitable[Any]]], Any],
+    ) -> None:
+        self.options = transport.options
+        self._transport, self._loop, self._run = transport, loop, run
+        self._turn = threading.Lock()
+        """Guards the fields below. Nobody waits for it, so it is safe with gevent and signals."""
+        self._connections: dict[str, BlockingConnection] = {}
+        self._unmatched: weakref.WeakSet[Connection] = weakref.WeakSet()
+        """The loop's connections beside which a second one could not be dialed."""
+        self._calls_count = 0
+        self._used_s = 0.0
+
+    async def unary(
+        self,
+        method: Method[RequestT, ResponseT],
+        request: RequestT,
+        *,
+        timeout_s: float | None,
+        endpoint: str | None = None,
+    ) -> ResponseT:
+        deadline, first = Deadline(timeout_s), None
+        if endpoint is None and self._turn.acquire(False):
+            try:
+                outcome = self._attempt(method, request.SerializeToString(), deadline)
+            finally:
+                self._turn.release()
+            if not isinstance(outcome, FirstAttempt):
+                return outcome
+            first = outcome
+        response: ResponseT = self._run(
+            lambda: self._transport.unary(
+                method, request, timeout_s=deadline.left_s(), endpoint=endpoint, first=first
+            )
+        )
+        return response
+
+    def close(self) -> None:
+        """Close the connections. A call in flight raises `ClientClosedError`."""
+        for connection in tuple(self._connections.values()):
+            connection.abort()
+        if self._turn.acquire(False):  # otherwise `_close_if_idle` does the rest
+            try:
+                for connection in tuple(self._connections.values()):
+                    self._drop(connection)
+            finally:
+                self._turn.release()
+
+    def _attempt(
+        self, method: Method[RequestT, ResponseT], request: bytes, deadline: Deadline
+    ) -> ResponseT | FirstAttempt:
+        transport, options = self._transport, self.options
+        endpoint, token = transport.ring.next(), transport.cached_token
+        if token is None or len(request) > options.send_bytes_max:
+            return FirstAttempt(endpoint)
+        attempt_s = options.read_attempt_s if method.is_read and len(transport.ring) > 1 else None
+        try:
+            connection = self._connection_to(endpoint, deadline)
+            if connection is None or transport.closed:
+                return FirstAttempt(endpoint)
+            metadata = (*token, *transport.always)
+            response = connection.call(method.path, request, metadata, deadline.left_s(), attempt_s)
+            return decode(method, response)
+        except WireError as error:
+            return FirstAttempt(endpoint, error, token)
+        except BaseException:  # such as KeyboardInterrupt, which may have split a frame
+            if (interrupted := self._connections.get(endpoint.text)) is not None:
+                self._drop(interrupted)
+            raise
+
+    def _connection_to(self, endpoint: Endpoint, deadline: Deadline) -> BlockingConnection | None:
+        used_s, self._used_s = self._used_s, monotonic()
+        if (connection := self._connections.get(endpoint.text)) is not None:
+            if connection.can_call():
+                return connection
+            self._drop(connection)
+        self._calls_count = self._calls_count + 1 if self._used_s - used_s < IDLE_S else 1
+        if self._calls_count <= CALLS_BEFORE_DIAL:
+            return None
+        # Only the address of a working connection: names, proxies and verdicts are the loop's job.
+        channels, options = self._transport.channels, self.options
+        working = channels.established(self._loop, endpoint)
+        if working is None or working in self._unmatched:
+            return None
+        self._calls_count = 0
+        keepalive_s = options.keepalive_time_s, options.keepalive_timeout_s
+        connection = BlockingConnection(
+            endpoint.text, endpoint.authority, options.receive_bytes_max, keepalive_s
+        )
+        route = channels.route_of(working)
+        if route is None or not connection.dial(*route, patience_s(deadline.left_s())):
+            self._unmatched.add(working)
+            return None
+        self._loop.call_soon_threadsafe(self._close_if_idle, connection)
+        self._connections[endpoint.text] = connection
+        return connection
+
+    def _close_if_idle(self, connection: BlockingConnection) -> None:
+        if monotonic() - connection.received_s >= IDLE_S and self._turn.acquire(False):
+            try:
+                self._drop(connection)
+            finally:
+                self._turn.release()
+        elif not connection.is_closed:
+            self._loop.call_later(IDLE_S / 2, self._close_if_idle, connection)
+
+    def _drop(self, connection: BlockingConnection) -> None:
+        if self._connections.get(connection.endpoint) is connection:
+            del self._connections[connection.endpoint]
+        connection.close()

@@ -1,0 +1,222 @@
+"""The commonest commands ask without the client library, which continues after a failure."""
+
+from __future__ import annotations
+
+import random
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import pytest
+
+from kvorum.cli.etcdctl import wire
+from kvorum.cli.etcdctl.wire import BY_HAND_BYTES_MAX
+from kvorum.client.calls import methods
+from kvorum.errors import StatusError
+from tests.runbook.commands import etcdctl, output_of
+from tests.servers import Server, start_server
+from tests.unit.cli.shared.test_imports import imported_by
+
+LIBRARY = "--max-recv-bytes=100000000"
+"""What only the client library can do."""
+SETTINGS = b"\0\0\0\4\0\0\0\0\0"
+RESET = b"\0\0\4\3\0\0\0\0\1\0\0\0\7"
+HEADERS = b"\0\0\x14\1\4\0\0\0\1\x88\x0f\x10\x10application/grpc"
+HALF = SETTINGS + HEADERS + b"\0\0\7\0\0\0\0\0\1" + b"\0\0\0\0\x09\x12\x07"
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with start_server() as server:
+        at = f"--endpoints={server.target}"
+        for key in ("a", "b", "c"):
+            output_of(at, "put", key, f"value of {key}")
+        output_of(at, "put", "big", stdin=b"v" * (2 * BY_HAND_BYTES_MAX))
+        yield server
+
+
+@contextmanager
+def spoiled(server: Server, first: Callable[[socket.socket], None]) -> Iterator[tuple[str, list]]:
+    """An address whose first connection is given to `first`; later ones lead to the server.
+
+    Yields the address and, once they were made, the connections.
+    """
+    seen: list[socket.socket] = []
+
+    def pipe(source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(65_536):
+                target.sendall(data)
+            target.shutdown(socket.SHUT_WR)
+
+    def serve(listener: socket.socket) -> None:
+        with suppress(OSError):
+            while True:
+                client, _ = listener.accept()
+                seen.append(client)
+                if len(seen) == 1:
+                    first(client)
+                    continue
+                host, port = server.target.split(":")
+                member = socket.create_connection((host, int(port)))
+                for ends in ((client, member), (member, client)):
+                    threading.Thread(target=pipe, args=ends, daemon=True).start()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=serve, args=(listener,), daemon=True)
+        thread.start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}", seen
+        listener.shutdown(socket.SHUT_RDWR)
+        thread.join()
+    for connection in seen:
+        connection.close()
+
+
+def answering(data: bytes, requests: list[bytes] | None = None) -> Callable[[socket.socket], None]:
+    requests = [] if requests is None else requests
+
+    def answer(connection: socket.socket) -> None:
+        connection.recv(65_536)
+        if data.startswith(SETTINGS):
+            connection.sendall(SETTINGS)
+            received = b""
+            while b"/etcdserverpb." not in received:
+                if not (more := connection.recv(65_536)):
+                    return
+                received += more
+            requests.append(received)
+        connection.sendall(data.removeprefix(SETTINGS))
+        connection.shutdown(socket.SHUT_RDWR)
+
+    return answer
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        answering(b""),
+        answering(b"HTTP/1.1 400 Bad Request\r\n\r\n"),
+        answering(SETTINGS + RESET),
+        answering(HALF),
+        lambda connection: None,
+    ],
+    ids=["closed", "no HTTP/2", "reset", "half an answer", "silent"],
+)
+def test_what_goes_wrong_is_asked_again(
+    server: Server, first: Callable[[socket.socket], None]
+) -> None:
+    with spoiled(server, first) as (address, seen):
+        assert output_of(f"--endpoints={address}", "get", "a") == "a\nvalue of a\n"
+        assert len(seen) == 2
+
+
+@pytest.mark.parametrize("first", [SETTINGS + RESET, b""], ids=["refused", "closed"])
+def test_a_write_that_was_not_taken_is_sent_again(server: Server, first: bytes) -> None:
+    with spoiled(server, answering(first)) as (address, seen):
+        assert output_of(f"--endpoints={address}", "put", "z", "1") == "OK\n"
+        assert len(seen) == 2
+
+
+def test_a_write_with_an_unknown_outcome_is_not_sent_again(server: Server) -> None:
+    requests: list[bytes] = []
+    while not requests:  # on a stalled machine, etcdctl gives up the first connection
+        with spoiled(server, answering(HALF, requests)) as (address, seen):
+            done = etcdctl(f"--endpoints={address}", "put", "z", "2")
+    assert (done.returncode, len(seen)) == (1, 1)
+    assert done.stderr.endswith("Error: connection closed\n")
+
+
+@pytest.mark.parametrize("line", ["get a", "put z 1", "member list", "endpoint health"])
+def test_a_good_answer_needs_no_slow_import(server: Server, line: str) -> None:
+    slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
+    words = f"--endpoints={server.target}", *line.split()
+    # Several tries, because a member that stalls is left to the library.
+    assert any(not imported_by("etcdctl", *words) & slow for _ in range(5))
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("a",),
+        ("none",),
+        ("", "--prefix"),
+        ("b", "--from-key", "--limit=1"),
+        ("a", "c", "--order=DESCEND", "--print-value-only"),
+        ("a", "--hex", "--keys-only"),
+        ("", "--prefix", "--sort-by=MODIFY", "--min-mod-rev=3", "--consistency=s"),
+        ("big",),
+        ("a", "--rev=100"),
+        ("a", "--rev=-1"),
+        ("a", "--count-only"),
+    ],
+    ids=" ".join,
+)
+def test_the_answer_is_that_of_the_client_library(server: Server, words: tuple[str, ...]) -> None:
+    at = f"--endpoints={server.target}"
+    direct, library = (etcdctl(at, *flags, "get", *words) for flags in ((), (LIBRARY,)))
+    assert (direct.returncode, direct.stdout) == (library.returncode, library.stdout)
+    assert direct.stderr.splitlines()[-1:] == library.stderr.splitlines()[-1:]
+
+
+def test_time_that_was_spent_on_a_silent_member_counts(server: Server) -> None:
+    def only_settings(connection: socket.socket) -> None:
+        connection.sendall(SETTINGS)
+
+    with spoiled(server, only_settings) as (address, seen):
+        done = etcdctl(f"--endpoints={address}", "--command-timeout=1s", "get", "a")
+        assert done.returncode == 1
+        assert "context deadline exceeded" in done.stderr
+        assert len(seen) >= 1
+
+
+def fill(message: Any, rng: random.Random) -> Any:
+    """Set random fields of a message."""
+    for field in message.DESCRIPTOR.fields:
+        for _ in range(rng.randrange(3)):
+            target = getattr(message, field.name)
+            if field.type == field.TYPE_MESSAGE:
+                fill(target.add() if field.is_repeated else target, rng)
+                continue
+            value = {
+                field.TYPE_BYTES: rng.randbytes(rng.choice((0, 1, 200))),
+                field.TYPE_STRING: rng.choice(("", "a", "é" * 100)),
+                field.TYPE_INT64: rng.choice((0, 1, -1, 2**63 - 1)),
+                field.TYPE_UINT64: rng.getrandbits(64),
+            }.get(field.type, rng.randrange(2))
+            if field.is_repeated:
+                target.append(value)
+            else:
+                setattr(message, field.name, value)
+    return message
+
+
+def printed(message: Any, schema: wire.Schema) -> list[object]:
+    """Return the values of the fields in `schema`."""
+    values: list[object] = []
+    for name, kind in schema.values():
+        value = getattr(message, name)
+        if isinstance(kind, dict):
+            values.append(message.HasField(name) and printed(value, kind))
+        elif isinstance(kind, list):
+            values.append([one if kind == [str] else printed(one, kind[0]) for one in value])
+        else:
+            values.append(value)
+    return values
+
+
+@pytest.mark.parametrize(
+    "rpc", [wire.RANGE, wire.PUT, wire.MEMBER_LIST, wire.ALARM_GET], ids=lambda rpc: rpc.name
+)
+def test_requests_and_responses_are_those_of_the_message_classes(rpc: wire.Rpc) -> None:
+    rng, method = random.Random(rpc.name), getattr(methods, rpc.name)
+    assert (rpc.path, rpc.is_read) == (method.path, method.is_read)
+    for _ in range(200):
+        request, response = fill(method.request(), rng), fill(method.response(), rng)
+        fields = {name: getattr(request, name) for name in rpc.request}
+        assert rpc.encode(fields) == method.request(**fields).SerializeToString()
+        data = response.SerializeToString()
+        assert printed(rpc.decode(data), rpc.response) == printed(response, rpc.response)
+        with suppress(StatusError):
+            rpc.decode(data[: rng.randrange(len(data) + 1)] + rng.randbytes(rng.randrange(4)))

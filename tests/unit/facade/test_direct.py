@@ -1,0 +1,189 @@
+"""A busy `Etcd` makes its calls on a connection of its own, with the same outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from h2.settings import SettingCodes
+
+from kvorum import Etcd
+from kvorum.client import (
+    ClientClosedError,
+    ClientOptions,
+    ConnectionLostError,
+    DeadlineExceededError,
+)
+from kvorum.client.calls import blocking, direct
+from kvorum.client.calls.methods import Method
+from kvorum.proto.rpc_pb2 import PutRequest
+from tests.chains import member
+from tests.unit.client.calls.h2_server import ECHO, EchoServer, Peer
+from tests.unit.client.calls.test_dial import secured
+from tests.unit.client.calls.test_token import GuardedMember
+from tests.unit.client.calls.test_transport import go_away
+from tests.unit.client.fakes import serving
+from tests.unit.server.members import eventually
+from tests.unit.tls.test_acceptance import issued
+
+READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
+
+
+@pytest.fixture(autouse=True)
+def always_direct(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(direct, "CALLS_BEFORE_DIAL", 0)
+    monkeypatch.setattr(direct, "IDLE_S", 60)
+    monkeypatch.setattr(direct, "patience_s", lambda _: 30)
+
+
+async def echo(
+    etcd: Etcd, value: bytes = b"v", method: Any = ECHO, timeout_s: float | None = 30
+) -> None:
+    def call() -> None:
+        calls = etcd._start().direct
+        with pytest.raises(StopIteration) as done:
+            calls.unary(method, PutRequest(value=value), timeout_s=timeout_s).send(None)
+        assert done.value.value.value == value
+
+    await asyncio.to_thread(call)
+
+
+@asynccontextmanager
+async def busy(server: EchoServer, ssl: Any = None, **settings: Any) -> AsyncIterator[Etcd]:
+    """Yield a client whose direct connection is `server.peers[1]`."""
+    async with server.serving(ssl=ssl):
+        with Etcd(server.endpoint, **settings) as etcd:
+            await echo(etcd)
+            await echo(etcd)
+            assert len(server.peers) == 2
+            server.requests.clear()
+            yield etcd
+
+
+@pytest.mark.parametrize("is_secured", [False, True])
+async def test_messages_of_any_size(tmp_path: Path, is_secured: bool) -> None:
+    context, tls = secured(tmp_path, issued(member())) if is_secured else (None, None)
+    rng = random.Random(1)
+    server = EchoServer(rng, {SettingCodes.INITIAL_WINDOW_SIZE: 20_000})
+    async with busy(server, context, tls=tls) as etcd:
+        before = server.peers[0].sent_bytes
+        for size in (*rng.choices((0, 100, 16_380, 70_000), k=12), 1_500_000):
+            await echo(etcd, rng.randbytes(size))
+        assert (server.peers[0].sent_bytes, len(server.peers)) == (before, 2)
+
+
+@pytest.mark.parametrize("how", ["refused", "GOAWAY before it", "reset", "disconnect", "garbage"])
+@pytest.mark.parametrize("method", [ECHO, READ], ids=["write", "read"])
+async def test_only_a_safe_retry_is_made(how: str, method: Any) -> None:
+    def fail(peer: Peer, stream_id: int) -> bool:
+        server.intercept = lambda *_: False
+        assert peer is server.peers[1]
+        if how == "GOAWAY before it":
+            go_away(peer, stream_id - 2)
+        elif how == "disconnect":
+            peer.transport.close()
+        elif how == "garbage":
+            peer.is_silent = True
+            peer.transport.write(b"\xff" * 20)
+        else:
+            peer.h2.reset_stream(stream_id, 7 if how == "refused" else 2)
+        return True
+
+    server = EchoServer()
+    async with busy(server) as etcd:
+        server.intercept = fail
+        if method.is_read or how in {"refused", "GOAWAY before it"}:
+            await echo(etcd, method=method)
+            assert len(server.requests) == 2
+        else:
+            with pytest.raises(ConnectionLostError):
+                await echo(etcd)
+            assert len(server.requests) == 1
+        await echo(etcd)
+
+
+async def test_a_write_avoids_a_connection_that_has_ended() -> None:
+    server = EchoServer()
+    async with busy(server) as etcd:
+        server.peers[1].transport.abort()
+        await server.peers[1].closed
+        await echo(etcd)
+        assert len(server.requests) == 1
+
+
+async def test_a_waiting_call_ends_by_deadline_keepalive_or_close(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(blocking, "KEEPALIVE_TIME_S_MIN", 0)
+    options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=1)
+    server = EchoServer()
+    async with busy(server, options=options) as etcd:
+        server.intercept = lambda *_: True
+        with pytest.raises(DeadlineExceededError):
+            await echo(etcd, timeout_s=0.05)
+        await eventually(lambda: server.requests and not server.peers[1].h2.open_inbound_streams)
+        server.peers[1].is_silent = True
+        with pytest.raises(ConnectionLostError, match="keepalive ping failed"):
+            await echo(etcd, timeout_s=None)
+        call = asyncio.create_task(echo(etcd, timeout_s=None))
+        await eventually(lambda: len(server.peers) == 3 and server.peers[2].pings > 0)
+        etcd.close()
+        with pytest.raises(ClientClosedError):
+            await call
+
+
+async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(direct, "IDLE_S", 0.02)
+    server = EchoServer()
+    async with busy(server) as etcd:
+        await asyncio.wait_for(server.peers[1].closed, 30)
+        await echo(etcd)
+        assert not server.peers[0].closed.done()
+
+
+async def test_threads_share_two_connections() -> None:
+    server = EchoServer()
+    async with busy(server) as etcd:
+        await asyncio.gather(*(echo(etcd, b"%d" % number) for number in range(20)))
+        assert (len(server.requests), len(server.peers)) == (20, 2)
+
+
+async def test_an_expired_token_is_replaced() -> None:
+    async with serving(GuardedMember()) as guarded:
+        with Etcd(guarded.endpoint, user="u", password="pw", timeout_s=30) as etcd:
+            for logins in range(1, 4):
+                await asyncio.to_thread(lambda: [etcd.get("a") for _ in range(3)])
+                assert guarded.tokens_count == logins
+                guarded.good.clear()
+
+
+def test_an_interrupted_call_leaves_the_client_usable(
+    etcd: Etcd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Ctrl-C may come at any point of a response."""
+    rng, read = random.Random(2), blocking.BlockingConnection._read
+
+    def interrupted_read(self: blocking.BlockingConnection) -> bool:
+        assert threading.current_thread() is threading.main_thread()
+        if rng.random() < 0.1:
+            with suppress(BlockingIOError):
+                self._sock.recv(rng.randrange(1, 30))
+            raise KeyboardInterrupt
+        return read(self)
+
+    for number in range(5):
+        etcd.put(f"k{number}", str(number))
+    monkeypatch.setattr(blocking.BlockingConnection, "_read", interrupted_read)
+    outcomes = set()
+    for number in range(100):
+        try:
+            outcomes.add(etcd.get(f"k{number % 5}") == str(number % 5))
+        except KeyboardInterrupt:
+            outcomes.add(None)
+    assert outcomes == {True, None}
