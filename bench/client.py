@@ -70,16 +70,17 @@ def write(port: int, size: int) -> None:
         etcd.put(PREFIX, LAST_VALUE)
 
 
+def directory_of(package: str) -> Path:
+    spec: Any = find_spec(package)
+    return Path(spec.origin).parent
+
+
 def import_etcd3() -> Any:
-    """Import python-etcd3 as if its messages were regenerated, so that they use protobuf's C code."""
+    """Import python-etcd3 as if its messages were regenerated, to use protobuf's C code."""
     pool = import_module("google.protobuf.descriptor_pool").Default()
     builder = import_module("google.protobuf.internal.builder")
-    spec = find_spec("etcd3")
-    assert spec is not None and spec.origin is not None
     for name in ("kv_pb2", "auth_pb2", "rpc_pb2"):
-        tree: Any = ast.parse(
-            Path(spec.origin).with_name("etcdrpc").joinpath(f"{name}.py").read_text()
-        )
+        tree = ast.parse((directory_of("etcd3") / "etcdrpc" / f"{name}.py").read_text())
         keywords = (node for node in ast.walk(tree) if isinstance(node, ast.keyword))
         call: Any = next(node.value for node in keywords if node.arg == "serialized_pb")
         file = pool.AddSerializedFile(call.args[0].value.encode("latin-1"))
@@ -125,6 +126,9 @@ async def async_client(name: str, port: int) -> AsyncIterator[Any]:
     elif name == "aetcd":
         context = import_module(name).Client("127.0.0.1", port)
     elif name == "etcd3aio":
+        # Its messages are in a namespace package, which python-etcd's `etcd` would hide.
+        sys.modules["etcd"] = ModuleType("etcd")
+        sys.modules["etcd"].__path__ = [str(directory_of(name) / "proto" / "etcd")]
         context = import_module(name).Etcd3Client([address])
     else:
         context = import_module(name).Client([f"http://{address}"]).connect()

@@ -15,9 +15,10 @@ import sys
 import time
 from pathlib import Path
 
-import kvorum
 from tests.servers import start_server
 from tests.stock import require_stock_36
+
+import kvorum
 
 LINES = ("get key", "put key value", "member list", "endpoint health", "del other")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from pathlib import Path
 
@@ -13,6 +14,8 @@ def fsync_directory(path: Path) -> None:
     Raises:
         OSError
     """
+    if sys.platform == "win32":  # it cannot open a directory
+        return
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -32,7 +35,7 @@ def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:
         with open(fd, "wb") as file:
             file.write(content)
             file.flush()
-            os.fchmod(fd, mode)
+            os.chmod(fd if os.chmod in os.supports_fd else beside, mode)
             os.fsync(fd)
         os.replace(beside, path)
     except BaseException:

@@ -11,15 +11,17 @@ import queue
 import selectors
 import threading
 import weakref
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Final, Self
 
 from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.retry import Deadline
+from kvorum.errors import WireError
 from kvorum.facade.resource import R, check_callback, log
 
 CLEANUP_S_MAX: Final = 2.0
@@ -46,6 +48,8 @@ class _Loop:
         self.thread_id = 0
         self.kept: set[object] = set()
         """Tasks and clients that nothing else refers to."""
+        self._submitted: deque[Callable[[], object]] = deque()
+        self._is_woken = False
         self._pid = os.getpid()
         self._outer: asyncio.AbstractEventLoop | None = None
 
@@ -82,13 +86,25 @@ class _Loop:
 
     def spawn(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Start `work` from any thread, without waiting for it."""
+        self.loop.call_soon_threadsafe(lambda: self.start(work()))
 
-        def start() -> None:
-            task = self.loop.create_task(work())
-            self.kept.add(task)
-            task.add_done_callback(self.kept.discard)
+    def start(self, work: Coroutine[Any, Any, object]) -> None:
+        """Start `work` from the loop's own thread."""
+        task = self.loop.create_task(work)
+        self.kept.add(task)
+        task.add_done_callback(self.kept.discard)
 
-        self.loop.call_soon_threadsafe(start)
+    def submit(self, callback: Callable[[], object]) -> None:
+        """Schedule a callback from any thread. Concurrent ones share one wake-up of the loop."""
+        self._submitted.append(callback)
+        if not self._is_woken:
+            self._is_woken = True
+            self.loop.call_soon_threadsafe(self.run_submitted)
+
+    def run_submitted(self) -> None:
+        self._is_woken = False
+        while self._submitted:
+            self._submitted.popleft()()
 
 
 def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = None) -> R:
@@ -99,7 +115,7 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
     """
     background = _Loop.current()
     background.check_caller()
-    loop = background.loop
+    loop, context = background.loop, copy_context()
     inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
     tasks: list[asyncio.Task[None]] = []
     results: list[R] = []
@@ -114,12 +130,13 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
             inbox.put(None)
 
     def abandon() -> None:
+        background.run_submitted()  # the interruption may have come before the wake-up
         for task in tasks:
             loop.call_soon(task.cancel)  # after its first step, so that a release still happens
             task.add_done_callback(lambda _: results and undo and undo())
 
     try:
-        loop.call_soon_threadsafe(lambda: tasks.append(loop.create_task(main())))
+        background.submit(lambda: tasks.append(loop.create_task(main(), context=context)))
         while isinstance(message := inbox.get(), tuple):
             function, future = message
             loop.call_soon_threadsafe(_resolve, future, function())
@@ -291,17 +308,64 @@ class BlockingWatch(Blocking):
 
     _survives_fork = False
 
+    def __init__(self, new_twin: Callable[[], Any]) -> None:
+        super().__init__(new_twin)
+        self._is_reading_ahead = False
+        self._waiters: set[queue.SimpleQueue[None]] = set()
+
     def _poll(self, timeout_s: float | None) -> Any:
         twin = self._twin
         deadline = None
         while True:
-            if twin._callback is None:
-                with suppress(IndexError):
+            if twin._events and twin._callback is None:
+                try:
                     return twin._events.popleft()
+                except IndexError:  # another thread was first
+                    pass
             if twin._is_cancelled or (deadline and deadline.passed):
                 return None
             deadline = deadline or Deadline(timeout_s)
-            self._call("_fill", deadline.left_s())
+            if self._is_reading_ahead:
+                self._wait(twin, deadline.left_s())
+            else:
+                run(partial(self._fill, twin, deadline.left_s()))
+
+    def _wait(self, twin: Any, timeout_s: float | None) -> None:
+        _Loop.current().check_caller()
+        waiter: queue.SimpleQueue[None] = queue.SimpleQueue()
+        try:
+            self._waiters.add(waiter)
+            if self._is_reading_ahead and not twin._events:
+                waiter.get(timeout=timeout_s and min(timeout_s, threading.TIMEOUT_MAX))
+        except queue.Empty:
+            pass
+        finally:
+            self._waiters.discard(waiter)
+
+    async def _fill(self, twin: Any, timeout_s: float | None) -> None:
+        await twin._fill(timeout_s)
+        if not self._is_reading_ahead:
+            self._is_reading_ahead = True
+            _Loop.current().start(self._read_ahead(twin))
+
+    async def _read_ahead(self, twin: Any) -> None:
+        """Convert responses while the caller keeps up, so that it need not wake the loop."""
+        is_behind = False
+        try:
+            while not is_behind and not twin._is_cancelled:
+                events = await twin._next_events()
+                is_behind = bool(twin._events)
+                twin._events.extend(events)
+                self._wake()
+        except WireError:
+            pass  # `_fill` raises it again, once the caller has taken the events
+        finally:
+            self._is_reading_ahead = False
+            self._wake()
+
+    def _wake(self) -> None:
+        for waiter in tuple(self._waiters):
+            waiter.put(None)
 
 
 class BlockingCache(Blocking):

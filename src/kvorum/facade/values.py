@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Generic, cast
+from typing import TYPE_CHECKING, Any, Generic, cast
 
 from kvorum.proto import kv_pb2
 
@@ -17,6 +18,7 @@ else:
     T = TypeVar("T", bound=str | bytes)
 
 Data = str | bytes
+_DELETE = kv_pb2.Event.DELETE
 
 
 @dataclass(slots=True)
@@ -78,3 +80,16 @@ class Codec(Generic[T]):
 
     def event(self, kv: kv_pb2.KeyValue, deleted: bool = False) -> Event[T]:
         return Event(self.decode(kv.key), self.decode(kv.value), deleted, kv.mod_revision)
+
+    def events(self, changes: Iterable[kv_pb2.Event]) -> list[Event[T]]:
+        """Convert the events of a watch response. Hot path."""
+        encoding, errors = self._encoding, "surrogateescape"
+        events: list[Event[Any]] = []
+        for change in changes:
+            kv, deleted = change.kv, change.type == _DELETE
+            if encoding:
+                key, value = kv.key.decode(encoding, errors), kv.value.decode(encoding, errors)
+                events.append(Event(key, value, deleted, kv.mod_revision))
+            else:
+                events.append(Event(kv.key, kv.value, deleted, kv.mod_revision))
+        return events

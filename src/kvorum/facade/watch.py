@@ -13,7 +13,6 @@ from kvorum.client.history import History
 from kvorum.errors import NoLeaderError, WireError
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Event, T
-from kvorum.proto import kv_pb2
 
 
 class AsyncWatch(Resource, Generic[T]):
@@ -50,6 +49,8 @@ class AsyncWatch(Resource, Generic[T]):
         return self
 
     async def __anext__(self) -> Event[T]:
+        if self._events and self._callback is None:
+            return self._events.popleft()
         if (event := await self.poll()) is None:
             raise StopAsyncIteration
         return event
@@ -128,20 +129,22 @@ class AsyncWatch(Resource, Generic[T]):
                 raise
 
     async def _receive(self) -> None:
-        convert = self._context.codec.event
         while not self._events and not self._is_cancelled:
-            watcher = self._started(self._watcher)
-            try:
-                response = await anext(watcher, None)
-            except NoLeaderError:
-                await self._wait_for_leader()
-                if watcher is self._watcher and not self._is_cancelled:
-                    self._watch_from(watcher.next_revision)
-                continue
-            if response is not None and not self._is_cancelled:
-                self._events.extend(
-                    [convert(e.kv, e.type == kv_pb2.Event.DELETE) for e in response.events]
-                )
+            self._events.extend(await self._next_events())
+
+    async def _next_events(self) -> list[Event[T]]:
+        """Wait for the next response, which may have no events."""
+        watcher = self._started(self._watcher)
+        try:
+            response = await anext(watcher, None)
+        except NoLeaderError:
+            await self._wait_for_leader()
+            if watcher is self._watcher and not self._is_cancelled:
+                self._watch_from(watcher.next_revision)
+            return []
+        if response is None or self._is_cancelled:
+            return []
+        return self._context.codec.events(response.events)
 
     async def _deliver(self, callback: Callable[[Event[T]], object]) -> WireError | None:
         try:

@@ -10,6 +10,7 @@ import pytest
 
 import kvorum.client
 import kvorum.errors
+from kvorum import client
 from kvorum.client import Client, ConnectionFailedError, DeadlineExceededError
 from kvorum.errors import Code, KvorumError
 from tests.servers import free_port
@@ -45,3 +46,8 @@ async def test_request_timeout_is_a_timeout_error() -> None:
     async with Client(f"127.0.0.1:{free_port()}") as client:
         with pytest.raises(TimeoutError, match="no connection to"):
             await client.kv.get(b"k", timeout_s=0.05)
+
+
+def test_every_public_name_loads() -> None:
+    assert all(getattr(client, name) for name in client.__all__)
+    assert not hasattr(client, "missing")

@@ -3,7 +3,6 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from kvorum import client
 from tests.servers import server_environment
 
 
@@ -14,8 +13,3 @@ def test_importing_the_client_does_not_import_grpc() -> None:
         [sys.executable, "-c", program], check=False, env=server_environment(), timeout=30
     )
     assert result.returncode == 0
-
-
-def test_every_public_name_loads() -> None:
-    assert all(getattr(client, name) for name in client.__all__)
-    assert not hasattr(client, "missing")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import FrameType
@@ -18,8 +19,11 @@ from kvorum.cli import die_of_interrupts
 if TYPE_CHECKING:
     import asyncio
 
-_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _END_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+if sys.platform == "win32":
+    _SIGNALS: Final = _END_SIGNALS
+else:
+    _SIGNALS: Final = (*_END_SIGNALS, signal.SIGHUP)
 T = TypeVar("T")
 
 
@@ -73,12 +77,18 @@ async def interrupt_event() -> AsyncIterator[asyncio.Event]:
 
     loop, event = asyncio.get_running_loop(), asyncio.Event()
     for signum in _END_SIGNALS:
-        loop.add_signal_handler(signum, event.set)
+        if sys.platform == "win32":  # its event loops have no signal handlers
+            signal.signal(signum, lambda *_: loop.call_soon_threadsafe(event.set))
+        else:
+            loop.add_signal_handler(signum, event.set)
     try:
         yield event
     finally:
         for signum in _END_SIGNALS:
-            loop.remove_signal_handler(signum)
+            if sys.platform == "win32":
+                signal.signal(signum, signal.SIG_DFL)
+            else:
+                loop.remove_signal_handler(signum)
         die_of_interrupts()
 
 

@@ -6,6 +6,7 @@ Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newlin
 from __future__ import annotations
 
 import signal
+import sys
 
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.stdio import stdin, write_text
@@ -17,6 +18,10 @@ def prompt_password(prompt: str) -> str:
 
     Ctrl-C still kills the process by its signal, but only after the terminal has been restored.
     """
+    if sys.platform == "win32":
+        from getpass import getpass  # noqa: PLC0415
+
+        return getpass(prompt).strip() if stdin().isatty() else _prompt(prompt)
     import termios  # noqa: PLC0415 - rarely needed
 
     try:

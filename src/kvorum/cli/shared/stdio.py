@@ -78,9 +78,11 @@ def _write(descriptor: int, data: bytes) -> None:
 def _die_of_broken_pipe() -> NoReturn:
     """Die of SIGPIPE, as other programs do in a pipeline like `etcdctl get ... | head`.
 
-    The signal's default action cannot simply stay enabled: it would also fire when gRPC writes to
-    its internal socket pair after the event loop has closed it.
+    The signal's default action cannot simply stay enabled: it would also fire on a write to a
+    connection that the member has closed.
     """
+    if sys.platform == "win32":
+        sys.exit(Exit.IO)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     os.kill(os.getpid(), signal.SIGPIPE)
     raise AssertionError("survived SIGPIPE")

@@ -87,10 +87,12 @@ class BlockingConnection:
             return False
         # Not epoll or kqueue, whose state a forked child would share.
         self._selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
-        self._key = self._selector.register(self._sock, selectors.EVENT_READ)
+        self._key = self._selector.register(self._sock, selectors.EVENT_WRITE)
         is_open = False
         try:
             self._connect(address, context, host)
+            if not self.http2.closing:
+                self._select(end_s)
             while not self.http2.has_preface and not self.http2.closing and monotonic() < end_s:
                 self._exchange(end_s)
             is_open = self.http2.can_open()
@@ -108,7 +110,7 @@ class BlockingConnection:
                 self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._sock.connect(address)
         except BlockingIOError:
-            pass  # the first write waits for it
+            pass  # the first write reports a failure
         except (OSError, ValueError) as error:  # ValueError: TLS cannot send this host name
             self._lose(error)
 
@@ -182,12 +184,15 @@ class BlockingConnection:
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0)
         if events != self._key.events:
             self._key = self._selector.modify(self._sock, events)
+        self._select(end_s)
+        self._read()
+
+    def _select(self, end_s: float) -> None:
         self._selector.select(min(end_s - monotonic(), _WAIT_S_MAX))
         if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our socket
             import threading  # noqa: PLC0415
 
             threading.Event().wait()
-        self._read()
 
     def _write(self) -> None:
         http2, tls, unsent = self.http2, self._tls, self._unsent

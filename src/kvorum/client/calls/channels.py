@@ -100,7 +100,8 @@ class Channels:
 
     def route_of(self, connection: Connection) -> Route | None:
         """Return how a blocking connection can reach the same server, if it can."""
-        return connection.raw and self._dialer.route_of(connection.endpoint, connection.raw)
+        raw = connection.raw
+        return None if raw is None else self._dialer.route_of(connection.endpoint, raw)
 
     def _get(self, endpoint: Endpoint) -> Connection:
         if self.closed:

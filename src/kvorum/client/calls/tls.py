@@ -99,6 +99,10 @@ def _read_roots(options: TlsOptions) -> list[bytes]:
     """Return the trusted CAs as DER, by default the system's."""
     from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it
 
+    if sys.platform == "win32" and options.ca_file is None:  # its CAs are not in files
+        import ssl  # noqa: PLC0415
+
+        return ssl.create_default_context().get_ca_certs(binary_form=True)
     if options.ca_file is None:
         return list(blocks.system_certificates())
     return list(blocks.read_certificates(options.ca_file, any_label=True))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvorum.client import TlsOptions
-from kvorum.tls.authority import Authority, Usage
 
 HOSTS = ("localhost", "127.0.0.1", "::1")
 
@@ -25,6 +24,8 @@ class Certificates:
         Raises:
             ConfigError, OSError
         """
+        from kvorum.tls.authority import Authority, Usage  # noqa: PLC0415 - slow to import
+
         if not self.ca.exists():
             (self._folder / "ca.key").unlink(missing_ok=True)  # left by an interrupted start
             Authority.create(self._folder, common_name="local-cluster")

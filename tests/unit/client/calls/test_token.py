@@ -100,7 +100,7 @@ async def test_a_token_that_has_expired_is_replaced(error: WireError) -> None:
 async def test_calls_that_are_refused_together_share_one_new_token() -> None:
     member = GuardedMember()
     refused_count = 0
-    renewed = asyncio.Event()
+    renewed, all_arrived = asyncio.Event(), asyncio.Barrier(10)
 
     async def range_(request: object, context: Any) -> RangeResponse:
         nonlocal refused_count
@@ -108,7 +108,7 @@ async def test_calls_that_are_refused_together_share_one_new_token() -> None:
             renewed.set()
             return RangeResponse()
         refused_count += 1
-        if refused_count > 1:  # these are refused when the first has fetched a new token
+        if await all_arrived.wait():  # these are refused when the first has fetched a new token
             await renewed.wait()
         raise InvalidAuthTokenError()
 

@@ -23,14 +23,14 @@ TTL_S = 10
 NO_EXIT_CODE = 255
 """The exit code if the command was killed by a signal."""
 SIGNAL_NAMES = {
-    signal.SIGHUP: "hangup",
-    signal.SIGINT: "interrupt",
-    signal.SIGQUIT: "quit",
-    signal.SIGABRT: "aborted",
-    signal.SIGKILL: "killed",
-    signal.SIGSEGV: "segmentation fault",
-    signal.SIGPIPE: "broken pipe",
-    signal.SIGTERM: "terminated",
+    "SIGHUP": "hangup",
+    "SIGINT": "interrupt",
+    "SIGQUIT": "quit",
+    "SIGABRT": "aborted",
+    "SIGKILL": "killed",
+    "SIGSEGV": "segmentation fault",
+    "SIGPIPE": "broken pipe",
+    "SIGTERM": "terminated",
 }
 """Go's names for the signals."""
 
@@ -96,7 +96,7 @@ async def _run_command(mutex: Mutex, words: list[str]) -> None:
     await mutex.release()
     if code < 0:
         number = signal.Signals(-code)
-        text = SIGNAL_NAMES.get(number, number.name.lower())
+        text = SIGNAL_NAMES.get(number.name, number.name.lower())
         raise CommandError(NO_EXIT_CODE, f"signal: {text}")
     if code > 0:
         raise CommandError(code, f"exit status {code}")

@@ -38,7 +38,7 @@ class SnapshotFile:
         if Path(name).is_dir():
             raise _failed(f"could not open {name} (it is a directory)")
         try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
+            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | getattr(os, "O_BINARY", 0)
             self._fd = os.open(self.part_name, flags, MODE)
         except OSError as error:
             reason = _reason("open", self.part_name, error)
@@ -76,7 +76,7 @@ class SnapshotFile:
             os.fsync(self._fd)
             self._close()
             step = "rename"
-            os.rename(self.part_name, self.name)
+            os.replace(self.part_name, self.name)
             self._there = False
             step = "fsync"
             fsync_directory(Path(self.name).parent)

@@ -7,6 +7,7 @@ import errno
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Sequence
 
 from kvorum.cli.etcdctl.commands.watch_arguments import WatchArguments
@@ -83,7 +84,10 @@ async def _run_command(command: Sequence[str], event: Event, revision: int) -> N
 
 def _run_process(command: Sequence[str], environment: dict[str, str]) -> str:
     """Run a process. Return its failure in the words of Go's os/exec, or "" on success."""
-    encoded = {name: to_bytes(value) for name, value in environment.items()}
+    if sys.platform == "win32":
+        encoded = environment
+    else:
+        encoded = {name: to_bytes(value) for name, value in environment.items()}
     try:
         result = subprocess.run(command, env=encoded, stdin=subprocess.DEVNULL, check=False)
     except OSError as error:
