@@ -35,6 +35,13 @@ from kvorum.http2.receiving import RENEWED_BYTES, Endpoint
 from kvorum.http2.streams import TABLE_EMPTIED, Stream
 
 LAST_STREAM_ID: Final = WINDOW_MAX
+BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""grpc-go sends this ping for each request, unless its last one is unanswered.
+
+Each wakes the client once more, so the owner answers only after `PING_ACK_DELAY_S`, with
+`send_ping_ack`. Source: grpc-go, internal/transport/bdp_estimator.go.
+"""
+PING_ACK_DELAY_S: Final = 0.05
 _REASON_BYTES_MAX: Final = 200
 
 
@@ -152,7 +159,11 @@ class ClientConnection(Endpoint):
         """Leave the receive window to the reader."""
 
     def _on_ping(self, ack: bytes) -> None:
-        self.emit(ack)
+        self.send_ping_ack()
+        if ack.endswith(BANDWIDTH_PING) and not self._blocked:
+            self.pending_ping_ack = ack
+        else:
+            self.emit(ack)
 
     def _on_reset(self, stream: Stream, code: int) -> None:
         reason = f"stream terminated by RST_STREAM with error code: {_name_of(code)}"

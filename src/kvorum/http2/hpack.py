@@ -72,6 +72,7 @@ class HeaderDecoder:
     """Decodes the header blocks of one connection, in order of arrival."""
 
     __slots__ = (
+        "_checks_requests",
         "_dynamic",
         "_good_names",
         "_saw_bad_value",
@@ -81,7 +82,8 @@ class HeaderDecoder:
         "known",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, *, checks_requests: bool = True) -> None:
+        self._checks_requests = checks_requests
         self._dynamic: deque[tuple[bytes, bytes]] = deque()
         self._size = 0
         self._size_max = TABLE_BYTES_MAX
@@ -110,7 +112,7 @@ class HeaderDecoder:
             raise _bad(f"bad Huffman code: {error}") from error
         # Calls with deadlines differ in only one value, so validate their names once.
         names = [field[0] for field in headers]
-        if names != self._good_names or self._saw_bad_value:
+        if self._checks_requests and (names != self._good_names or self._saw_bad_value):
             self.is_malformed = not is_well_formed(headers)
             self._good_names = [] if self.is_malformed else names
         if changed:

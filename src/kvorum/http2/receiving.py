@@ -70,7 +70,7 @@ class Endpoint(Sender):
         self.streams_max = WINDOW_MAX
         """The peer's SETTINGS_MAX_CONCURRENT_STREAMS."""
         self._magic = magic
-        self._decoder = HeaderDecoder()
+        self._decoder = HeaderDecoder(checks_requests=bool(magic))  # only clients send it
         self._buffer = b""
         self._initial_window = WINDOW_DEFAULT
         self._unacknowledged = 0

@@ -26,7 +26,7 @@ from kvorum.client.calls.status import (
 )
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import WireError
-from kvorum.http2.client import ClientConnection
+from kvorum.http2.client import PING_ACK_DELAY_S, ClientConnection
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -67,7 +67,7 @@ class BlockingConnection:
         self.endpoint, self.receive_bytes_max = endpoint, receive_bytes_max
         self.is_closed = self.is_closed_by_client = False
         self.http2 = ClientConnection(lambda: None, LIMITS)
-        self.received_s = monotonic()
+        self.received_s = self._acknowledged_s = monotonic()
         self._authority = authority
         self._ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
         self._ping_timeout_s = keepalive_s[1]
@@ -141,16 +141,16 @@ class BlockingConnection:
         attempt_s = attempt_limit_s(attempt_s, timeout_s)
         limit_s = timeout_s if attempt_s is None else attempt_s
         headers = request_headers(self._authority, self._tls is not None, path, metadata, limit_s)
+        if self.received_s - self._acknowledged_s > PING_ACK_DELAY_S:
+            self._acknowledged_s = self.received_s
+            self.http2.send_ping_ack()
         call = _Call(self, headers, request, limit_s)
         try:
-            message = call.read()
-            if message is None or call.read() is not None:
-                raise ConnectionLostError(NOT_UNARY, self.endpoint)
+            return call.read_only()
         except WireError as error:
             call.cancel()
             self._write()  # the reset
             raise attempt_error(error, attempt_s) from None
-        return message
 
     def wait(self, end_s: float) -> None:
         """Wait for the server until `end_s` at most, and ping it if it is silent."""
@@ -254,12 +254,19 @@ class _Call(CallState):
         self._end_s = _NEVER if timeout_s is None else monotonic() + timeout_s
         self._stream = connection.http2.open(headers, framed(request), self)
 
-    def read(self) -> bytes | None:
-        while (message := self._take()) is None and not self._is_done:
+    def read_only(self) -> bytes:
+        messages: list[bytes] = []
+        while not self._is_done and len(messages) < 2:
             self._connection.wait(self._end_s)
             if not self._is_done and self._is_due():
                 self._expire()
-        return message
+            while (message := self._take()) is not None:
+                messages.append(message)
+                if not self._buffer and self._is_done and self._error is None:
+                    break
+        if len(messages) != 1:
+            raise ConnectionLostError(NOT_UNARY, self._endpoint)
+        return messages[0]
 
     def _is_due(self) -> bool:
         return monotonic() >= self._end_s

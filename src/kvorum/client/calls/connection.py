@@ -20,7 +20,7 @@ from kvorum.client.calls.limits import LIMITS, UNSENT_BYTES_MAX
 from kvorum.client.calls.status import CLOSED, PING_TIMED_OUT, describe_loss
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
 from kvorum.errors import ConfigError
-from kvorum.http2.client import ClientConnection, ResponseReceiver
+from kvorum.http2.client import PING_ACK_DELAY_S, ClientConnection, ResponseReceiver
 from kvorum.http2.streams import Stream
 
 DIAL_S_MIN: Final = 5.0
@@ -179,7 +179,10 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._received_s, self._awaits_reply = monotonic(), False
+        was_owed = self.http2.pending_ping_ack
         self.http2.receive(data)
+        if self.http2.pending_ping_ack and not was_owed:
+            self.loop.call_later(PING_ACK_DELAY_S, self.http2.send_ping_ack)
         if self.http2.has_preface:
             self._greeted.set()
         self._flush()

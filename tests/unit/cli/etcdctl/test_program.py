@@ -79,15 +79,16 @@ def test_a_password_that_is_missing_is_asked_for() -> None:
 
 
 def test_output_that_nobody_reads_ends_the_process_quietly() -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
     with subprocess.Popen(
         [sys.executable, "-m", "kvorum.cli.etcdctl", "help"],
-        stdout=subprocess.PIPE,
+        stdout=writing,
         stderr=subprocess.PIPE,
         env=server_environment(),
     ) as process:
-        assert process.stdout is not None
+        os.close(writing)
         assert process.stderr is not None
-        process.stdout.close()
         assert process.stderr.read() == b""
         assert process.wait(30) == -13
 

@@ -59,6 +59,7 @@ class Peer(asyncio.Protocol):
         self.unsent: dict[int, bytearray] = {}
         self.ended: set[int] = set()
         self.sent_bytes = self.pings = 0
+        self.acks: list[bytes] = []
         self.is_silent = False
         self.closed = asyncio.get_running_loop().create_future()
 
@@ -97,6 +98,8 @@ class Peer(asyncio.Protocol):
             self.unsent.pop(event.stream_id, None)
         elif isinstance(event, events.PingReceived):
             self.pings += 1
+        elif isinstance(event, events.PingAckReceived):
+            self.acks.append(event.ping_data)
 
     def _send(self) -> None:
         rng = self.server.rng

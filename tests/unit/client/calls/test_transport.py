@@ -24,6 +24,7 @@ from kvorum.client.calls.transport import Transport
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.http2 import client as http2_client
 from kvorum.http2 import frames
+from kvorum.http2.client import BANDWIDTH_PING
 from kvorum.http2.frames import U32, frame
 from kvorum.http2.hpack import literal
 from kvorum.proto.rpc_pb2 import PutRequest
@@ -168,6 +169,18 @@ async def test_a_deadline_is_sent_and_resets_the_stream() -> None:
         assert b"grpc-timeout" not in server.requests[0]
         assert 0 < int(server.requests[1][b"grpc-timeout"].removesuffix(b"m")) <= 50
         assert server.requests[1][b":authority"] == server.endpoint.encode()
+
+
+@pytest.mark.parametrize("payload", [BANDWIDTH_PING, b"anything"])
+async def test_pings_are_answered(payload: bytes) -> None:
+    server = EchoServer()
+    async with connected(server) as transport:
+        await echo(transport)
+        peer = server.peers[0]
+        for count in (1, 2):
+            peer.h2.ping(payload)
+            peer.transport.write(peer.h2.data_to_send())
+            await eventually(lambda count=count: peer.acks == [payload] * count)
 
 
 async def test_a_silent_server_fails_the_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
