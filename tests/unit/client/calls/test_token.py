@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, Failure
+from kvorum.client import Client, DeadlineExceededError, Failure
 from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, PUT, RANGE
 from kvorum.errors import (
     AuthFailedError,
@@ -28,6 +28,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from tests.unit.client.fakes import FakeMember, fail, serving
+from tests.unit.server.members import eventually
 
 
 class GuardedMember(FakeMember):
@@ -64,6 +65,27 @@ async def test_calls_that_begin_together_share_one_token() -> None:
         assert member.calls.count(AUTHENTICATE.path) == 1
 
 
+async def test_a_login_has_the_timeout_of_each_call() -> None:
+    async def authenticate(request: AuthenticateRequest, context: Any) -> AuthenticateResponse:
+        limits_s.append(context.time_remaining())
+        await released.wait()
+        return await member.authenticate(request, context)
+
+    member, released, limits_s = GuardedMember(), asyncio.Event(), []
+    member.unary[AUTHENTICATE.path] = authenticate
+    async with (
+        serving(member),
+        Client(member.endpoint, user="u", password="pw") as client,
+    ):
+        patient = asyncio.create_task(client.kv.get(b"k", timeout_s=600))
+        await eventually(lambda: limits_s)
+        with pytest.raises(DeadlineExceededError):
+            await client.kv.get(b"k", timeout_s=0.05)
+        released.set()
+        await patient
+        assert limits_s[0] > 500
+
+
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)
 async def test_a_token_that_has_expired_is_replaced(error: WireError) -> None:
     member = GuardedMember()
@@ -78,7 +100,7 @@ async def test_a_token_that_has_expired_is_replaced(error: WireError) -> None:
 async def test_calls_that_are_refused_together_share_one_new_token() -> None:
     member = GuardedMember()
     refused_count = 0
-    renewed = asyncio.Event()
+    renewed, all_arrived = asyncio.Event(), asyncio.Barrier(10)
 
     async def range_(request: object, context: Any) -> RangeResponse:
         nonlocal refused_count
@@ -86,7 +108,7 @@ async def test_calls_that_are_refused_together_share_one_new_token() -> None:
             renewed.set()
             return RangeResponse()
         refused_count += 1
-        if refused_count > 1:  # these are refused when the first has fetched a new token
+        if await all_arrived.wait():  # these are refused when the first has fetched a new token
             await renewed.wait()
         raise InvalidAuthTokenError()
 
