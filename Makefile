@@ -32,6 +32,8 @@ endif
 RETRIED ?=
 PYTEST = $(BIN)/python -m $(if $(RETRIED),tools.retry_failed $(RETRIED),pytest) \
 	-n $(JOBS) --dist loadfile --no-loadscope-reorder
+# The client and etcdctl also run on Windows and macOS.
+PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
 LOWEST := build/lowest
 # Together these use every dependency except the clients of remote backup stores.
 LOWEST_TESTS := tests/compat/test_smoke.py tests/unit/cli/shared/test_progress.py \
@@ -71,6 +73,8 @@ lint: $(VENV)/.dev  ## style, types, import layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+	for platform in win32 darwin; do \
+		$(BIN)/mypy --platform $$platform --cache-dir .mypy_cache/$$platform $(PORTABLE) || exit 1; done
 	$(BIN)/lint-imports
 
 format: $(VENV)/.dev  ## apply ruff's fixes and formatting

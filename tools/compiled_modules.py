@@ -27,8 +27,13 @@ class CompiledModules(BuildHookInterface[Any]):
             for folder, names in self.config["modules"].items()
             for name in names
         ]
+        # A newer Python or stub package may find a type error elsewhere, which must not stop pip.
         extensions = mypycify(
-            paths, group_name="kvorum", opt_level=OPTIMIZE, debug_level="0", target_dir="build/c"
+            ["--follow-imports=silent", *paths],
+            group_name="kvorum",
+            opt_level=OPTIMIZE,
+            debug_level="0",
+            target_dir="build/c",
         )
         for one in extensions:
             # mypyc's own assertions take gcc long at -O0. Other compilers warn of other things.
