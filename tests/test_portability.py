@@ -99,3 +99,25 @@ with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.cache("") as cache, etcd.lock
         assert done.stdout == "value\n", done.stderr
         done = run_elsewhere("etcdctl", f"--endpoints={server.target}", "get", "key")
         assert done.stdout == "key\nvalue\n", done.stderr
+
+
+@pytest.mark.parametrize(
+    "line", ["kvorum backup --to=x", "kvorum local-cluster", "etcdctl defrag --data-dir=x"]
+)
+def test_other_commands_elsewhere_say_that_they_need_linux(line: str) -> None:
+    done = run_elsewhere(*line.split())
+    assert done.returncode == 1
+    assert done.stderr.endswith("Error: this command needs Linux, and cannot run on darwin\n")
+
+
+def test_help_elsewhere_marks_the_commands_that_need_linux() -> None:
+    lines = run_elsewhere("kvorum", "--help").stdout.splitlines()
+    marked = {line.split()[0] for line in lines if line.endswith("Needs Linux")}
+    assert marked >= {"backup", "doctor", "local-cluster", "migrate", "recover-quorum", "restore"}
+
+
+def test_fixtures_elsewhere_fail_without_a_traceback(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text("def test_it(etcd): pass")
+    program = f"import pytest{ELSEWHERE}pytest.main(sys.argv[1:])"
+    output = run_python(program, str(tmp_path)).stdout
+    assert "_\nthe etcd fixtures need Linux, and cannot run on darwin\n=" in output

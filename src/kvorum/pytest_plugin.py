@@ -60,6 +60,10 @@ class _Servers:
         self.stack = ExitStack()
 
     def new(self, **options: Any) -> EtcdCluster:
+        if sys.platform != "linux":
+            pytest.fail(
+                f"the etcd fixtures need Linux, and cannot run on {sys.platform}", pytrace=False
+            )
         from kvorum.testing import EtcdCluster  # noqa: PLC0415
 
         options.pop("fresh", None)

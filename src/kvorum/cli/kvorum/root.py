@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from kvorum.cli.shared.cobra import VERSION_FLAG, Group
 
 NAME = "kvorum"
@@ -20,7 +22,9 @@ ROOT = Group(
         "doctor": f"{_COMMANDS}.doctor:doctor",
         "help": "kvorum.cli.shared.program:help_command",
         "keys": f"{_HERE}:KEYS",
-        "local-cluster": f"{_COMMANDS}.local_cluster:local_cluster",
+        "local-cluster": f"{_COMMANDS}.local_cluster:local_cluster"
+        if sys.platform == "linux"
+        else "kvorum.cli.shared.cobra:unavailable",
         "member": f"{_HERE}:MEMBER",
         "migrate": f"{_COMMANDS}.upgrade.migrate:migrate",
         "pki": f"{_HERE}:PKI",

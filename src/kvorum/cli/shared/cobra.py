@@ -8,9 +8,11 @@ Source: spf13/cobra 1.1.3, as in stock etcdctl 3.5.1.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib import import_module
 
+from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, Flag, FlagError, FlagSet, Kind
 
 TYPE_CHECKING = False  # see kvorum.cli.shared
@@ -20,6 +22,11 @@ if TYPE_CHECKING:
     OwnerT = TypeVar("OwnerT", bound="Callable[..., None] | Group")
 
 SUGGESTION_DISTANCE_MAX = 2
+LINUX_MODULES = {
+    *("bcrypt", "google_crc32c", "h11", "jwt", "lmdb", "sortedcontainers", "uvloop", "wsproto"),
+    *("fcntl", "kvorum.embed", "pwd", "resource"),
+}
+"""What other systems may lack: see the markers in pyproject.toml."""
 HELP_FLAG = Flag(name="help", kind=BOOL, default=False, text="show this help", shorthand="h")
 VERSION_FLAG = Flag(name="version", kind=BOOL, default=False, text="print the version")
 """A root that has this flag runs `version` instead of the selected command."""
@@ -163,6 +170,16 @@ def command(
     return decorate
 
 
+def needs_linux(error: ImportError) -> bool:
+    return sys.platform != "linux" and error.name in LINUX_MODULES
+
+
+@command("", "", "Needs Linux")
+def unavailable(_: Context) -> None:
+    """Stand in for a command that cannot be imported on this system."""
+    raise CommandError(Exit.ERROR, f"this command needs Linux, and cannot run on {sys.platform}")
+
+
 class Group:
     """A command with subcommands, each of which is imported on first use."""
 
@@ -195,7 +212,12 @@ class Group:
     def child(self, name: str) -> Command | Group:
         """Import and return a subcommand."""
         module, _, attribute = self._modules[name].partition(":")
-        child = getattr(import_module(module), attribute)
+        try:
+            child = getattr(import_module(module), attribute)
+        except ImportError as error:
+            if not needs_linux(error):
+                raise
+            return unavailable
         assert isinstance(child, (Command, Group)), child
         return child
 

@@ -17,6 +17,8 @@ from kvorum.cli.shared.cobra import (
     find,
     flag_set_of,
     flags_of,
+    needs_linux,
+    unavailable,
 )
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import FlagError
@@ -59,6 +61,8 @@ def _run(root: Group, line: Sequence[str]) -> int:
     if found.unknown is not None:
         return _unknown_command(root, found, found.unknown)
     flag_set = flag_set_of(found.command, flags_of(root))
+    if found.command is unavailable:  # its flags are unknown
+        unavailable.run(Context(flag_set, root))
     flag_set.is_strict = root.is_own
     try:
         flag_set.parse(found.line)
@@ -77,7 +81,12 @@ def _run(root: Group, line: Sequence[str]) -> int:
             return USAGE_ERROR
         _show_usage(root, found, error)
         return Exit.ERROR
-    found.command.run(Context(flag_set, root))
+    try:
+        found.command.run(Context(flag_set, root))
+    except ImportError as error:
+        if not needs_linux(error):
+            raise
+        unavailable.run(Context(flag_set, root))
     return Exit.SUCCESS
 
 

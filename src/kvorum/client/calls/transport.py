@@ -282,9 +282,9 @@ class Transport:
             for endpoint in sorted(endpoints, key=lambda _: os.urandom(4))
         ]
         try:
-            for dial in asyncio.as_completed(dials):
+            for done in asyncio.as_completed(dials):
                 with suppress(WireError):
-                    self.ring.prefer((await dial).endpoint)
+                    self.ring.prefer((await done).endpoint)
                     return
         finally:
             for dial in dials:
