@@ -6,7 +6,7 @@ from typing import Final
 
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
 from kvorum.client.calls.dial import CLOSED, HANDSHAKE_FAILED
-from kvorum.errors import WireError
+from kvorum.errors import PermissionDeniedError, WireError
 
 _WANTS_CERTIFICATE: Final = (
     "it requires a valid client certificate from its CA: pass --cert and --key"
@@ -30,6 +30,11 @@ _REASONS: Final = (
     ("remote error: tls: revoked certificate", _WANTS_CERTIFICATE),
     ("remote error: tls: expired certificate", _WANTS_CERTIFICATE),
 )
+
+
+def is_denied(error: WireError) -> bool:
+    """Return whether the user lacks a permission. Before 3.6, some RPCs use another code."""
+    return error.message.replace("auth:", "etcdserver:") == PermissionDeniedError.text
 
 
 def reason_of(error: WireError) -> str:

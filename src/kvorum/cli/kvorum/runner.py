@@ -30,6 +30,7 @@ from kvorum.cli.shared.connection import (
     http_get,
     new_client,
     resolve_password,
+    tls_options,
     with_discovered,
 )
 from kvorum.cli.shared.exits import CommandError
@@ -103,6 +104,7 @@ class Operation:
     def __init__(self, call: Context, client: Client, settings: Settings) -> None:
         self.call, self.client, self._settings = call, client, settings
         self.dry_run = bool(call.flag_set.values.get("dry-run"))
+        self.tls, self.user = tls_options(settings), settings.user
 
     def report_progress(self, text: str) -> None:
         """Print a progress line to stderr, so that stdout has only the result."""

@@ -21,6 +21,8 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from kvorum.clock import unix_ms as now_ms
+from kvorum.errors import ConfigError
 from kvorum.ops.backup.errors import MANIFEST, StoreError, translate_store_errors
 from kvorum.ops.backup.store import Store
 
@@ -177,6 +179,22 @@ def format_time(unix_ms: int) -> str:
     """Format a time so that `--to-time` reads exactly that time back."""
     moment = EPOCH + timedelta(milliseconds=unix_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_time(text: str) -> int:
+    """Return the Unix time in ms of a `--to-time`. Raises ConfigError."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise ConfigError(f"--to-time {text!r} must be like 2026-12-17T09:30:00Z") from None
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=UTC)
+    time_ms = (moment - EPOCH) // timedelta(milliseconds=1)
+    if not 0 <= time_ms <= now_ms():
+        raise ConfigError(
+            f"--to-time {text} is {'in the future' if time_ms > 0 else 'before 1970'}"
+        )
+    return time_ms
 
 
 def sequence_number(directory: str) -> int:

@@ -6,7 +6,9 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 
+from kvorum.client import TlsOptions
 from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
@@ -20,6 +22,7 @@ from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
+from kvorum.tls.pem import read_chain
 
 OK, NOTE, WARNING, PROBLEM = Severity
 
@@ -48,6 +51,13 @@ HOT_SHOWN_MAX = 3
 def run_checks(evidence: Evidence) -> list[Finding]:
     """Return the findings of all checks, the most severe first."""
     return worst_first(finding for check in CHECKS for finding in check(evidence))
+
+
+def check_own_certificates(tls: TlsOptions | None) -> Findings:
+    """Check the certificate that expires first in each of the client's files."""
+    for path in filter(None, (tls.ca_file, tls.cert_file) if tls else ()):
+        until = min(cert.valid_until for cert in read_chain(path, any_label=True))
+        yield certificate_finding(Path(path).name, path, until)
 
 
 def _endpoints(evidence: Evidence) -> Findings:
@@ -236,7 +246,7 @@ def _upgrade(evidence: Evidence) -> Findings:
 def _space(evidence: Evidence) -> Findings:
     for member, probe in _reachable(evidence):
         assert member.status is not None
-        label, sizes = member.label, _sizes(member.status, probe)
+        label, sizes = member.label, member_sizes(member.status, probe)
         value = f"{sizes.usage:.0%} ({format_size(sizes.size)})"
         text = f"{label}: {format_size(sizes.size)}, {sizes.usage:.0%} of its quota"
         if sizes.usage >= USAGE_WARNED:
@@ -471,7 +481,7 @@ def _label(view: ClusterView, member_id: int) -> str:
     return member.label if member else f"{member_id:x}"
 
 
-def _sizes(status: StatusResponse, probe: HttpProbe | None) -> Sizes:
+def member_sizes(status: StatusResponse, probe: HttpProbe | None) -> Sizes:
     """Return the database sizes. Before 3.6, only the metrics have the quota."""
     quota = probe.values.get("etcd_server_quota_backend_bytes") if probe is not None else None
     return sizes_of(status, status.dbSizeQuota or (int(quota) if quota else None))

@@ -92,6 +92,14 @@ def parse_object(value: bytes) -> dict[str, Any] | None:
     return document if is_object else None
 
 
+def is_secret(value: bytes) -> bool:
+    """Return whether a value is a Secret, or is an unreadable object that may be one."""
+    if b"Secret" not in value:
+        return False
+    document = _parse(value)
+    return value.startswith(MAGIC) if document is None else document.get("kind") == "Secret"
+
+
 def decode(value: bytes) -> dict[str, Any]:
     """Decode a value as far as possible for display, with secrets wrapped in `Hidden`."""
     document = _parse(value)

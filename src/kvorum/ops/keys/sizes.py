@@ -83,6 +83,10 @@ async def usage_by_prefix(
     return result
 
 
+def largest_first(usages: dict[bytes, Usage]) -> list[tuple[bytes, Usage]]:
+    return sorted(usages.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
+
+
 @dataclass(slots=True)
 class PrefixNode:
     """A node of the prefix tree."""
@@ -99,7 +103,7 @@ def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Prefi
     root = PrefixNode(b"")
     for path, usage in usages:
         node = root
-        _add(node.usage, usage)
+        add_usage(node.usage, usage)
         begin = 0
         while begin < len(path):
             # As in `key_prefix`, a leading separator does not end a prefix.
@@ -108,12 +112,12 @@ def build_tree(usages: Iterable[tuple[bytes, Usage]], separator: bytes) -> Prefi
             end = len(path) if result < 0 else result + len(separator)
             name = path[begin:end]
             node = node.children.setdefault(name, PrefixNode(name))
-            _add(node.usage, usage)
+            add_usage(node.usage, usage)
             begin = end
     return root
 
 
-def _add(total: Usage, more: Usage) -> None:
+def add_usage(total: Usage, more: Usage) -> None:
     total.keys += more.keys
     total.bytes += more.bytes
     total.revisions += more.revisions

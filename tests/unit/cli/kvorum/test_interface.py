@@ -11,7 +11,6 @@ import pytest
 
 from kvorum import __version__
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
-from kvorum.cli.kvorum.backup_listing import backup_document
 from kvorum.cli.kvorum.commands.doctor import format_report
 from kvorum.cli.kvorum.commands.pki.flags import certificate_document
 from kvorum.cli.kvorum.program import run
@@ -21,6 +20,7 @@ from kvorum.cli.shared.completion import candidates
 from kvorum.cli.shared.pflag import STRING, Flag, FlagSet
 from kvorum.cli.shared.settings import load_settings
 from kvorum.ops.backup.catalog import Backup
+from kvorum.ops.backup.listing import backup_document
 from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.local.member import LocalMember

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from kvorum.cli.kvorum.backup_listing import backup_document, catalog_document, catalog_text
+from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import (
     Operation,
@@ -30,6 +30,7 @@ from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.full import take_backup
 from kvorum.ops.backup.incremental import IncrementalOptions
 from kvorum.ops.backup.lineage import Lineage, group_lineages
+from kvorum.ops.backup.listing import backup_document, catalog_document
 from kvorum.ops.backup.lock import StoreLock
 from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.retention import Retention, apply_retention, expired_in_lineage

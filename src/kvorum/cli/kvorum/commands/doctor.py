@@ -18,15 +18,13 @@ from kvorum.cli.kvorum.table import format_table
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH
-from kvorum.client import TlsOptions
 from kvorum.errors import ConfigError
 from kvorum.ops.doctor.bundle import write_bundle
-from kvorum.ops.doctor.checks import certificate_finding, run_checks
+from kvorum.ops.doctor.checks import check_own_certificates, run_checks
 from kvorum.ops.doctor.directory import check_data_dir
 from kvorum.ops.doctor.evidence import Evidence, collect_evidence
 from kvorum.ops.doctor.findings import Check, Finding, Severity, overall_verdict, worst_first
 from kvorum.ops.plural import pluralize
-from kvorum.tls.pem import read_chain
 
 NS = 1_000_000_000
 
@@ -84,12 +82,12 @@ async def _doctor(operation: Operation) -> None:
     call = operation.call
     evidence = await collect_evidence(
         operation.client,
-        _tls(call),
+        operation.tls,
         hashes=call.get_bool("compare-data"),
         hash_s_max=call.get_int("compare-timeout") / NS,
         busy_s=call.get_int("sample-time") / NS,
     )
-    findings = [*run_checks(evidence), *map(_own_certificate, filter(None, _own_files(call)))]
+    findings = [*run_checks(evidence), *check_own_certificates(operation.tls)]
     _report(call, findings, evidence)
 
 
@@ -139,20 +137,3 @@ def format_report(findings: list[Finding], *, show_passed: bool = False) -> str:
 def _format_details(finding: Finding) -> str:
     text = f"{finding.severity.upper():8} {finding.check.title}: {finding.text}"
     return f"{text}\n{'':8} Remediation: {finding.remediation}" if finding.remediation else text
-
-
-def _tls(call: Context) -> TlsOptions | None:
-    files = [call.get_str(name) or None for name in ("cacert", "cert", "key")]
-    if not any(files):
-        return None
-    return TlsOptions(ca_file=files[0], cert_file=files[1], key_file=files[2])
-
-
-def _own_files(call: Context) -> list[str]:
-    return [call.get_str("cacert"), call.get_str("cert")]
-
-
-def _own_certificate(path: str) -> Finding:
-    """Check the certificate in a --cert or --cacert file that expires first."""
-    until = min(cert.valid_until for cert in read_chain(path, any_label=True))
-    return certificate_finding(Path(path).name, path, until)

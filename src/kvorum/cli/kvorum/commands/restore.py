@@ -7,7 +7,6 @@ import shutil
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -18,7 +17,6 @@ from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.cli.kvorum.runner import FORMS, dry_run_flag, report_progress, show_result
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
-from kvorum.clock import unix_ms
 from kvorum.datadir.migrate import migrate
 from kvorum.datadir.restore import RestoreOptions, check_options
 from kvorum.datadir.restore import restore as restore_snapshot
@@ -27,7 +25,7 @@ from kvorum.datadir.status import snapshot_status
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.backup.catalog import EPOCH, Backup, read_catalog
+from kvorum.ops.backup.catalog import Backup, parse_time, read_catalog
 from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.errors import PART
 from kvorum.ops.backup.lineage import group_lineages
@@ -276,18 +274,7 @@ def _parse_target(call: Context) -> RestoreTarget:
         raise ConfigError("--to-revision and --to-time are mutually exclusive")
     if "to-time" not in call.flag_set.changed:
         return replace(target, revision=revision or None)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise ConfigError(f"--to-time {text!r} must be like 2026-12-17T09:30:00Z") from None
-    if moment.tzinfo is None:
-        moment = moment.replace(tzinfo=UTC)
-    time_ms = (moment - EPOCH) // timedelta(milliseconds=1)
-    if not 0 <= time_ms <= unix_ms():
-        raise ConfigError(
-            f"--to-time {text} is {'in the future' if time_ms > 0 else 'before 1970'}"
-        )
-    return replace(target, time_ms=time_ms)
+    return replace(target, time_ms=parse_time(text))
 
 
 def _save(snapshot: Path, final: Path) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvorum.cli.kvorum.commands.keys.key_format import columns, format_key
+from kvorum.cli.kvorum.commands.keys.key_format import columns
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.keys.busy import RequestCounts, find_busiest
+from kvorum.ops.keys.names import format_key
 from kvorum.ops.legacy import with_legacy_fields
 
 SECONDS_MAX = 60

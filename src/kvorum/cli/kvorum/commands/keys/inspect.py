@@ -8,7 +8,6 @@ from functools import partial
 from kvorum.cli.kvorum.commands.keys.key_format import (
     columns,
     diff_lines,
-    format_key,
     format_value,
     key_document,
     prefix_of,
@@ -30,8 +29,16 @@ from kvorum.golang.text import format_size
 from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.history import read_history
 from kvorum.ops.keys.kubernetes import object_prefix
+from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION, Difference, differences
-from kvorum.ops.keys.sizes import PrefixNode, Usage, build_tree, key_prefix, usage_by_prefix
+from kvorum.ops.keys.sizes import (
+    PrefixNode,
+    Usage,
+    build_tree,
+    key_prefix,
+    largest_first,
+    usage_by_prefix,
+)
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.plural import pluralize
 from kvorum.proto.kv_pb2 import KeyValue
@@ -72,7 +79,7 @@ def top(call: Context) -> None:
 async def _top(operation: Operation) -> None:
     call = operation.call
     usages = await _usages(operation, history=call.get_bool("history"))
-    ranked = sorted(usages.items(), key=lambda one: -(one[1].bytes + one[1].revisions_bytes))
+    ranked = largest_first(usages)
     chosen = ranked[: _at_least(call, "limit", 1)]
     rows = [("KEYS", "SIZE", "REVISIONS", "HISTORY SIZE", "PREFIX")]
     rows += [

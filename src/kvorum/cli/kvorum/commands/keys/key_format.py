@@ -30,13 +30,6 @@ def prefix_of(call: Context) -> Range:
     return prefix_range(to_bytes(call.args[0]) if call.args else b"")
 
 
-def format_key(text: bytes) -> str:
-    """Return bytes as they are if printable, otherwise quoted."""
-    quoted = quote(text)
-    plain = quoted[1:-1]
-    return plain if to_bytes(plain) == text and plain == plain.strip() and plain else quoted
-
-
 def format_value(value: bytes) -> str:
     """Return a value quoted and truncated."""
     text = quote(value[: 4 * SHOWN_CHARS])

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from kvorum.cli.kvorum.commands.keys.key_format import diff_lines, format_key
+from kvorum.cli.kvorum.commands.keys.key_format import diff_lines
 from kvorum.cli.kvorum.runner import FORMS, OwnerT, connection_flags, report_progress
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, STRING
@@ -24,6 +24,7 @@ from kvorum.ops.keys.kubernetes import (
     parse_object,
     to_serializable,
 )
+from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import Difference
 from kvorum.proto.kv_pb2 import KeyValue
 

@@ -6,7 +6,6 @@ import os
 
 from kvorum.cli.kvorum.commands.keys.inspect import format_difference
 from kvorum.cli.kvorum.commands.keys.key_format import (
-    format_key,
     key_document,
     prefix_of,
     single_argument,
@@ -29,6 +28,7 @@ from kvorum.golang.quote import to_bytes
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
+from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.rollback import (
     OPS_MAX,
     Plan,

@@ -1,0 +1,64 @@
+"""A cluster's recent activity, from the differences between probes of its members' metrics."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kvorum.ops.doctor.http_probes import HttpProbe, quantile_s
+
+SAMPLES_MAX = 150
+INTERVAL_S_MIN = 1.0
+"""Rates over a shorter time are noise."""
+INTERVAL_S_MAX = 60.0
+"""After a longer pause, the series starts again."""
+REQUESTS = "grpc_server_started_total"
+WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """The cluster since the previous sample. None means that no member reported it."""
+
+    time_s: float
+    requests_per_s: float | None
+    """RPCs to all members."""
+    fsync_p99_s: float | None
+    """Of the slowest member."""
+    size_bytes: int | None
+    """Of the largest database."""
+
+
+class Activity:
+    """The most recent samples, oldest first."""
+
+    def __init__(self) -> None:
+        self.samples: deque[Sample] = deque(maxlen=SAMPLES_MAX)
+        self._time_s = -math.inf
+        self._probes: Mapping[int, HttpProbe] = {}
+
+    def add(self, time_s: float, probes: Mapping[int, HttpProbe], size_bytes: int | None) -> None:
+        """Record the probes of the reachable members, by member ID."""
+        interval_s = time_s - self._time_s
+        if 0 <= interval_s < INTERVAL_S_MIN:
+            return
+        if not 0 <= interval_s <= INTERVAL_S_MAX:
+            self.samples.clear()
+            self._probes = {}
+        rates, fsyncs = [], []
+        for member_id in probes.keys() & self._probes.keys():
+            before = self._probes[member_id].values
+            added = {
+                name: value - before.get(name, 0)
+                for name, value in probes[member_id].values.items()
+                if name.startswith((REQUESTS, WAL_FSYNC))
+            }
+            if before and added and min(added.values()) >= 0:  # a restart resets the counters
+                requests = sum(value for name, value in added.items() if name.startswith(REQUESTS))
+                rates.append(requests / interval_s)
+                fsyncs.append(quantile_s(added, WAL_FSYNC, 0.99))
+        fsync_s = max((s for s in fsyncs if s is not None and math.isfinite(s)), default=None)
+        self.samples.append(Sample(time_s, sum(rates) if rates else None, fsync_s, size_bytes))
+        self._time_s, self._probes = time_s, probes
