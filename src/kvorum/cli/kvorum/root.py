@@ -15,6 +15,7 @@ ROOT = Group(
     {
         "backup": f"{_COMMANDS}.backup:backup",
         "completion": "kvorum.cli.shared.completion:completion",
+        "console": f"{_COMMANDS}.console:console",
         "defrag": f"{_COMMANDS}.defrag:defrag",
         "deploy": f"{_HERE}:DEPLOY",
         "doctor": f"{_COMMANDS}.doctor:doctor",

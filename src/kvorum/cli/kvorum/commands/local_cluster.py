@@ -168,6 +168,7 @@ def _welcome(call: Context, cluster: LocalCluster) -> str:
         "etcdctl put greeting hello",
         "etcdctl get greeting",
         "etcdctl endpoint status --write-out=table",
+        "kvorum console",
         " ".join(["curl", *files, f"{cluster.endpoints[0]}/health"]),
         *(f"{again} {action}" for action in (_TRY_ONE if len(cluster.members) == 1 else _TRY)),
         f"{again} status",

@@ -1,0 +1,69 @@
+"""`kvorum console`: serve the web UI until interrupted."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+
+from kvorum.cli.kvorum.offline import offline
+from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
+from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.interrupts import interrupt_event
+from kvorum.cli.shared.pflag import BOOL, PATH, STRING
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.errors import install_hint
+from kvorum.ops.backup.store import open_store
+from kvorum.tls.pem import read_chain
+
+LISTEN = "127.0.0.1:2391"
+
+
+@command(
+    "console",
+    "",
+    "Browse a cluster's members, keys, space usage and backups in a web browser",
+    """\
+It prints a URL with a new token, and serves until Ctrl-C. Whoever has that URL acts with the
+credentials given here. An address other than loopback needs --listen-cert and --listen-key.
+
+  kvorum console --endpoints=10.0.0.1:2379
+  kvorum console --allow-writes --store=/var/backups/etcd
+""",
+    args_count=0,
+)
+@flag("listen", STRING, LISTEN, f"the address to serve on; port 0: any  [default: {LISTEN}]")
+@flag("listen-cert", PATH, "", "serve HTTPS with this certificate")
+@flag("listen-key", PATH, "", "the private key of --listen-cert")
+@flag("allow-writes", BOOL, False, "allow creating, editing, restoring and deleting keys")
+@flag("store", STRING, "", "the backup store to show: a directory or a URL")
+@connection_flags
+def console(call: Context) -> None:
+    with offline():
+        if not all(map(find_spec, ("starlette", "uvicorn"))):
+            raise ConfigError(f"kvorum console: {install_hint('console')}")
+    run_operation(call, _console)
+
+
+async def _console(operation: Operation) -> None:
+    from kvorum.console.api.call import Console  # noqa: PLC0415
+    from kvorum.console.server import plan_listener, serve  # noqa: PLC0415 - needs the extra
+
+    call, tls, user = operation.call, operation.tls, operation.user
+    listener = plan_listener(*map(call.get_str, ("listen", "listen-cert", "listen-key")))
+    if not user and tls and tls.cert_file:
+        user = read_chain(tls.cert_file, any_label=True)[0].common_name
+    shown = Console(
+        client=operation.client,
+        tls=tls,
+        user=user,
+        allow_writes=call.get_bool("allow-writes"),
+        store=open_store(call.get_str("store")) if call.get_str("store") else None,
+    )
+    # Wrong endpoints and credentials fail here, and not in the browser. It needs no quorum.
+    await operation.client.cluster.member_list(linearizable=False)
+
+    def on_ready(url: str) -> None:
+        mode = "writes allowed" if shown.allow_writes else "read-only"
+        operation.result({"url": url}, f"Kvorum console ({mode}): {url}")
+
+    async with interrupt_event() as stopping:
+        await serve(shown, listener, stopping, on_ready)

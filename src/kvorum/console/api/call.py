@@ -1,0 +1,91 @@
+"""What a handler gets: the cluster, and the validated arguments of one request."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from kvorum.client import Client, TlsOptions
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.store import Store
+from kvorum.ops.doctor.activity import Activity
+from kvorum.ops.keys.browse import REVISION_MAX, intersect, readable_ranges
+from kvorum.ops.keys.names import parse_key
+from kvorum.ops.keys.reader import Range
+from kvorum.proto.ranges import from_key_range, prefix_range
+
+Document = dict[str, Any]
+Documents = AsyncGenerator[Document, None]
+
+RESPONSE_BYTES = 400_000
+"""A list ends after this much JSON, which keeps a response below 1 MB."""
+PROGRESS_S = 0.2
+"""The interval between progress reports."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Console:
+    """The cluster that the console shows, and what it may do there."""
+
+    client: Client
+    tls: TlsOptions | None
+    user: str
+    """The etcd user that the client acts as; empty if there is none."""
+    allow_writes: bool
+    store: Store | None
+    activity: Activity = field(default_factory=Activity)
+
+
+class Call:
+    """One request. The accessors raise ConfigError for an invalid argument."""
+
+    def __init__(self, console: Console, arguments: object) -> None:
+        if not isinstance(arguments, dict):
+            raise ConfigError("the request must be a JSON object")
+        self.console, self.client, self._arguments = console, console.client, arguments
+
+    def text(self, name: str, choices: Sequence[str] = ()) -> str:
+        """Return a string; by default the first choice, or an empty one."""
+        value = self._arguments.get(name, choices[0] if choices else "")
+        if not isinstance(value, str) or (choices and value not in choices):
+            raise ConfigError(f"{name} must be {' or '.join(choices) or 'a string'}")
+        return value
+
+    def number(self, name: str, least: int = 0) -> int:
+        return _checked_number(name, self._arguments.get(name, 0), least)
+
+    def numbers(self, name: str) -> list[int]:
+        values = self._arguments.get(name, [])
+        if not isinstance(values, list):
+            raise ConfigError(f"{name} must be a list")
+        return [_checked_number(name, value, 0) for value in values]
+
+    def flag(self, name: str) -> bool:
+        value = self._arguments.get(name, False)
+        if not isinstance(value, bool):
+            raise ConfigError(f"{name} must be true or false")
+        return value
+
+    def key(self, name: str, *, required: bool = False) -> bytes:
+        key = parse_key(self.text(name))
+        if required and not key:
+            raise ConfigError(f"the {name} must not be empty")
+        return key
+
+    async def ranges(self) -> list[Range]:
+        """Return the readable ranges under the argument `prefix`, from the key `start` on."""
+        keys = prefix_range(self.key("prefix"))
+        readable = await readable_ranges(self.client, self.console.user, keys)
+        return intersect(readable, from_key_range(self.key("start")))
+
+
+def _checked_number(name: str, value: object, least: int) -> int:
+    if type(value) is not int or not least <= value < REVISION_MAX:
+        raise ConfigError(f"{name} must be an integer, at least {least}")
+    return value
+
+
+def json_size(document: object) -> int:
+    return len(json.dumps(document))

@@ -1,0 +1,159 @@
+"""The Keys view: the tree, search, the live tail and leases."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, aclosing
+from time import monotonic
+
+from kvorum.client import Client
+from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.errors import ConfigError, PermissionDeniedError
+from kvorum.golang.quote import quote
+from kvorum.ops.keys.browse import count_keys, list_children, read_ranges
+from kvorum.ops.keys.kubernetes import is_secret
+from kvorum.ops.keys.kubernetes_schema import MAGIC
+from kvorum.ops.keys.names import format_key
+from kvorum.proto.kv_pb2 import Event, KeyValue
+
+CHILDREN_MAX = 100
+MATCHES_MAX = 200
+EVENTS_MAX = 100
+"""Of one watch response; older events are only counted."""
+LEASES_MAX = 50
+LEASE_KEYS_MAX = 3
+PREVIEW_BYTES = 80
+
+
+async def children(call: Call) -> Documents:
+    """List one level of the tree. `next` is the `start` of the following page."""
+    prefix, size = call.key("prefix"), 0
+    rows: list[Document] = []
+    following = None
+    async with aclosing(list_children(call.client, prefix, await call.ranges())) as listing:
+        async for child in listing:
+            if len(rows) == CHILDREN_MAX or size > RESPONSE_BYTES:
+                following = format_key(child.path)
+                break
+            name = format_key(child.path[len(prefix) :])
+            rows.append(
+                {"path": format_key(child.path), "name": name, "is_prefix": child.is_prefix}
+            )
+            size += json_size(rows[-1])
+    yield {"children": rows, "next": following}
+
+
+async def search(call: Call) -> Documents:
+    """Report progress and the keys under `prefix` that contain `text`, also in `values`."""
+    text, in_values = call.text("text").encode(errors="replace"), call.flag("values")
+    ranges = await call.ranges()
+    total, scanned, count, size = await count_keys(call.client, ranges), 0, 0, 0
+    matches: list[str] = []
+    following, due_s = None, 0.0
+    async with aclosing(read_ranges(call.client, ranges, keys_only=not in_values)) as kvs:
+        async for kv in kvs:
+            if count == MATCHES_MAX or size > RESPONSE_BYTES:
+                following = format_key(kv.key)
+                break
+            scanned += 1
+            if text in kv.key or (text in kv.value and not is_secret(kv.value)):
+                matches.append(format_key(kv.key))
+                count, size = count + 1, size + json_size(matches[-1])
+            if monotonic() >= due_s:
+                yield {"matches": matches, "scanned": scanned, "total": total}
+                matches, due_s = [], monotonic() + PROGRESS_S
+    yield {"matches": matches, "scanned": scanned, "total": total, "next": following}
+
+
+async def tail(call: Call) -> Documents:
+    """Report the changes under `prefix`.
+
+    The response ends at its size limit with `resume`, which the next request passes as `after`:
+    the last reported revision of each readable range.
+    """
+    ranges, after = await call.ranges(), call.numbers("after")
+    if not ranges:
+        raise ConfigError("start is after the prefix")
+    if len(after) != len(ranges):
+        after = [(await call.client.kv.get(ranges[0][0], count_only=True)).header.revision]
+        after *= len(ranges)
+    async with AsyncExitStack() as stack:
+        watchers = [
+            await stack.enter_async_context(
+                call.client.watch(*keys, start_revision=revision + 1, require_leader=True)
+            )
+            for keys, revision in zip(ranges, after, strict=True)
+        ]
+        for watcher in watchers:
+            await watcher.wait_created()
+        reads = {asyncio.ensure_future(anext(one)): index for index, one in enumerate(watchers)}
+        stack.callback(lambda: [read.cancel() or read.exception() for read in reads])
+        yield {"events": [], "omitted": 0}
+        size = 0
+        while size < RESPONSE_BYTES:
+            done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+            read = done.pop()
+            index = reads.pop(read)
+            if events := read.result().events:
+                after[index] = events[-1].kv.mod_revision
+                document = _events(list(events))
+                size += json_size(document)
+                yield document
+            reads[asyncio.ensure_future(anext(watchers[index]))] = index
+    yield {"events": [], "omitted": 0, "resume": after}
+
+
+def _events(events: list[Event]) -> Document:
+    rows: list[Document] = []
+    size = 0
+    for event in reversed(events[-EVENTS_MAX:]):
+        if size > RESPONSE_BYTES:
+            break
+        rows.append({"key": format_key(event.kv.key), **summarize(event.kv)})
+        size += json_size(rows[-1])
+    return {"events": rows[::-1], "omitted": len(events) - len(rows)}
+
+
+def summarize(kv: KeyValue) -> Document:
+    """Describe a version of a key, with the beginning of its value. A deletion has version 0."""
+    if is_secret(kv.value):
+        preview = "(hidden)"
+    elif kv.value.startswith(MAGIC):
+        preview = "(Kubernetes object)"
+    else:
+        text = quote(kv.value[:PREVIEW_BYTES])[1:-1].replace('\\"', '"')
+        preview = text + "…" * (len(kv.value) > PREVIEW_BYTES)
+    return {
+        "revision": kv.mod_revision,
+        "version": kv.version,
+        "size": len(kv.value),
+        "preview": preview,
+    }
+
+
+async def leases(call: Call) -> Documents:
+    """List a page of the leases, from the position `offset` on."""
+    offset = call.number("offset")
+    listed = (await call.client.leases.list()).leases
+    page = listed[offset : offset + LEASES_MAX]
+    rows = await asyncio.gather(*(describe_lease(call.client, one.ID, keys=True) for one in page))
+    yield {"leases": rows, "total": len(listed), "page_size": LEASES_MAX}
+
+
+async def describe_lease(client: Client, lease_id: int, *, keys: bool = False) -> Document:
+    """Describe a lease. `ttl` is negative once it has expired; `count` is None if not known."""
+    try:
+        lease = await client.leases.time_to_live(lease_id, keys=keys)
+    except PermissionDeniedError:
+        if not keys:
+            raise
+        return await describe_lease(client, lease_id)
+    names = map(format_key, sorted(lease.keys)[:LEASE_KEYS_MAX])
+    share = RESPONSE_BYTES // LEASES_MAX // LEASE_KEYS_MAX
+    return {
+        "id": f"{lease_id:x}",
+        "ttl": lease.TTL,
+        "granted": lease.grantedTTL,
+        "count": len(lease.keys) if keys else None,
+        "keys": [name for name in names if json_size(name) <= share],
+    }

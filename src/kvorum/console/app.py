@@ -1,0 +1,172 @@
+"""The ASGI application: the page, and `POST /api/NAME`.
+
+A request is a JSON object. A response is a JSON document per line, so that long work can report
+progress; it is cancelled when the browser disconnects. An error is a last line with `error`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+from pathlib import Path
+
+from starlette.applications import Starlette
+from starlette.requests import ClientDisconnect, Request
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+from starlette.types import Receive, Scope, Send
+
+from kvorum.client import ConnectDeadlineError, DeadlineExceededError
+from kvorum.console.api import backups, cluster, key, keys, space
+from kvorum.console.api.call import Call, Console, Document, Documents
+from kvorum.console.guard import error_response
+from kvorum.errors import (
+    CompactedError,
+    ConfigError,
+    KeyNotFoundError,
+    KvorumError,
+    RequestError,
+    UnavailableError,
+    UserEmptyError,
+    UserNotFoundError,
+    WireError,
+)
+from kvorum.ops.connection_errors import is_denied, reason_of
+from kvorum.ops.errors import RefusedError
+
+STATIC = Path(__file__).with_name("static")
+REQUEST_BYTES_MAX = 32 * 1024 * 1024
+"""Three times the 10 MiB to which etcd's request limit is commonly raised: hex with spaces."""
+
+Handler = Callable[[Call], Documents]
+
+READS: dict[str, Handler] = {
+    "session": cluster.session,
+    "status": cluster.status,
+    "doctor": cluster.doctor,
+    "children": keys.children,
+    "search": keys.search,
+    "tail": keys.tail,
+    "leases": keys.leases,
+    "parents": key.parents,
+    "value": key.value,
+    "history": key.history,
+    "diff": key.diff,
+    "delete-preview": key.delete_preview,
+    "usage": space.usage,
+    "backups": backups.catalog,
+    "restore-command": backups.restore_command,
+}
+WRITES: dict[str, Handler] = {"put": key.put, "restore": key.restore, "delete": key.delete}
+
+
+def create_app(console: Console, stopping: asyncio.Event) -> Starlette:
+    """Return the application. Its requests end when `stopping` is set."""
+    routes = [
+        Route(
+            f"/api/{name}", _Endpoint(console, handler, name in WRITES, stopping), methods=["POST"]
+        )
+        for name, handler in (READS | WRITES).items()
+    ]
+    page = Mount("/", StaticFiles(directory=STATIC, html=True))
+    return Starlette(routes=[*routes, page], max_body_size=REQUEST_BYTES_MAX)
+
+
+@dataclass(frozen=True, slots=True)
+class _Endpoint:
+    console: Console
+    handler: Handler
+    is_write: bool
+    stopping: asyncio.Event
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self.is_write and not self.console.allow_writes:
+            text = "the console was started without --allow-writes"
+            await error_response(403, "read-only", text)(scope, receive, send)
+            return
+        try:
+            body = await Request(scope, receive).body()
+        except ClientDisconnect:
+            return
+        response = _Lines(send)
+        work = asyncio.create_task(self._run(body, response))
+        stop = asyncio.create_task(self.stopping.wait())
+        tasks = [work, stop, asyncio.ensure_future(receive())]  # only a disconnect is left
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+        if work in done:
+            work.result()
+        else:
+            await asyncio.wait([work])
+            await response.fail(503, "stopped", "the console has stopped")
+        await send({"type": "http.response.body"})
+
+    async def _run(self, body: bytes, response: _Lines) -> None:
+        try:
+            async with aclosing(self.handler(Call(self.console, _parse(body)))) as documents:
+                async for document in documents:
+                    await response.write(document)
+        except RecursionError:
+            await response.fail(400, "invalid", "the value is nested too deeply for this format")
+        except KvorumError as error:
+            status, kind, message = _classify(error)
+            if self.is_write and getattr(error, "maybe_done", False):
+                message += "; the write may have been applied"
+            await response.fail(status, kind, message)
+
+
+def _parse(body: bytes) -> object:
+    try:
+        return json.loads(body)
+    except (ValueError, RecursionError):
+        raise ConfigError("the request is not valid JSON") from None
+
+
+class _Lines:
+    """A response of JSON lines. The first one decides the status."""
+
+    def __init__(self, send: Send) -> None:
+        self._send, self._is_started = send, False
+
+    async def write(self, document: Document, status: int = 200) -> None:
+        if not self._is_started:
+            self._is_started = True
+            headers = [(b"content-type", b"application/x-ndjson")]
+            await self._send({"type": "http.response.start", "status": status, "headers": headers})
+        # A lone surrogate, which JSON values may contain, becomes its JSON escape.
+        line = f"{json.dumps(document, ensure_ascii=False)}\n".encode(errors="backslashreplace")
+        await self._send({"type": "http.response.body", "body": line, "more_body": True})
+
+    async def fail(self, status: int, kind: str, message: str) -> None:
+        await self.write({"error": {"kind": kind, "message": message}}, status)
+
+
+def _classify(error: KvorumError) -> tuple[int, str, str]:
+    """Return the HTTP status, the kind by which the page chooses a title, and the message."""
+    if isinstance(error, RefusedError):
+        return 409, "refused", str(error)
+    if not isinstance(error, WireError):
+        return (
+            (400, "invalid", str(error))
+            if isinstance(error, ConfigError)
+            else (502, "failed", str(error))
+        )
+    message = reason_of(error)
+    if is_denied(error) or isinstance(error, UserEmptyError | UserNotFoundError):
+        return 403, "denied", message
+    if isinstance(error, CompactedError):
+        return 410, "compacted", message
+    if isinstance(error, KeyNotFoundError):
+        return 404, "missing", message
+    if isinstance(error, ConnectDeadlineError):
+        return 503, "unreachable", message
+    # 3.4 members report their own deadline with the code Unknown.
+    if isinstance(error, UnavailableError) or DeadlineExceededError.text in message:
+        return 503, "unavailable", message
+    return 400 if isinstance(error, RequestError) else 502, "failed", message

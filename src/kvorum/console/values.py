@@ -1,0 +1,108 @@
+"""A value as text, JSON, YAML, a hex dump or a Kubernetes object, and the diff of two such."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from difflib import SequenceMatcher
+from functools import cached_property
+from itertools import takewhile, zip_longest
+from operator import eq
+from typing import Any
+
+from kvorum.ops.deploy.pods import as_yaml
+from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
+from kvorum.ops.keys.kubernetes_schema import MAGIC, as_text
+
+FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
+CONTEXT_LINES = 3
+COMPARED_LINES_MAX = 2_000
+"""Between the first and the last difference. Matching takes quadratic time."""
+_PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
+
+Line = tuple[int, str]
+"""A line number and the text."""
+Row = tuple[bool, Line | None, Line | None]
+"""Whether it changed, the old line and the new one. A row without lines stands for omitted ones."""
+
+
+class Value:
+    """A stored value. A Kubernetes Secret has only its masked form, unless `reveal` is set."""
+
+    def __init__(self, data: bytes, *, reveal: bool) -> None:
+        self.data, self._reveal = data, reveal
+        self.is_hidden = not reveal and is_secret(data)
+
+    @cached_property
+    def formats(self) -> list[str]:
+        """The formats that apply, best first."""
+        if self.is_hidden:
+            return ["kubernetes"]
+        is_object = self.data.startswith((MAGIC, ENCRYPTED)) or parse_object(self.data)
+        formats = ["kubernetes"] if is_object else []
+        if self._json is not None:
+            formats += ["json", "yaml"]
+        is_text = as_text(self.data.replace(b"\r", b"")) is not None
+        return formats + (["text", "hex"] if is_text else ["hex", "text"])
+
+    @cached_property
+    def _json(self) -> Any:
+        try:
+            document = json.loads(self.data.decode())
+        except (ValueError, RecursionError):
+            return None
+        return document if isinstance(document, dict | list) else None
+
+    def render(self, form: str) -> str:
+        """Return the value in one of its `formats`."""
+        if form == "kubernetes":
+            return as_yaml(to_serializable(decode(self.data), secrets=self._reveal))
+        if form == "json":
+            return json.dumps(self._json, indent=2, ensure_ascii=False)
+        if form == "yaml":
+            return as_yaml(self._json)
+        if form == "text":
+            return self.data.decode(errors="backslashreplace")
+        rows = ((at, self.data[at : at + 16]) for at in range(0, len(self.data), 16))
+        return "\n".join(
+            f"{at:08x}  {row.hex(' '):47}  {row.translate(_PRINTABLE).decode()}" for at, row in rows
+        )
+
+
+def side_by_side(before: str, after: str) -> Iterator[Row]:
+    """Yield the rows of a line diff: the changes, with some unchanged lines around each."""
+    old, new = (text.split("\n") if text else [] for text in (before, after))
+    blocks = _blocks(old, new)
+    if not any(is_changed for is_changed, _, _ in blocks):
+        return
+    for is_changed, left, right in blocks:
+        rows: list[Row] = [
+            (is_changed, _line(old, one), _line(new, other))
+            for one, other in zip_longest(left, right)
+        ]
+        if not is_changed and len(rows) > 2 * CONTEXT_LINES + 1:
+            rows[CONTEXT_LINES:-CONTEXT_LINES] = [(False, None, None)]
+        yield from rows
+
+
+def _blocks(old: list[str], new: list[str]) -> list[tuple[bool, range, range]]:
+    """Partition both texts into blocks: whether it changed, and its line indexes in each."""
+    head = _count_equal(old, new)
+    tail = _count_equal(old[head:][::-1], new[head:][::-1])
+    left, right = range(head, len(old) - tail), range(head, len(new) - tail)
+    middle = [(True, left, right)]
+    if max(len(left), len(right)) <= COMPARED_LINES_MAX:
+        matcher = SequenceMatcher(None, old[head : left.stop], new[head : right.stop])
+        middle = [
+            (tag != "equal", left[a:b], right[c:d]) for tag, a, b, c, d in matcher.get_opcodes()
+        ]
+    ends = range(left.stop, len(old)), range(right.stop, len(new))
+    return [(False, range(head), range(head)), *middle, (False, *ends)]
+
+
+def _count_equal(old: list[str], new: list[str]) -> int:
+    return sum(takewhile(bool, map(eq, old, new)))
+
+
+def _line(lines: list[str], index: int | None) -> Line | None:
+    return None if index is None else (index + 1, lines[index])
