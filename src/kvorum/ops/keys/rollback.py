@@ -214,7 +214,7 @@ class _PlanBuilder:
         self._size_bytes += len(change.key) + (len(new.value) if new is not None else 0)
         if len(self._changes) > CHANGES_MAX:
             raise _too_large_error(f"more than {CHANGES_MAX} keys would change")
-        if self._size_bytes > CHANGES_BYTES_MAX:
+        if self._size_bytes > CHANGES_BYTES_MAX and len(self._changes) > 1:  # one fitted before
             raise _too_large_error(f"more than {CHANGES_BYTES_MAX} bytes would be written")
 
     def plan(self, keys: Range, revision: int, count: int) -> Plan:

@@ -1,0 +1,231 @@
+"""The console's HTTP API: who is answered, the limits, and guarded writes."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+
+from kvorum.client import op_put
+from kvorum.console.app import READS, REQUEST_BYTES_MAX, WRITES
+from kvorum.ops.keys.kubernetes_schema import MAGIC
+from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site
+from tests.console.running import start_console
+from tests.runbook.operating import kvorum
+from tests.seeds import seeds
+
+MB = 1_000_000
+
+
+def put_many(site: Site, keys: list[bytes]) -> None:
+    for at in range(0, len(keys), 100):
+        puts = [op_put(key, b"v") for key in keys[at : at + 100]]
+        site.etcd.call(lambda client: client.kv.txn().then(*puts).commit())  # noqa: B023
+
+
+def test_every_call_needs_the_token(site: Site) -> None:
+    for name in READS | WRITES:
+        for header in ("", "Bearer ", "Bearer é", f"Bearer {site.alice.token}"):
+            reply = site.root.request(f"/api/{name}", b"{}", {"Authorization": header})
+            assert reply.error == (401, "token")
+        assert site.root.request(f"/api/{name}").status in {404, 405}
+
+
+def test_cross_site_requests_are_rejected_even_with_the_token(site: Site) -> None:
+    body = json.dumps({"key": "/cross-site"}).encode()
+    for origin in ("http://other.example", "null", site.alice.origin):
+        reply = site.root.request("/api/put", body, {"Origin": origin})
+        assert reply.error == (403, "origin")
+        assert "access-control-allow-origin" not in reply.headers
+    assert site.etcd.get("/cross-site") is None
+    assert site.root.request("/api/session", b"{}", {"Origin": site.root.origin}).status == 200
+
+
+def test_dns_rebinding_is_rejected_by_the_host_header(site: Site) -> None:
+    for host in ("other.example", "127.0.0.1.other.example:80", "localhost@other.example", "["):
+        headers = {"Host": host, "Origin": f"http://{host}"}
+        assert site.root.request("/", None, headers).error == (421, "host")
+        assert site.root.request("/api/session", b"{}", headers).error == (421, "host")
+    for host in ("localhost:9", "[::1]:9"):  # through a tunnel
+        assert site.root.request("/", None, {"Host": host}).status == 200
+
+
+def test_every_response_has_the_security_policy(site: Site) -> None:
+    root = site.root
+    for reply in (root.request("/"), root.request("/../app.py"), root.post("session")):
+        assert "default-src 'none'" in reply.headers["content-security-policy"]
+        assert "unsafe" not in reply.headers["content-security-policy"]
+        assert b"import asyncio" not in reply.body
+
+
+def test_read_only_console_rejects_writes_that_etcd_would_allow(site: Site) -> None:
+    key = "/team/a/read-only"
+    for name in WRITES:
+        assert site.alice.post(name, key=key, revision=1).error == (403, "read-only")
+    assert site.etcd.get(key) is None
+
+
+def test_random_arguments_get_an_answer_or_a_clear_error(site: Site) -> None:
+    names = "key prefix start text values revision before after until offset format depth by point"
+    values = [
+        None,
+        True,
+        -1,
+        0,
+        1,
+        2**63,
+        1.5,
+        "",
+        '"',
+        '"\\xff"',
+        "\ud800",
+        "²",
+        "/a",
+        [],
+        [-1],
+        {},
+    ]
+    calls = sorted(READS.keys() - {"tail", "doctor", "status"})
+    for seed in seeds(150):
+        random = Random(seed)
+        arguments = {name: random.choice(values) for name in random.sample(names.split(), 3)}
+        reply = site.root.post(random.choice(calls), **{"key": "/compacted", **arguments})
+        assert reply.status in {200, 400, 404, 410}, (arguments, reply)
+        assert reply.lines
+    for body in (b"", b"[]", b"\xff", b"[" * 100_000):
+        assert site.root.request("/api/value", body).error == (400, "invalid")
+    too_long = {"Content-Length": str(REQUEST_BYTES_MAX + 1)}
+    assert site.root.request("/api/put", b"", too_long).status == 413
+
+
+def test_large_value_is_read_in_chunks_and_written_whole(site: Site) -> None:
+    data = bytes(Random(1).choices(range(1, 9), k=1_500_000))  # six bytes each in JSON
+    site.root.call("put", key="/large", value=data.hex(), encoding="hex")
+    assert site.etcd.get("/large") == data
+    text, offset = "", 0
+    while offset is not None:
+        chunk = site.root.call("value", key="/large", format="text", offset=offset)
+        text, offset = text + chunk["text"], chunk["next"]
+    assert text.encode() == data
+    first = chunk["mod_revision"]
+    second = site.root.call("put", key="/large", value="a\n" * 750_000, mod_revision=first)
+    assert site.root.call("diff", key="/large", before=first, after=second["revision"])[
+        "is_truncated"
+    ]
+    assert [one["size"] for one in site.root.call("history", key="/large")["versions"]] == [
+        1_500_000
+    ] * 2
+    site.root.call("restore", key="/large", revision=first, mod_revision=second["revision"])
+    assert site.etcd.get("/large") == data
+    assert site.root.largest_bytes < MB
+    site.etcd.delete("/large")
+
+
+def test_listing_and_search_continue_after_their_limits(site: Site) -> None:
+    keys = [b"/paged/%03d" % n + b"\xff" * 2000 * (n < 60) for n in range(260)]
+    put_many(site, keys)
+    for name, field in (("children", "children"), ("search", "matches")):
+        rows, start, pages = [], "", 0
+        while start is not None:
+            lines = site.root.post(name, prefix="/paged/", start=start).lines
+            rows += [row for line in lines for row in line[field]]
+            start, pages = lines[-1]["next"], pages + 1
+        assert (len(rows), len(set(map(str, rows))), pages > 1) == (260, 260, True)
+    assert site.root.largest_bytes < MB
+    site.etcd.delete_prefix("/paged/")
+
+
+def test_tail_resumes_after_its_size_limit_without_losing_events(site: Site) -> None:
+    with site.root.open("/api/tail", b'{"prefix": "/tail/"}') as response:
+        response.readline()
+        put_many(site, [b"/tail/%03d" % n + b"\xff" * 1000 for n in range(100)])
+        body = response.read()
+    lines = [json.loads(line) for line in body.splitlines()]
+    assert len(body) < MB
+    assert sum(len(line["events"]) + line["omitted"] for line in lines) == 100
+    site.etcd.put("/tail/between", "requests")
+    arguments = json.dumps({"prefix": "/tail/", "after": lines[-1]["resume"]}).encode()
+    with site.root.open("/api/tail", arguments) as response:
+        response.readline()
+        assert [one["key"] for one in json.loads(response.readline())["events"]] == [
+            "/tail/between"
+        ]
+    site.etcd.delete_prefix("/tail/")
+
+
+def test_of_concurrent_edits_exactly_one_wins_and_keeps_the_lease(site: Site) -> None:
+    lease = site.etcd.call(lambda client: client.leases.grant(600)).ID
+    put = site.etcd.call(lambda client: client.kv.put(b"/edited", b"", lease=lease))
+
+    def edit(value: str) -> int:
+        revision = put.header.revision
+        return site.root.post("put", key="/edited", value=value, mod_revision=revision).status
+
+    with ThreadPoolExecutor(4) as pool:
+        statuses = dict(zip("abcd", pool.map(edit, "abcd"), strict=True))
+    assert sorted(statuses.values()) == [200, 409, 409, 409]
+    stored = site.root.call("value", key="/edited")
+    assert (statuses[stored["text"]], stored["lease"]["id"]) == (200, f"{lease:x}")
+    assert site.root.post("put", key="/edited", value="created again").error == (409, "refused")
+    stale = {"revision": put.header.revision, "mod_revision": put.header.revision}
+    assert site.root.post("restore", key="/edited", **stale).error == (409, "refused")
+
+
+def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
+    site.etcd.put("/doomed/1", "")
+    preview = site.root.call("delete-preview", prefix="/doomed/")
+    site.etcd.put("/doomed/2", "")
+    revision = preview["revision"]
+    assert site.root.post("delete", prefix="/doomed/", revision=revision).error == (409, "refused")
+    for everything in ({}, {"prefix": '""'}, {"key": '""'}):
+        assert site.root.post("delete", revision=2**62, **everything).error == (400, "invalid")
+    assert len(site.etcd.get_prefix("/doomed/")) == 2
+
+
+def test_secret_is_in_no_response_until_revealed(site: Site) -> None:
+    key, unreadable = "/hidden/json", "/hidden/unreadable"
+    with site.root.open("/api/tail", b'{"prefix": "/hidden/"}') as response:
+        response.readline()
+        first = site.root.call("put", key=key, value="plain")["revision"]
+        value = json.dumps({"data": SECRET["data"], **SECRET})
+        second = site.root.call("put", key=key, value=value, mod_revision=first)["revision"]
+        site.etcd.put(unreadable, MAGIC + b"\xffSecret" + PASSWORD.encode())
+        seen = b""
+        while unreadable.encode() not in seen:
+            seen += response.readline()
+    for name in (key, unreadable):
+        for form in ("", "source", "text", "hex", "json", "yaml"):
+            reply = site.root.post("value", key=name, format=form)
+            assert reply.lines[0]["format"] == "kubernetes"
+            seen += reply.body
+        seen += site.root.post("history", key=name).body
+    seen += site.root.post("diff", key=key, before=first, after=second).body
+    assert PASSWORD.encode() not in seen
+    assert not any(
+        one["matches"] for one in site.root.post("search", text=PASSWORD, values=True).lines
+    )
+    assert PASSWORD in site.root.call("value", key=SECRET_KEY, reveal=True)["text"]
+
+
+def test_user_with_a_password_gets_the_permissions_of_etcd(site: Site) -> None:
+    cert, key = site.certificates.client
+    flags = [f"--cert={cert}", f"--key={key}", "--user=alice:password", "--allow-writes"]
+    with start_console(*site.flags, *flags) as alice:
+        assert [one["path"] for one in alice.call("children")["children"]] == ["/team/"]
+        assert alice.post("children", prefix="/team/b/").error == (403, "denied")
+        assert alice.post("put", key="/team/b/new").error == (403, "denied")
+        revision = alice.call("put", key="/team/a/jobs/new")["revision"]
+        alice.call("delete", key="/team/a/jobs/new", revision=revision)
+        versions = alice.call("history", key="/team/a/jobs/new")["versions"]
+        assert [one["version"] for one in versions] == [0, 1]
+
+
+def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path) -> None:
+    assert site.root.post("restore-command", point=str(site.gap)).error == (400, "invalid")
+    time = site.root.call("backups")["backups"][0]["time"]
+    for point in (str(site.gap - 1), time):
+        words = shlex.split(site.root.call("restore-command", point=point)["command"])
+        done = kvorum(*words[1:], f"--data-dir={tmp_path / 'new'}", "--dry-run", "--output=json")
+        assert json.loads(done.stdout)["revision"] == site.gap - 1
