@@ -15,6 +15,8 @@ from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site
 from tests.console.running import start_console
 from tests.runbook.operating import kvorum
 from tests.seeds import seeds
+from tests.servers import start_server
+from tests.stock import require_stock
 
 MB = 1_000_000
 
@@ -184,6 +186,16 @@ def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
     assert len(site.etcd.get_prefix("/doomed/")) == 2
 
 
+def test_prefix_is_not_deleted_where_etcd_would_ignore_the_guard() -> None:
+    with (
+        start_server(str(require_stock("3.2").etcd)) as server,
+        start_console(f"--endpoints={server.target}", "--allow-writes") as console,
+    ):
+        revision = console.call("put", key="/a/b")["revision"]
+        assert console.post("delete", prefix="/a/", revision=revision - 1).error == (409, "refused")
+        console.call("value", key="/a/b")
+
+
 def test_secret_is_in_no_response_until_revealed(site: Site) -> None:
     key, unreadable = "/hidden/json", "/hidden/unreadable"
     with site.root.open("/api/tail", b'{"prefix": "/hidden/"}') as response:
@@ -216,9 +228,9 @@ def test_user_with_a_password_gets_the_permissions_of_etcd(site: Site) -> None:
         assert [one["path"] for one in alice.call("children")["children"]] == ["/team/"]
         assert alice.post("children", prefix="/team/b/").error == (403, "denied")
         assert alice.post("put", key="/team/b/new").error == (403, "denied")
-        revision = alice.call("put", key="/team/a/jobs/new")["revision"]
-        alice.call("delete", key="/team/a/jobs/new", revision=revision)
-        versions = alice.call("history", key="/team/a/jobs/new")["versions"]
+        revision = alice.call("put", key="/team/a/jobs/new/1")["revision"]
+        alice.call("delete", prefix="/team/a/jobs/new/", revision=revision)
+        versions = alice.call("history", key="/team/a/jobs/new/1")["versions"]
         assert [one["version"] for one in versions] == [0, 1]
 
 

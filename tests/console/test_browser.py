@@ -260,7 +260,7 @@ def test_user_limited_to_a_prefix_sees_it_in_every_view(site: Site, tab: Tab) ->
     tab.open(site.alice, "space")
     tab.lists("td:first-child", ["/team/a/"])
     tab.open(site.alice, "cluster")
-    tab.sees("main", re.compile("Permission denied|1 of 1 healthy"))
+    tab.sees(".summary", "1 of 1 healthy")
     tab.open(site.alice, "backups")
     tab.sees("main", "--store")
     tab.page.evaluate("localStorage.clear()")

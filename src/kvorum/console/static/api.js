@@ -36,7 +36,7 @@ export async function* stream(name, args, signal) {
 async function* lines(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
-  for (let chunk; !(chunk = await reader.read()).done; ) {
+  for (let chunk; !(chunk = await reader.read()).done;) {
     const parts = (rest + chunk.value).split("\n");
     rest = parts.pop();
     yield* parts;

@@ -12,33 +12,52 @@ export function lineChart(title, samples, name, format) {
   const runs = [[]];
   for (const sample of samples) {
     if (sample[name] === null) runs.push([]);
-    else runs.at(-1).push([(100 * (sample.time_s - first)) / (last - first || 1), 100 - (88 * sample[name]) / (peak || 1)]);
+    else
+      runs
+        .at(-1)
+        .push([
+          (100 * (sample.time_s - first)) / (last - first || 1),
+          100 - (88 * sample[name]) / (peak || 1),
+        ]);
   }
-  const paths = runs.filter((run) => run.length).map((run) => [
-    h("path.area", { d: `M${run[0][0]},100 L${run.join(" ")} V100 Z` }),
-    h("path.line", { d: `M${run.join(" ")} h0` }),
-  ]);
+  const paths = runs
+    .filter((run) => run.length)
+    .map((run) => [
+      h("path.area", { d: `M${run[0][0]},100 L${run.join(" ")} V100 Z` }),
+      h("path.line", { d: `M${run.join(" ")} h0` }),
+    ]);
   const now = samples.at(-1)?.[name];
-  return h("figure.card.chart",
+  return h(
+    "figure.card.chart",
     h("figcaption", h("span", title), h("strong", now == null ? "–" : format(now))),
     h("span.axis", values.length ? `peak ${format(peak)}` : "no data yet"),
-    h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
-      h("line", { x1: 0, x2: 100, y1: 12, y2: 12 }), paths),
-    h("div.axis", samples.length && [h("span", clock(first)), h("span", clock(last))]));
+    h(
+      "svg",
+      { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
+      h("line", { x1: 0, x2: 100, y1: 12, y2: 12 }),
+      paths,
+    ),
+    h("div.axis", samples.length && [h("span", clock(first)), h("span", clock(last))]),
+  );
 }
 
 export const totalWeight = (items) => items.reduce((sum, item) => sum + item.weight, 0);
 
-/** Return [item, box] pairs that tile a box: halve the weight along the longer side, recursively. */
+/** Return [item, box] pairs that tile a box, by halving the weight along the longer side. */
 export function tile(items, box) {
   if (items.length < 2) return items.map((item) => [item, box]);
   const total = totalWeight(items);
   let [count, weight] = [1, items[0].weight];
-  while (count < items.length - 1 && weight + items[count].weight / 2 < total / 2) weight += items[count++].weight;
+  while (count < items.length - 1 && weight + items[count].weight / 2 < total / 2)
+    weight += items[count++].weight;
   const [start, length] = box.width > box.height ? ["x", "width"] : ["y", "height"];
   const part = (box[length] * weight) / total;
   return [
     ...tile(items.slice(0, count), { ...box, [length]: part }),
-    ...tile(items.slice(count), { ...box, [start]: box[start] + part, [length]: box[length] - part }),
+    ...tile(items.slice(count), {
+      ...box,
+      [start]: box[start] + part,
+      [length]: box[length] - part,
+    }),
   ];
 }

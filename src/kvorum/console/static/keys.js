@@ -18,13 +18,20 @@ export function keys(main, given, signal) {
       session.allow_writes && button("New key", () => createKey(params.prefix ?? "")),
       button("Refresh", reloadTree),
     ];
-    const links = h("div.links", h("a", { href: "#keys" }, "Search"),
-      h("a", { href: href("keys", { tab: "live" }) }, "Live"), h("a", { href: href("keys", { tab: "leases" }) }, "Leases"));
+    const links = h(
+      "div.links",
+      h("a", { href: "#keys" }, "Search"),
+      h("a", { href: href("keys", { tab: "live" }) }, "Live"),
+      h("a", { href: href("keys", { tab: "leases" }) }, "Leases"),
+    );
     fill(main, h("section.card.side", h("div.bar", h("h1", "Keys"), actions), links, tree), pane);
     reloadTree();
   }
   const hadFocus = pane.contains(document.activeElement);
-  fill(pane, (params.key ? keyPane : params.tab === "leases" ? leasesPane : prefixPane)(params, signal));
+  fill(
+    pane,
+    (params.key ? keyPane : params.tab === "leases" ? leasesPane : prefixPane)(params, signal),
+  );
   if (hadFocus) pane.querySelector("[aria-current], a, button")?.focus();
   reveal(signal);
 }
@@ -57,16 +64,26 @@ function level(prefix) {
 }
 
 function more(append) {
-  const row = h("li", button("Show more", async ({ target }) => {
-    target.disabled = true;
-    try {
-      await append();
-      row.nextElementSibling?.querySelector("a").focus();
-      row.remove();
-    } catch (error) {
-      fill(row, failure(error, () => row.replaceWith(more(append))));
-    }
-  }, "quiet"));
+  const row = h(
+    "li",
+    button(
+      "Show more",
+      async ({ target }) => {
+        target.disabled = true;
+        try {
+          await append();
+          row.nextElementSibling?.querySelector("a").focus();
+          row.remove();
+        } catch (error) {
+          fill(
+            row,
+            failure(error, () => row.replaceWith(more(append))),
+          );
+        }
+      },
+      "quiet",
+    ),
+  );
   return row;
 }
 
@@ -103,7 +120,8 @@ function onkeydown(event) {
     Home: () => stops[0].focus(),
     End: () => stops.at(-1).focus(),
     ArrowRight: () => (isOpen ? stops[index + 1]?.focus() : target.toggle?.()),
-    ArrowLeft: () => (isOpen ? target.toggle() : target.closest("ul")?.closest("li")?.firstChild.focus()),
+    ArrowLeft: () =>
+      isOpen ? target.toggle() : target.closest("ul")?.closest("li")?.firstChild.focus(),
   }[key];
   if (!action || event.altKey || event.metaKey) return;
   event.preventDefault();

@@ -39,10 +39,12 @@ async function connect(signal) {
   Object.assign(session, await call("session", {}, signal));
   const { endpoints, user, allow_writes } = session;
   const more = endpoints.length > 1 ? ` +${endpoints.length - 1}` : "";
-  fill(document.querySelector("#session"),
+  fill(
+    document.querySelector("#session"),
     h("span.mono", { title: endpoints.join("\n") }, endpoints[0], more),
     user && badge(user),
-    allow_writes ? badge("writes allowed", "warning") : badge("read-only"));
+    allow_writes ? badge("writes allowed", "warning") : badge("read-only"),
+  );
 }
 
 const root = document.documentElement;

@@ -3,8 +3,30 @@
 import { call, session, stream } from "./api.js";
 import { deleteKeys } from "./edit.js";
 import {
-  badge, button, checkbox, countdown, duration, empty, failure, field, fill, form, go, h, href, keyLink, loaded,
-  note, number, plural, scan, size, sleep, table, tabs, textInput,
+  badge,
+  button,
+  checkbox,
+  countdown,
+  duration,
+  empty,
+  failure,
+  field,
+  fill,
+  form,
+  go,
+  h,
+  href,
+  keyLink,
+  loaded,
+  note,
+  number,
+  plural,
+  scan,
+  size,
+  sleep,
+  table,
+  tabs,
+  textInput,
 } from "./ui.js";
 
 const EVENTS_MAX = 200;
@@ -12,33 +34,54 @@ const LEASES_POLL_MS = 5000;
 
 export function prefixPane(params, signal) {
   const { prefix = "", tab = "search" } = params;
-  const links = { search: ["Search", href("keys", { prefix })], live: ["Live", href("keys", { prefix, tab: "live" })] };
+  const links = {
+    search: ["Search", href("keys", { prefix })],
+    live: ["Live", href("keys", { prefix, tab: "live" })],
+  };
   return [
-    h("div.bar", prefix ? h("h2.mono", prefix) : h("h2", "All keys"),
+    h(
+      "div.bar",
+      prefix ? h("h2.mono", prefix) : h("h2", "All keys"),
       h("a.button", { href: href("space", { prefix }) }, "Space usage"),
-      session.allow_writes && prefix && button("Delete prefix", () => deleteKeys({ prefix }), "danger")),
+      session.allow_writes &&
+        prefix &&
+        button("Delete prefix", () => deleteKeys({ prefix }), "danger"),
+    ),
     tabs("Prefix", links, tab),
     tab === "live" ? tail(prefix, signal) : search(params, signal),
   ];
 }
 
 function search({ prefix = "", text, values }, signal) {
-  const fields = form((chosen) => go(href("keys", chosen)),
+  const fields = form(
+    (chosen) => go(href("keys", chosen)),
     field("Prefix", textInput("prefix", prefix)),
     field("Contains", textInput("text", text)),
     checkbox("Search values too", "values", Boolean(values)),
-    h("button.primary", "Search"));
-  if (text === undefined) return [fields, empty("Choose a key in the tree, or search all keys under this prefix.")];
+    h("button.primary", "Search"),
+  );
+  if (text === undefined)
+    return [fields, empty("Choose a key in the tree, or search all keys under this prefix.")];
   const [list, status] = [h("ul.matches"), h("div")];
-  const run = (start) => fill(status, scan(signal, async (running, report) => {
-    let last;
-    for await (last of stream("search", { prefix, text, values: Boolean(values), start }, running)) {
-      list.append(...last.matches.map((key) => h("li", keyLink(key))));
-      report(last);
-    }
-    const count = plural(list.children.length, "match", "matches");
-    return last.next ? [`${count} so far.`, button("Search further", () => run(last.next))] : `${count}.`;
-  }));
+  const run = (start) =>
+    fill(
+      status,
+      scan(signal, async (running, report) => {
+        let last;
+        for await (last of stream(
+          "search",
+          { prefix, text, values: Boolean(values), start },
+          running,
+        )) {
+          list.append(...last.matches.map((key) => h("li", keyLink(key))));
+          report(last);
+        }
+        const count = plural(list.children.length, "match", "matches");
+        return last.next
+          ? [`${count} so far.`, button("Search further", () => run(last.next))]
+          : `${count}.`;
+      }),
+    );
   run("");
   return [fields, status, list];
 }
@@ -49,20 +92,35 @@ function tail(prefix, signal) {
   const problem = h("div");
   let [count, isPaused, pending] = [0, false, []];
   const draw = () => {
-    status.textContent = count ? `${plural(count, "change")}; the newest come first.` : "Waiting for changes…";
+    status.textContent = count
+      ? `${plural(count, "change")}; the newest come first.`
+      : "Waiting for changes…";
     if (isPaused) return;
-    events.body.prepend(...pending.splice(0).reverse().map(({ time, revision, version, key, size: bytes, preview }) => events.row([
-      time, `${revision}`, version ? badge("put", "ok") : badge("delete", "problem"),
-      keyLink(key, version ? { revision } : { tab: "history" }), version && size(bytes), h("span.mono.clip", preview),
-    ])));
+    events.body.prepend(
+      ...pending
+        .splice(0)
+        .reverse()
+        .map(({ time, revision, version, key, size: bytes, preview }) =>
+          events.row([
+            time,
+            `${revision}`,
+            version ? badge("put", "ok") : badge("delete", "problem"),
+            keyLink(key, version ? { revision } : { tab: "history" }),
+            version && size(bytes),
+            h("span.mono.clip", preview),
+          ]),
+        ),
+    );
     while (events.body.children.length > EVENTS_MAX) events.body.lastChild.remove();
   };
   const follow = async () => {
     let frame;
-    for (let after = []; ; ) {
+    for (let after = []; ;) {
       for await (const batch of stream("tail", { prefix, after }, signal)) {
         const time = new Date().toLocaleTimeString("en-GB");
-        pending = [...pending, ...batch.events.map((event) => ({ time, ...event }))].slice(-EVENTS_MAX);
+        pending = [...pending, ...batch.events.map((event) => ({ time, ...event }))].slice(
+          -EVENTS_MAX,
+        );
         count += batch.events.length + batch.omitted;
         after = batch.resume ?? after;
         cancelAnimationFrame(frame);
@@ -70,7 +128,12 @@ function tail(prefix, signal) {
       }
     }
   };
-  follow().catch((error) => fill(problem, failure(error, () => go())));
+  follow().catch((error) =>
+    fill(
+      problem,
+      failure(error, () => go()),
+    ),
+  );
   const pause = button("Pause", () => {
     isPaused = !isPaused;
     pause.textContent = isPaused ? "Resume" : "Pause";
@@ -85,7 +148,8 @@ export function leasesPane(params, signal) {
   const body = loaded(read);
   (async () => {
     for (await sleep(LEASES_POLL_MS); !signal.aborted; await sleep(LEASES_POLL_MS)) {
-      if (!document.hidden && !body.contains(document.activeElement)) fill(body, await read().catch(failure));
+      if (!document.hidden && !body.contains(document.activeElement))
+        fill(body, await read().catch(failure));
     }
   })();
   return [h("div.bar", h("h2", "Leases")), body];
@@ -94,13 +158,30 @@ export function leasesPane(params, signal) {
 function leases({ leases, total, page_size }, offset) {
   if (!total) return empty("There are no leases.");
   const page = (text, at) => h("a", { href: href("keys", { tab: "leases", offset: at }) }, text);
-  const keys = ({ keys, count }) => count === null ? "not permitted" : !count ? "none" : [
-    keys.map((key) => h("div", keyLink(key))), count > keys.length && h("small", `${number(count - keys.length)} more`),
-  ];
+  const keys = ({ keys, count }) =>
+    count === null
+      ? "not permitted"
+      : !count
+        ? "none"
+        : [
+            keys.map((key) => h("div", keyLink(key))),
+            count > keys.length && h("small", `${number(count - keys.length)} more`),
+          ];
   return [
-    table(["Lease", ">Remaining", ">Granted", "Keys"], leases.map((lease) =>
-      [h("span.mono", lease.id), countdown(lease.ttl), duration(lease.granted), keys(lease)])),
-    note(`${plural(total, "lease")}. `, offset && page("Previous", Math.max(0, offset - page_size)), " ",
-      offset + page_size < total && page("Next", offset + page_size)),
+    table(
+      ["Lease", ">Remaining", ">Granted", "Keys"],
+      leases.map((lease) => [
+        h("span.mono", lease.id),
+        countdown(lease.ttl),
+        duration(lease.granted),
+        keys(lease),
+      ]),
+    ),
+    note(
+      `${plural(total, "lease")}. `,
+      offset && page("Previous", Math.max(0, offset - page_size)),
+      " ",
+      offset + page_size < total && page("Next", offset + page_size),
+    ),
   ];
 }

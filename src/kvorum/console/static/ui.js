@@ -13,7 +13,8 @@ export function h(selector, ...children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else if (name === "style") Object.assign(element.style, value);
-    else if (value != null && value !== false) element.setAttribute(name, value === true ? "" : value);
+    else if (value != null && value !== false)
+      element.setAttribute(name, value === true ? "" : value);
   }
   return fill(element, children);
 }
@@ -25,7 +26,8 @@ export function fill(element, ...children) {
 
 export const href = (view, params) => `#${view}?${new URLSearchParams(params)}`;
 export const keyLink = (key, more) => h("a.mono", { href: href("keys", { key, ...more }) }, key);
-export const button = (text, onclick, kind = "plain") => h(`button.${kind}`, { type: "button", onclick }, text);
+export const button = (text, onclick, kind = "plain") =>
+  h(`button.${kind}`, { type: "button", onclick }, text);
 export const badge = (text, tone = "neutral") => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("p.note", ...text);
 export const empty = (...text) => h("p.empty", ...text);
@@ -35,8 +37,13 @@ export const checkbox = (label, name, checked) =>
 export const textInput = (name, value, more) =>
   h("input.mono", { name, value, spellcheck: "false", autocomplete: "off", ...more });
 export const select = (name, options, chosen) =>
-  h("select", { name }, Object.entries(options).map(([value, text]) =>
-    h("option", { value, selected: value === chosen }, text)));
+  h(
+    "select",
+    { name },
+    Object.entries(options).map(([value, text]) =>
+      h("option", { value, selected: value === chosen }, text),
+    ),
+  );
 
 /** A form that passes its fields to `submit`. */
 export function form(submit, ...children) {
@@ -51,26 +58,45 @@ export const card = (title, actions, ...body) =>
   h("section.card", h("div.bar", h("h2", title), actions), body);
 
 export const tabs = (label, links, current) =>
-  h("nav.tabs", { "aria-label": label }, Object.entries(links).map(([name, [text, target]]) =>
-    h("a", { href: target, "aria-current": name === current && "page" }, text)));
+  h(
+    "nav.tabs",
+    { "aria-label": label },
+    Object.entries(links).map(([name, [text, target]]) =>
+      h("a", { href: target, "aria-current": name === current && "page" }, text),
+    ),
+  );
 
 /** A table. A heading that begins with ">" marks a column of numbers. */
 export function table(headings, rows) {
-  const cell = (tag, index, content) => h(headings[index].startsWith(">") ? `${tag}.number` : tag, content);
-  const row = (cells) => h("tr", cells.map((content, index) => cell("td", index, content)));
-  const head = h("tr", headings.map((text, index) => cell("th", index, text.replace(">", ""))));
+  const cell = (tag, index, content) =>
+    h(headings[index].startsWith(">") ? `${tag}.number` : tag, content);
+  const row = (cells) =>
+    h(
+      "tr",
+      cells.map((content, index) => cell("td", index, content)),
+    );
+  const head = h(
+    "tr",
+    headings.map((text, index) => cell("th", index, text.replace(">", ""))),
+  );
   const body = h("tbody", rows.map(row));
   return Object.assign(h("div.scroll", h("table", h("thead", head), body)), { body, row });
 }
 
 export const facts = (pairs) =>
-  h("dl.facts", Object.entries(pairs).map(([name, value]) => value && h("div", h("dt", name), h("dd", value))));
+  h(
+    "dl.facts",
+    Object.entries(pairs).map(([name, value]) => value && h("div", h("dt", name), h("dd", value))),
+  );
 
 /** Show the `code spans` of one of the server's messages as code. */
-export const prose = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+export const prose = (text) =>
+  text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 
-export const number = (value) => value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 });
-export const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
+export const number = (value) =>
+  value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 });
+export const plural = (count, one, many = `${one}s`) =>
+  `${number(count)} ${count === 1 ? one : many}`;
 
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
@@ -79,7 +105,11 @@ export function size(bytes) {
 
 export function duration(seconds) {
   const [hours, minutes] = [Math.floor(seconds / 3600), Math.floor(seconds / 60) % 60];
-  return hours ? `${hours} h ${minutes} min` : minutes ? `${minutes} min ${seconds % 60} s` : `${seconds} s`;
+  return hours
+    ? `${hours} h ${minutes} min`
+    : minutes
+      ? `${minutes} min ${seconds % 60} s`
+      : `${seconds} s`;
 }
 
 /** The remaining time of a lease, unless it is renewed. */
@@ -103,7 +133,10 @@ const ERRORS = {
   denied: ["Permission denied", "The console's etcd user has no role that allows this."],
   compacted: ["Compacted", "etcd no longer has this revision. A backup may."],
   missing: ["No such key", "Its history may have earlier versions."],
-  unavailable: ["No quorum", "The cluster has no leader, or is too slow. The Cluster view shows its members."],
+  unavailable: [
+    "No quorum",
+    "The cluster has no leader, or is too slow. The Cluster view shows its members.",
+  ],
   unreachable: ["No member is reachable"],
   refused: ["Not done"],
   invalid: ["Invalid request"],
@@ -111,8 +144,14 @@ const ERRORS = {
 
 export function failure(error, retry) {
   const [title, advice] = ERRORS[error.kind] ?? ["The request failed"];
-  return h("div.alert", { role: "alert" }, h("strong", title), h("p", prose(error.message)),
-    advice && h("p", prose(advice)), retry && button("Try again", retry));
+  return h(
+    "div.alert",
+    { role: "alert" },
+    h("strong", title),
+    h("p", prose(error.message)),
+    advice && h("p", prose(advice)),
+    retry && button("Try again", retry),
+  );
 }
 
 /** Fill `target` with a loading state, and then with the result of `work` or its error. */
@@ -135,12 +174,18 @@ export function loaded(work) {
   return target;
 }
 
-/** Run `work(signal, report)` with a progress bar and a Cancel button, which its result replaces. */
+/** Run `work(signal, report)` with a progress bar and a Cancel button; then show its result. */
 export function scan(signal, work) {
   const cancelled = new AbortController();
   const bar = h("progress", { "aria-label": "Progress" });
   const text = h("span", "Counting keys…");
-  const element = h("div.progress", { role: "status" }, bar, text, button("Cancel", () => cancelled.abort()));
+  const element = h(
+    "div.progress",
+    { role: "status" },
+    bar,
+    text,
+    button("Cancel", () => cancelled.abort()),
+  );
   let done = "0 keys";
   const report = ({ scanned, total }) => {
     Object.assign(bar, { max: total || 1, value: scanned });
@@ -148,14 +193,18 @@ export function scan(signal, work) {
   };
   work(AbortSignal.any([signal, cancelled.signal]), report).then(
     (result) => fill(element, result),
-    (error) => fill(element, error.name === "AbortError" ? `Cancelled after ${done}.` : failure(error)),
+    (error) =>
+      fill(element, error.name === "AbortError" ? `Cancelled after ${done}.` : failure(error)),
   );
   return element;
 }
 
 export function copyButton(text, label = "Copy") {
   return button(label, async ({ target }) => {
-    target.textContent = await navigator.clipboard.writeText(text).then(() => "Copied", () => "Not allowed");
+    target.textContent = await navigator.clipboard.writeText(text).then(
+      () => "Copied",
+      () => "Not allowed",
+    );
     await sleep(1500);
     target.textContent = label;
   });

@@ -8,7 +8,7 @@ from __future__ import annotations
 from kvorum.client import Client, compare_mod, op_delete
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.reader import Range
-from kvorum.ops.keys.rollback import apply_plan, plan_rollback
+from kvorum.ops.keys.rollback import apply_plan, plan_rollback, require_range_guards
 from kvorum.proto.rpc_pb2 import PutRequest, RequestOp
 
 
@@ -36,6 +36,8 @@ async def restore_unless_changed(
 
 async def delete_unless_changed(client: Client, keys: Range, revision: int) -> int:
     """Delete a range, unless one of its keys was written after `revision`."""
+    if keys[1]:
+        await require_range_guards(client, "delete the keys one by one")
     guard = compare_mod(keys[0], "<", revision + 1, keys[1])
     response = await client.kv.txn().when(guard).then(op_delete(*keys)).commit()
     if not response.succeeded:

@@ -18,6 +18,7 @@ from kvorum.errors import (
     TooManyOpsError,
 )
 from kvorum.golang.quote import quote
+from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.reader import (
     Difference,
@@ -29,6 +30,7 @@ from kvorum.ops.keys.reader import (
 )
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
+from kvorum.proto.versions import Version
 
 OPS_MAX = 128
 """The default of --max-txn-ops."""
@@ -132,6 +134,12 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     if not deleted and not end and not count:
         raise await _compacted_error(client, keys, "this key")
     return builder.plan(keys, now, count)
+
+
+async def require_range_guards(client: Client, instead: str) -> None:
+    """Refuse etcd 3.2, which ignores the end of a compared range and has no nested transactions."""
+    view = await fetch_cluster_status(client)
+    view.require_version("a transaction that guards a prefix", Version(3, 3), instead)
 
 
 async def apply_plan(client: Client, plan: Plan, *, guard_range: bool = True) -> int:

@@ -36,10 +36,10 @@ from kvorum.ops.keys.rollback import (
     count_changes,
     plan_rollback,
     plan_undelete,
+    require_range_guards,
 )
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.proto.ranges import prefix_range
-from kvorum.proto.versions import Version
 
 without_lease_flag = flag(
     "without-lease",
@@ -147,10 +147,8 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
             f"skipped: {format_key(kv.key)}: its lease has expired; see --without-lease"
         )
     if plan.changes and (guard_range or len(plan.changes) > OPS_MAX):
-        # etcd 3.2 ignores the end of a compared range, and has no nested transactions.
         instead = f"pass --from-revision, or a longer prefix: up to {OPS_MAX} keys are supported"
-        view = await fetch_cluster_status(operation.client)
-        view.require_version("a transaction that guards a prefix", Version(3, 3), instead)
+        await require_range_guards(operation.client, instead)
     counts = count_changes(plan.changes)
     text = ", ".join(f"{count} {what}" for what, count in counts.items())
     revision = 0
