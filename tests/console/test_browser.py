@@ -269,6 +269,7 @@ def test_user_limited_to_a_prefix_sees_it_in_every_view(site: Site, tab: Tab) ->
     tab.origin = ""
 
 
+@pytest.mark.soak  # it waits for the timeouts of several requests
 def test_lost_quorum_is_explained(tab: Tab) -> None:
     with (
         start_cluster(["kvorum", "kvorum"]) as cluster,
