@@ -37,7 +37,8 @@ PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -
 LOWEST := build/lowest
 # Together these use every dependency except the clients of remote backup stores.
 LOWEST_TESTS := tests/compat/test_smoke.py tests/unit/cli/shared/test_progress.py \
-	tests/unit/config/test_file.py tests/unit/embed/test_discovery_srv.py tests/unit/embed/test_tracing.py
+	tests/unit/config/test_file.py tests/unit/embed/test_discovery_srv.py tests/unit/embed/test_tracing.py \
+	tests/console/test_command.py::test_stopping_ends_an_open_tail
 # Tests start thousands of Python processes, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -122,7 +123,7 @@ $(VENV)/bin/python:
 
 # Stamp files: only a change of pyproject.toml reinstalls.
 $(VENV)/.run: $(VENV)/bin/python pyproject.toml
-	$(BIN)/python -m pip install --quiet --editable '.[backup]'
+	$(BIN)/python -m pip install --quiet --editable '.[backup,console]'
 	@touch $@
 
 $(VENV)/.dev: $(VENV)/bin/python pyproject.toml

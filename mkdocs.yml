@@ -63,6 +63,7 @@ nav:
       - deploying.md
       - proxies.md
   - Operate:
+      - console.md
       - backups.md
       - disaster-recovery.md
       - maintenance.md

@@ -204,6 +204,20 @@ def _versions(evidence: Evidence) -> Findings:
             yield from _known_bugs(member.label, versions[member.label])
 
 
+def _builds(evidence: Evidence) -> Findings:
+    builds = {
+        member.label: probe.values["kvorum_server_compiled"]
+        for member, probe in _reachable(evidence)
+        if probe is not None and "kvorum_server_compiled" in probe.values
+    }
+    if pure := [label for label, is_compiled in builds.items() if not is_compiled]:
+        text = f"pure Python needs more CPU per request than the compiled build: {', '.join(pure)}"
+        fix = "In production, install Kvorum with HATCH_BUILD_HOOKS_ENABLE=true, or use its image."
+        yield Finding(NOTE, Check.BUILD, CLUSTER, "pure Python", text, fix)
+    elif builds:
+        yield Finding(OK, Check.BUILD, CLUSTER, "compiled", "every Kvorum member is compiled")
+
+
 def _known_bugs(label: str, version: tuple[int, ...]) -> Findings:
     """Report data-loss bugs of stock etcd. Source: etcd's changelogs 3.4.22, 3.5.3 and 3.5.6."""
     if (3, 5, 0) <= version < (3, 5, 3):
@@ -458,6 +472,7 @@ CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     _alarms,
     _corruption,
     _versions,
+    _builds,
     _upgrade,
     _space,
     _disks,

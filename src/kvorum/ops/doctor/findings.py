@@ -38,6 +38,7 @@ class Check(Enum):
     HASH = "data", "data hash"
     VERSION = "versions", "version"
     KNOWN_BUGS = "versions", "known bugs"
+    BUILD = "versions", "build"
     UPGRADE = "upgrade", "upgrade readiness"
     QUOTA = "space", "quota usage"
     FRAGMENTATION = "space", "fragmentation"
