@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
-from tests.cluster import start_cluster
+from kvorum.server.api.metrics import IS_COMPILED
+from tests.cluster import is_kvorum, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.changing import runs_in
 from tests.runbook.commands import get
@@ -49,6 +50,9 @@ def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[
         assert "m1 has no slow watchers" in well
         assert any(text.startswith("no key gets") for text in well)
         assert any("WAL fsync p99" in text for text in told(report, "well", "warning"))
+        builds = [text for text in told(report, "well", "note") if "compiled" in text]
+        assert len(builds) == any(map(is_kvorum, kinds))
+        assert all(text.startswith("pure Python") != IS_COMPILED for text in builds)
         cluster.kill(1)
         cluster.wait_leader()
         report = answer_of("doctor", at, code=FAILED)
