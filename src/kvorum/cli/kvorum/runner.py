@@ -30,12 +30,11 @@ from kvorum.cli.shared.connection import (
     http_get,
     new_client,
     resolve_password,
-    tls_options,
     with_discovered,
 )
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, STRING, FlagError
-from kvorum.cli.shared.settings import Settings, variable_of
+from kvorum.cli.shared.settings import Settings, tls_options, variable_of
 from kvorum.cli.shared.stdio import escape, write_error, write_text
 from kvorum.client import Client, ConnectDeadlineError, DeadlineExceededError, describe
 from kvorum.errors import (
