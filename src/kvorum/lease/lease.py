@@ -5,11 +5,13 @@ Source: docs/facts/disk.md, "Buckets".
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import filterfalse
 from math import ceil, inf
 from typing import Final, NamedTuple, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
+from sortedcontainers import SortedList
 
 from kvorum.errors import CorruptionError
 from kvorum.proto.lease_pb2 import Lease as StoredLease
@@ -18,6 +20,9 @@ from kvorum.storage.buckets import lease_key
 
 TTL_S_MAX: Final = 9_000_000_000
 """The largest TTL that is granted. Source: etcd server/lease, MaxLeaseTTL."""
+MANY_KEYS: Final = 4096
+"""More keys than this are too many to sort or test in one call, so a lease keeps them in order."""
+_WALKED_KEYS_MAX: Final = 64
 
 
 def min_ttl_s(election_timeout_ms: int) -> int:
@@ -40,7 +45,7 @@ class Lease:
         keys: the attached keys; None if there are none (an empty set takes 216 bytes).
         unchecked: for each predicate of `Lessor.all_keys`, the keys not yet known to satisfy it.
         failed_key: the last key that did not satisfy one.
-        min_key, max_key: bounds of `keys`, if there are any. Detaching a key does not narrow them.
+        ordered: `keys` in order, once there have been more than `MANY_KEYS`.
     """
 
     __slots__ = (
@@ -50,8 +55,7 @@ class Lease:
         "failed_key",
         "id",
         "keys",
-        "max_key",
-        "min_key",
+        "ordered",
         "remaining_s",
         "ttl",
         "unchecked",
@@ -67,19 +71,32 @@ class Lease:
         self.keys: set[bytes] | None = None
         self.unchecked: dict[Callable[[bytes], bool], set[bytes]] | None = None
         self.failed_key: bytes | None = None
-        self.min_key = self.max_key = b""
+        self.ordered: SortedList | None = None
 
     def __repr__(self) -> str:
         return f"Lease({self.id:x}, ttl {self.ttl} s)"
 
-    def key_bounds(self) -> tuple[bytes, bytes]:
-        """Return the smallest and the largest key, in O(1) unless one of them was detached."""
+    def find_failing_key(
+        self, predicate: Callable[[bytes], bool], holds_between: Callable[[bytes, bytes], bool]
+    ) -> bytes | None:
+        """Return a key that does not satisfy `predicate`, or None; see `Lessor.all_keys`.
+
+        Bisects, so it takes O(log n) tests for each range of keys in which `holds_between` is true.
+        """
         assert self.keys
-        if self.min_key not in self.keys:
-            self.min_key = min(self.keys)
-        if self.max_key not in self.keys:
-            self.max_key = max(self.keys)
-        return self.min_key, self.max_key
+        keys: Sequence[bytes] = self.ordered or sorted(self.keys)
+        failing = next(filterfalse(predicate, (keys[0], keys[-1])), None)
+        spans = [(0, len(keys))]
+        while spans and failing is None:
+            start, stop = spans.pop()
+            if holds_between(keys[start], keys[stop - 1]):
+                continue
+            if stop - start <= _WALKED_KEYS_MAX:
+                failing = next(filterfalse(predicate, keys[start:stop]), None)
+            else:
+                middle = (start + stop) // 2
+                spans += (middle, stop), (start, middle)
+        return failing
 
     def encode(self) -> bytes:
         """Encode the lease as its backend row."""

@@ -24,6 +24,8 @@ from dataclasses import dataclass
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final, final
 
+from sortedcontainers import SortedList
+
 from kvorum.errors import (
     LeaseExistsError,
     LeaseNotFoundError,
@@ -31,7 +33,7 @@ from kvorum.errors import (
     NotLeaderError,
 )
 from kvorum.histogram import Histogram, doubling
-from kvorum.lease.lease import TTL_S_MAX, Lease, LeaseCheckpoint, decode
+from kvorum.lease.lease import MANY_KEYS, TTL_S_MAX, Lease, LeaseCheckpoint, decode
 from kvorum.lease.queue import LeaseQueue, spread_expiries
 from kvorum.storage.buckets import LEASE, lease_key
 
@@ -180,7 +182,8 @@ class Lessor:
         lease = self._lease(lease_id)
         if lease.keys:
             assert self.delete_keys is not None, "the server has not said how to delete keys"
-            self.delete_keys(sorted(lease.keys))
+            ordered, lease.ordered = lease.ordered, None  # not worth updating for each key
+            self.delete_keys(sorted(ordered or lease.keys))
             assert not lease.keys, f"keys of {lease} were not detached by their deletion"
         del self._leases[lease_id]
         self._resets.pop(lease_id, None)
@@ -381,13 +384,15 @@ class Lessor:
         if failed_key is not None and failed_key in lease.keys and not predicate(failed_key):
             return False
         known = lease.unchecked = lease.unchecked or {}
-        if predicate not in known:
-            first, last = lease.key_bounds()
-            if not (predicate(first) and predicate(last)):
+        if predicate not in known or len(known[predicate]) > MANY_KEYS:
+            known.pop(predicate, None)
+            failed_key = lease.find_failing_key(predicate, holds_between)
+            if failed_key is not None:
+                lease.failed_key = failed_key
                 return False
             if len(known) >= _PREDICATES_MAX:
                 del known[next(iter(known))]
-            known[predicate] = set() if holds_between(first, last) else lease.keys.copy()
+            known[predicate] = set()
         unchecked = known[predicate]
         while unchecked:
             key = unchecked.pop()
@@ -423,13 +428,12 @@ class Lessor:
         lease = self._lease(lease_id)
         if lease.keys is None:
             lease.keys = {key}
-            lease.min_key = lease.max_key = key
-        else:
+        elif key not in lease.keys:
             lease.keys.add(key)
-            if key > lease.max_key:
-                lease.max_key = key
-            elif key < lease.min_key:
-                lease.min_key = key
+            if lease.ordered is not None:
+                lease.ordered.add(key)
+            elif len(lease.keys) > MANY_KEYS:
+                lease.ordered = SortedList(lease.keys)
         if lease.unchecked:
             for unchecked in lease.unchecked.values():
                 unchecked.add(key)
@@ -439,8 +443,10 @@ class Lessor:
         lease = self._leases.get(lease_id)
         if lease is not None and lease.keys is not None:
             lease.keys.discard(key)
+            if lease.ordered is not None:
+                lease.ordered.discard(key)
             if not lease.keys:
-                lease.keys = lease.unchecked = None
+                lease.keys = lease.ordered = lease.unchecked = None
             elif lease.unchecked:
                 for unchecked in lease.unchecked.values():
                     unchecked.discard(key)

@@ -2,11 +2,13 @@
 
 from functools import partial
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from kvorum.auth.permissions import KeyRanges
 from kvorum.lease import Lessor
+from kvorum.lease.lease import MANY_KEYS
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.storage import Backend
 from tests.seeds import seeds
@@ -106,3 +108,41 @@ def test_a_repeated_denial_tests_one_key(lessor):
     tested.clear()
     assert not lessor.all_keys(1, predicate)
     assert tested == [b"1000"]
+
+
+def counted_check(lessor, permitted):
+    """Return the result of `all_keys`, and how many keys and ranges it tested."""
+    covers, between = Mock(wraps=permitted.covers), Mock(wraps=permitted.covers_between)
+    return lessor.all_keys(1, covers, between), covers.call_count + between.call_count
+
+
+def test_a_large_lease_is_bisected_for_permissions_with_gaps(lessor):
+    attached = {b"%c%04d" % (prefix, number) for prefix in b"ace" for number in range(MANY_KEYS)}
+    for key in attached:
+        lessor.attach(1, key)
+    results = set()
+    for seed in seeds(20):
+        random = Random(seed)
+        for key in (min(attached), max(attached), b"b", b"d"):
+            lessor.detach(1, key)
+            attached.discard(key)
+        for key in random.sample([b"b", b"c0001", b"d"], random.randrange(3)):
+            lessor.attach(1, key)
+            attached.add(key)
+        permitted = KeyRanges(Permission(key=b"%c" % n, range_end=b"%c:" % n) for n in b"abce")
+        result, tests = counted_check(lessor, permitted)
+        assert result == (b"d" not in attached)
+        assert tests < 300
+        results.add(result)
+    assert results == {True, False}
+    (lease,) = lessor.leases()
+    assert list(lease.ordered) == sorted(attached)
+
+
+def test_many_keys_attached_since_the_last_check_are_not_walked(lessor):
+    predicate = Mock(return_value=True)
+    for count in (100, 2 * MANY_KEYS):
+        for number in range(count):
+            lessor.attach(1, b"%d" % number)
+        assert lessor.all_keys(1, predicate, lambda *_: True)
+    assert predicate.call_count == 4
