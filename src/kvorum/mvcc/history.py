@@ -16,12 +16,15 @@ if TYPE_CHECKING:
 
 HISTORY_CHUNK_ROWS = 1000
 """Rows read at a time: about 2 ms of work, and a bound on the values in memory."""
+CHUNK_EVENTS = 1000
+"""A revision with more events is yielded in chunks of this size."""
 
 
 def read_history(
     store: Store, start: int, end: int, chunk_rows: int
 ) -> Iterator[tuple[int, list[Event]]]:
-    """Yield each revision's events; see `Store.events_between`."""
+    """Yield each revision's events; see `History.events_between`."""
+    split_revision = -1
     current, events = start, list[Event]()
     rows_of = store.backend.scan(
         KEY, first_row(max(0, start)), first_row(end + 1), chunk_rows=chunk_rows
@@ -36,6 +39,12 @@ def read_history(
                 if events:
                     yield current, events
                 current, events = main, []
+            elif len(events) == CHUNK_EVENTS:
+                if split_revision != current:
+                    split_revision = current
+                    yield current, []
+                yield current, events
+                events = []
             if stored:  # `restore --bump-revision` writes an empty row
                 events.append(_event(row, main, stored))
     if events:

@@ -3,6 +3,8 @@
 Each sync round of `hub` builds one `HistoryWindow` for all its watchers. A single-key watcher finds
 its events by lookup, and a range watcher by bisection over the window's keys. So 512 watchers and
 1,000 revisions do not cost 512,000 comparisons, and a group shares its encoded responses.
+
+A window ends before a revision that is too large for one round. `LargeRevision` reads that.
 """
 
 from __future__ import annotations
@@ -18,8 +20,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kvorum.mvcc.events import Event
-    from kvorum.mvcc.watch.index import WatchGroup
+    from kvorum.mvcc.watch.index import WatchGroup, WatchIndex
     from kvorum.mvcc.watch.interfaces import History, WatchLimits
+    from kvorum.mvcc.watch.stream import Watcher
 
 
 class Part(NamedTuple):
@@ -46,7 +49,7 @@ def frame_with_prev(history: History, event: Event) -> bytes:
 
 @final
 class HistoryWindow:
-    """The events of the revisions `[first_revision, last_revision]`."""
+    """The events of the revisions `[first_revision, last_revision]`, which may be empty."""
 
     __slots__ = (
         "_by_key",
@@ -88,6 +91,8 @@ class HistoryWindow:
         assert first <= last, (first, last)
         size = 0
         for revision, events in self._history.events_between(first, last):
+            if not events:
+                return revision - 1
             self._events += events
             size += sum(len(event.kv) for event in events)
             if size >= limits.window_bytes_max or len(self._events) >= limits.events_per_round_max:
@@ -156,3 +161,45 @@ class HistoryWindow:
             frame = frame_with_prev(self._history, self._events[position])
             self._frames_with_prev[position] = frame
         return frame
+
+
+@final
+class LargeRevision:
+    """One revision, read and encoded a chunk at a time for the watchers that are waiting for it."""
+
+    def __init__(self, history: History, revision: int, watchers: list[Watcher]) -> None:
+        self.revision = revision
+        self.watchers = watchers
+        self._history = history
+        self._compact_revision = history.compact_revision
+        self._chunks = iter(history.events_between(revision, revision))
+        self._frames: dict[WatchGroup, list[bytes]] = {watcher.group: [] for watcher in watchers}
+
+    def is_overtaken(self) -> bool:
+        """Return whether a compaction has reached the revision since the first chunk."""
+        compact_revision = self._history.compact_revision
+        return compact_revision >= self.revision and compact_revision != self._compact_revision
+
+    def read_chunk(self, index: WatchIndex) -> bool:
+        """Read the next chunk. Return False if there is none."""
+        chunk = next(self._chunks, None)
+        if chunk is None:
+            return False
+        for event in chunk[1]:
+            with_prev = b""
+            for group in index.matching(event.key):
+                frames = self._frames.get(group)
+                if frames is None or not group.wants(event):
+                    continue
+                if group.flags & PREV_KV:
+                    with_prev = with_prev or frame_with_prev(self._history, event)
+                    frames.append(with_prev)
+                else:
+                    frames.append(event.frame())
+        return True
+
+    def parts(self, group: WatchGroup, header: bytes, limits: WatchLimits) -> list[Part]:
+        """Return the response for a watcher of `group`, if any, once all chunks are read."""
+        frames = self._frames[group]
+        cut_at = limits.fragment_bytes_max if group.flags & FRAGMENT else None
+        return [Part(self.revision, EventResponse(header, frames, cut_at))] if frames else []

@@ -29,7 +29,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, final
 
 from kvorum.mvcc.watch import response
-from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev
+from kvorum.mvcc.watch.history import HistoryWindow, LargeRevision, Part, frame_with_prev
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
@@ -100,6 +100,7 @@ class WatchHub:
         self._progress_revision = history.revision  # at the last progress round
         self._quiet_since = history.revision  # at the round before that
         self._events_total = 0
+        self._large: LargeRevision | None = None  # while set, the rounds work on it alone
 
     # Called by the owner.
 
@@ -149,19 +150,14 @@ class WatchHub:
 
         Call it after each `wake`, and again while it returns True.
         """
-        batch = self._pick_batch()
-        if batch:
-            newest = self._history.revision
-            window = HistoryWindow(
-                self._history, batch[0].min_revision, self._header(newest), self.limits
-            )
-            for watcher in batch:
-                if watcher.min_revision <= window.last_revision:
-                    self._catch_up(watcher, window, newest)
+        if self._large is not None:
+            self._step_large(self._large)
+        else:
+            self._sync_window()
         for stream in tuple(self._progress_requests):
             self._send_requested_progress(stream)
         self._send_due_progress()
-        return bool(self.unsynced or self._progress_due)
+        return bool(self.unsynced or self._progress_due) or self._large is not None
 
     def progress_round(self) -> None:
         """Schedule progress notifications for watchers without an event since the last round.
@@ -176,6 +172,7 @@ class WatchHub:
     def resync(self, history: History) -> None:
         """Switch to a store that a leader's snapshot has replaced."""
         self._history = history
+        self._large = None
         newest = history.revision
         for stream in self._streams:
             for watcher in stream.watchers.values():
@@ -317,10 +314,36 @@ class WatchHub:
                 batch.append(watcher)
         return batch
 
-    def _catch_up(self, watcher: Watcher, window: HistoryWindow, newest: int) -> None:
-        """Send the watcher its part of the window, until its sink is full."""
+    def _sync_window(self) -> None:
+        batch = self._pick_batch()
+        if not batch:
+            return
+        first = batch[0].min_revision
+        window = HistoryWindow(self._history, first, self.header(), self.limits)
+        if window.last_revision < first:
+            waiting = [watcher for watcher in batch if watcher.min_revision == first]
+            self._large = LargeRevision(self._history, first, waiting)
+        for watcher in batch:
+            if watcher.min_revision <= window.last_revision:
+                parts = window.parts(watcher.group, watcher.min_revision)
+                self._catch_up(watcher, parts, window.last_revision)
+
+    def _step_large(self, large: LargeRevision) -> None:
+        """Read one chunk of the revision or, after the last, send it to one watcher."""
+        watchers = large.watchers
+        while watchers and watchers[0].home is not self.unsynced:  # cancelled meanwhile
+            del watchers[0]
+        if not watchers or large.is_overtaken():
+            self._large = None
+        elif not large.read_chunk(self.index):
+            watcher = watchers.pop(0)
+            parts = large.parts(watcher.group, self.header(), self.limits)
+            self._catch_up(watcher, parts, large.revision)
+
+    def _catch_up(self, watcher: Watcher, parts: list[Part], last_revision: int) -> None:
+        """Send the watcher its history up to `last_revision`, until its sink is full."""
         stream = watcher.stream
-        for part in window.parts(watcher.group, watcher.min_revision):
+        for part in parts:
             if stream.is_blocked:
                 watcher.move(stream.stalled)
                 return
@@ -329,8 +352,8 @@ class WatchHub:
             watcher.min_revision = part.last_revision + 1
             watcher.is_quiet = False
             self._events_total += part.response.events_count
-        watcher.min_revision = window.last_revision + 1
-        if watcher.min_revision > newest:
+        watcher.min_revision = last_revision + 1
+        if watcher.min_revision > self._history.revision:
             stream.behind_count -= 1
             watcher.move(watcher.group.synced)
         else:

@@ -28,7 +28,10 @@ class History(Protocol):
         """The oldest readable revision."""
 
     def events_between(self, start: int, end: int) -> Iterable[tuple[int, Sequence[Event]]]:
-        """Yield the events of each revision in `[start, end]`, in order and lazily."""
+        """Yield the events of each revision in `[start, end]`, in order and lazily.
+
+        A large revision comes as an empty list, followed by its events in chunks.
+        """
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return the encoded KeyValue of `key` at `revision`, or None."""

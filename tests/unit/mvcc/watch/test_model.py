@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import patch
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -251,11 +252,11 @@ class Run:
 
 
 @settings(max_examples=300)
-@given(steps=st.lists(steps, max_size=60))
+@given(steps=st.lists(steps, max_size=60), chunk_events=st.sampled_from([2, 1000]))
 def test_every_watcher_sees_its_part_of_history_once_and_in_order(
-    steps: list[tuple[Any, ...]],
+    steps: list[tuple[Any, ...]], chunk_events: int
 ) -> None:
-    with member(LIMITS) as m:
+    with patch("kvorum.mvcc.history.CHUNK_EVENTS", chunk_events), member(LIMITS) as m:
         run = Run(m)
         for step in steps:
             run.step(*step)

@@ -1,0 +1,107 @@
+"""Catching up over a revision that is read in chunks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from kvorum.mvcc import history
+from kvorum.mvcc.watch.interfaces import WatchLimits
+from kvorum.proto.rpc_pb2 import WatchCreateRequest
+
+from .watching import Client, Member, member
+
+CHUNK, KEYS, LARGE = 10, 95, 3
+
+
+@pytest.fixture
+def m(monkeypatch: pytest.MonkeyPatch) -> Iterator[Member]:
+    monkeypatch.setattr(history, "CHUNK_EVENTS", CHUNK)
+    with member(WatchLimits(fragment_bytes_max=500)) as started:
+        started.put(b"k07", b"old")
+        yield started
+
+
+def write_large(m: Member) -> None:
+    m.txn([(b"k%02d" % number, b"v") for number in range(KEYS)])
+
+
+def half_way(m: Member) -> Client:
+    write_large(m)
+    client = m.client()
+    client.create(b"k", b"l", start_revision=LARGE)
+    for _ in range(5):
+        assert m.hub.sync_round()
+    assert client.take_texts() == ["0: created at 3"]
+    return client
+
+
+@pytest.mark.parametrize(
+    "fields", [{}, {"prev_kv": True}, {"fragment": True}, {"filters": [WatchCreateRequest.NOPUT]}]
+)
+@pytest.mark.parametrize("keys", [(b"k", b"l"), (b"k07", b""), (b"k50", b"\0"), (b"x", b"")])
+def test_large_revision_arrives_as_it_does_live(
+    m: Member, keys: tuple[bytes, bytes], fields: dict[str, Any]
+) -> None:
+    live = m.client()
+    live.create(*keys, **fields)
+    write_large(m)
+    late = [m.client(), m.client()]
+    for client in late:
+        client.create(*keys, start_revision=LARGE, **fields)
+    m.catch_up()
+    m.delete(b"k", b"l")
+    for client in late:
+        assert client.messages[1:] == live.messages[1:]
+
+
+def test_large_revision_takes_a_round_for_each_chunk(
+    m: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_large(m)
+    m.put(b"k07")
+    read = Mock(wraps=history.parse)
+    monkeypatch.setattr(history, "parse", read)
+    client = m.client()
+    client.create(b"k", b"l", start_revision=2)
+    is_busy = True
+    while is_busy:
+        read.reset_mock()
+        is_busy = m.hub.sync_round()
+        assert read.call_count <= CHUNK + 1
+    assert [len(response.events) for response in client.take()] == [0, 1, KEYS, 1]
+
+
+def test_write_between_chunks_follows_the_revision(m: Member) -> None:
+    client = half_way(m)
+    m.put(b"k")
+    m.catch_up()
+    assert [(len(one.events), one.header.revision) for one in client.take()] == [(KEYS, 4), (1, 4)]
+
+
+def test_cancel_between_chunks_sends_no_events(m: Member) -> None:
+    client = half_way(m)
+    client.cancel(0)
+    assert m.catch_up() == 1
+    assert client.take_texts() == ["0: canceled at 3"]
+
+
+def test_compaction_between_chunks_cancels_the_watcher(m: Member) -> None:
+    client = half_way(m)
+    m.compact(m.delete(b"k", b"l"))
+    m.catch_up()
+    assert client.take_texts() == ["0: canceled compacted 4 at 0"]
+
+
+def test_full_sink_between_chunks_delays_the_revision(m: Member) -> None:
+    client = half_way(m)
+    client.room = 1
+    client.create(b"x")
+    m.catch_up()
+    assert client.take_texts() == ["1: created at 3"]
+    client.drain()
+    m.catch_up()
+    assert [len(response.events) for response in client.take()] == [KEYS]
