@@ -9,6 +9,7 @@ Source: gogo/protobuf's generated Unmarshal methods, by the responses of stock e
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import repeat
 from typing import Any, Final
@@ -17,12 +18,18 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.errors import DecodeError
-from kvorum.proto.wire import UINT64_MASK, to_signed
+from kvorum.proto.wire import UINT64_MASK, delimited, to_signed, varint
 
 VARINT, FIXED64, BYTES, GROUP, END_GROUP, FIXED32 = range(6)
 VARINT_BITS_MAX: Final = 64
 CHECKED_FIELDS_MAX: Final = 4096
 """The fields that `fault` checks: about 5 ms. An anonymous request can have a million."""
+STEP_BYTES: Final = 8 * 1024
+"""A step of `merge_in_steps`: 1 ms for the smallest fields, and 10 ms for unknown ones."""
+_SHORT_FIELDS: Final = re.compile(
+    b"(?s)(?:[\x0a\x12\x1a](?:%b))+" % b"|".join(b"\\x%02x.{%d}" % (n, n) for n in range(16))
+)
+"""A run of a transaction's smallest fields, which this skips over 10 times faster than a loop."""
 _EOF: Final = "unexpected EOF"
 _OVERFLOW: Final = "proto: integer overflow"
 
@@ -65,6 +72,67 @@ def fault(kind: Any, data: bytes) -> str | None:
     except DecodeError as found:
         return str(found)
     return None
+
+
+def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iterator[None]:
+    """Do what `into.MergeFromString(data)` does, yielding after about every `step_bytes`.
+
+    This only finds the boundaries of fields. The library parses the slices between them, so the
+    result and the errors are its own.
+    """
+    root = type(into)
+    outer: list[tuple[Any, int, bytes]] = []
+    """The enclosing messages, their ends, and the tags that lead from each to the next."""
+
+    def merge(fields: bytes) -> None:
+        if outer:  # the library limits the depth, so it must also see them at their depth
+            nested = fields
+            for _, _, tag in reversed(outer):
+                nested = delimited(tag, nested)
+            root.FromString(nested)
+        into.MergeFromString(fields)
+
+    start = offset = groups = 0
+    end, pause = len(data), step_bytes
+    while offset < end or outer:
+        if offset >= end:
+            merge(data[start:end])
+            start = offset = end
+            groups = 0
+            into, end, _ = outer.pop()
+            yield
+            continue
+        if offset >= pause or (offset - start >= step_bytes and not groups):
+            if not groups:
+                merge(data[start:offset])
+                start = offset
+            pause = offset + step_bytes
+            yield
+        if short := _SHORT_FIELDS.match(data, offset, min(end, pause)):
+            offset = short.end()
+            continue
+        try:
+            tag, after_tag = _varint(data, offset, end)
+            if tag & 7 in {GROUP, END_GROUP}:
+                groups += 1 if tag & 7 == GROUP else -1
+                offset = after_tag
+                continue
+            offset = _skip(tag & 7, data, after_tag, end, repeat(None))
+        except DecodeError:
+            offset = end  # the library fails at this field too
+            continue
+        if offset - after_tag <= step_bytes or tag & 7 != BYTES or groups:
+            continue
+        field = into.DESCRIPTOR.fields_by_number.get(tag >> 3) if tag < 1 << 32 else None
+        if field is not None and field.message_type is not None:
+            content = _varint(data, after_tag, end)[1]
+            # With a size of 0, of the same width, the library creates the submessage.
+            merge(data[start:after_tag] + b"\x80" * (content - after_tag - 1) + b"\0")
+            outer.append((into, end, varint(tag)))
+            into = getattr(into, field.name)[-1] if field.is_repeated else getattr(into, field.name)
+            start, offset, end = content, content, offset
+            yield
+    merge(data[start:end])
 
 
 def _read(message: Descriptor, data: bytes, into: Any, fuel: Iterator[None]) -> None:

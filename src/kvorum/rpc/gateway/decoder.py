@@ -27,6 +27,7 @@ from kvorum.rpc.gateway.dialect import Dialect
 from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
+from kvorum.rpc.grpc.large_requests import is_large_txn, parse_txn
 
 MAX_INLINE_BYTES: Final = 32 * 1024
 MAX_INLINE_VALUES: Final = 2_000
@@ -88,6 +89,7 @@ class Decoder:
         self._dialect = Dialect(version)
         self._size_max = size_max
         self._turn = asyncio.Lock()
+        self._parse_lock = asyncio.Lock()
         self._worker: _Worker | None = None
 
     def decode(self, kind: Any, body: bytes) -> bytes:
@@ -97,6 +99,15 @@ class Decoder:
     def decode_later(self, kind: Any, body: bytes) -> asyncio.Task[bytes]:
         """Decode any body in the worker. Cancel the task to give up."""
         return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
+
+    async def parse(self, kind: Any, raw: bytes) -> Any:
+        """Do what `from_protobuf` does, in steps if it may take long."""
+        if not is_large_txn(kind, raw):
+            return from_protobuf(kind, raw)
+        try:
+            return await parse_txn(raw, self._parse_lock)
+        except ProtobufError:
+            raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
 
     async def close(self) -> None:
         """Stop the worker, if there is one."""

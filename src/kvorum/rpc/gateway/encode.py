@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import json
 from binascii import b2a_base64
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any, Final
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
+
+from kvorum.proto.rpc_pb2 import RangeResponse
 
 Writer = Callable[[Any], bytes]
 """Encodes a field's value as JSON."""
@@ -49,6 +51,26 @@ def to_json(message: Any) -> bytes:
             else:
                 parts.append(key + write(value))
     return b"{" + b",".join(parts) + b"}"
+
+
+def range_to_json(parts: Iterable[bytes]) -> bytes:
+    """Encode a RangeResponse, given as parts that are messages themselves.
+
+    Only the final join handles all of it, and that releases the GIL.
+    """
+    rest = RangeResponse()
+    pieces: list[bytes] = []
+    for part in parts:
+        message = RangeResponse.FromString(part)
+        if message.kvs:
+            pieces += b",", b",".join([to_json(kv) for kv in message.kvs])
+            message.ClearField("kvs")
+        rest.MergeFrom(message)
+    if not pieces:
+        return to_json(rest)
+    rest.kvs.add()  # a placeholder
+    before, _, after = to_json(rest).partition(b"[{}]")
+    return b"".join([before, b"[", *pieces[1:], b"]", after])
 
 
 def string_to_json(text: str) -> bytes:

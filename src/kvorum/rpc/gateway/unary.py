@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
 from kvorum.rpc.gateway.decoder import from_protobuf, is_cheap
-from kvorum.rpc.gateway.encode import to_json
+from kvorum.rpc.gateway.encode import range_to_json, to_json
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
 from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
@@ -50,7 +50,7 @@ class UnaryRequest:
         self._exchange = exchange
         self._body = Body(gateway.budget, exchange)
         self._timer: asyncio.TimerHandle | None = None
-        self._future: asyncio.Future[bytes] | None = None
+        self._future: asyncio.Future[Any] | None = None
         """The pending response. Cancelled with the request, because some methods block for long."""
         self._over = False
         """The request has been answered or cancelled."""
@@ -73,19 +73,24 @@ class UnaryRequest:
         if is_cheap(body):
             self._call(decoder.decode(kind, body))
         else:
-            self._future = task = decoder.decode_later(kind, body)
+            self._future = task = asyncio.ensure_future(self._decode_later(body))
             task.add_done_callback(self._decoded)
 
-    def _decoded(self, future: asyncio.Future[bytes]) -> None:
+    async def _decode_later(self, body: bytes) -> tuple[bytes, Any]:
+        kind, decoder = self._route.request, self._gateway.decoder
+        raw = await decoder.decode_later(kind, body)
+        return raw, await decoder.parse(kind, raw)
+
+    def _decoded(self, future: asyncio.Future[Any]) -> None:
         if self._over or future.cancelled() or future.exception() is not None:
             self._resolved(future)
             return
         try:
-            self._call(future.result())
+            self._call(*future.result())
         except Exception as error:
             self._fail(self._gateway.services.as_wire_error(error))
 
-    def _call(self, raw: bytes) -> None:
+    def _call(self, raw: bytes, request: Any = None) -> None:
         self._body.drop()
         route, services = self._route, self._gateway.services
         metadata = Metadata(to_metadata(self._request.headers))
@@ -104,7 +109,7 @@ class UnaryRequest:
             method = audited_unary(
                 method, services.metrics, route.grpc_path, client, services.as_wire_error
             )
-        response = method(from_protobuf(kind, raw), raw)
+        response = method(request or from_protobuf(kind, raw), raw)
         if isinstance(response, bytes) and len(response) <= INLINE_JSON_BYTES_MAX:
             self._respond(self._json(response))
             return
@@ -137,13 +142,10 @@ class UnaryRequest:
         return await asyncio.to_thread(self._json, answer)
 
     def _json(self, answer: bytes | LongResponse) -> bytes:
-        message = self._route.response()
-        if isinstance(answer, LongResponse) and isinstance(message, RangeResponse):
-            for part in answer.parts:  # each part is a message, so no single parse is long
-                message.MergeFromString(part)
-        else:
-            message.ParseFromString(bytes(answer))
-        return to_json(message)
+        kind = self._route.response
+        if isinstance(answer, LongResponse) and kind is RangeResponse:
+            return range_to_json(answer.parts)
+        return to_json(kind.FromString(bytes(answer)))
 
     def _respond(self, body: bytes) -> None:
         self._end()

@@ -105,6 +105,8 @@ class CallServer:
         self.deadlines = Deadlines()
         self.open_calls: set[Call] = set()
         self.users: AuthState = _NoUsers()
+        self.parse_lock = asyncio.Lock()
+        """See `large_requests.parse_txn`."""
         self.plain: FastParsers = {}
         """Fast-path request parsers, for methods that do not need protobuf messages."""
 

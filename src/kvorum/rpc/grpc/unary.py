@@ -23,6 +23,7 @@ from kvorum.http2.streams import SMALL_BYTES, Stream
 from kvorum.proto import strict
 from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, buffer_limit_error, client_of
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
+from kvorum.rpc.grpc.large_requests import is_large_txn, parse_txn
 from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
@@ -120,7 +121,7 @@ class UnaryCall:
             self._stream.hold(0)
         self._run(method, message)
 
-    def _run(self, method: UnaryMethod, message: bytes) -> None:
+    def _run(self, method: UnaryMethod, message: bytes, request: Any = None) -> None:
         self._method = None
         stream = self._stream
         if stream is not None and stream.connection.unsent_bytes and stream.connection.is_congested:
@@ -131,9 +132,15 @@ class UnaryCall:
         try:
             if head.is_special:
                 server.check_head(head)
-            kind = self._kind
-            parse_fast = server.plain.get(kind)
-            request = (parse_fast and parse_fast(message)) or kind.FromString(message)
+            if request is None:
+                kind = self._kind
+                parse_fast = server.plain.get(kind)
+                request = parse_fast and parse_fast(message)
+                if request is None:
+                    if stream is not None and is_large_txn(kind, message):
+                        self._run_when_parsed(stream, method, message)
+                        return
+                    request = kind.FromString(message)
             self._message = message
             metrics.started += 1
             metrics.received_bytes += len(message)
@@ -144,8 +151,7 @@ class UnaryCall:
                     self._client = server.metrics.identified(client_of(stream, self._headers))
             response = method(request, message)
         except Exception as error:
-            reason = strict.fault(self._kind, message)
-            self._reject(self._server.as_wire_error(error) if reason is None else malformed(reason))
+            self._fail(error, message)
             return
         if type(response) is bytes:
             self._respond(response)
@@ -159,6 +165,29 @@ class UnaryCall:
                 server.deadlines.add(self, start_s + head.timeout_s)
             return
         self._wait(response, None if head.timeout_s is None else start_s + head.timeout_s)
+
+    def _fail(self, error: Exception, message: bytes) -> None:
+        reason = strict.fault(self._kind, message)
+        self._reject(self._server.as_wire_error(error) if reason is None else malformed(reason))
+
+    def _run_when_parsed(self, stream: Stream, method: UnaryMethod, message: bytes) -> None:
+        def parsed(task: asyncio.Future[Any]) -> None:
+            self._future = None
+            error = None if task.cancelled() else task.exception()
+            if self._stream is None or task.cancelled():
+                return
+            stream.hold(0)
+            if isinstance(error, Exception):
+                self._fail(error, message)
+            else:
+                self._run(method, message, task.result())
+
+        if stream.hold(HEAD_BYTES + len(message)):
+            future = asyncio.ensure_future(parse_txn(message, self._server.parse_lock))
+            future.add_done_callback(parsed)
+            self._future = future
+        else:
+            self._reject(buffer_limit_error())
 
     def _postpone(self, stream: Stream, method: UnaryMethod, message: bytes) -> None:
         """Queue the call, because the connection became congested after its headers arrived."""

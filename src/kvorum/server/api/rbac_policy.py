@@ -113,7 +113,7 @@ def _txn(subject: Subject, request: Any) -> None:
     if not isinstance(request, FastTxn):
         validate = partial(checks.check_txn, request, subject.rules, subject.options.max_txn_ops)
         if validate(nested=False) == checks.UNCHECKED:
-            if request.ByteSize() > checks.NESTED_INLINE_BYTES_MAX:
+            if _is_larger(request, checks.NESTED_INLINE_BYTES_MAX):
                 raise LongCheck
             validate()
     auth_info = subject.key_user()
@@ -122,6 +122,18 @@ def _txn(subject: Subject, request: Any) -> None:
             auth_info
         )  # a stale token is denied even if no key is named
     subject.authorizer.check_txn(auth_info, request)
+
+
+def _is_larger(request: Any, size_bytes: int) -> bool:
+    """Return whether a transaction exceeds a size. Counts first: `ByteSize` encodes all of it."""
+    txns, parts = [request], 0
+    for txn in txns:  # grows meanwhile
+        parts += len(txn.compare) + len(txn.success) + len(txn.failure)
+        if 2 * parts > size_bytes:  # each has a tag and a length
+            return True
+        for branch in (txn.success, txn.failure):
+            txns += [one.request_txn for one in branch if one.HasField("request_txn")]
+    return bool(request.ByteSize() > size_bytes)
 
 
 async def _long_txn(subject: Subject, request: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from google.protobuf import json_format
@@ -14,8 +15,9 @@ from hypothesis import strategies as st
 from kvorum.proto import auth_pb2 as auth
 from kvorum.proto import kv_pb2 as kv
 from kvorum.proto import rpc_pb2 as rpc
+from kvorum.rpc.gateway import encode
 from kvorum.rpc.gateway.base64 import from_base64
-from kvorum.rpc.gateway.encode import string_to_json, to_json
+from kvorum.rpc.gateway.encode import range_to_json, string_to_json, to_json
 from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
@@ -286,3 +288,17 @@ def test_line_breaks_in_base64_are_passed_over(data: bytes, cuts: st.DataObject)
 def test_bad_base64_is_pointed_at(text: str, at: int) -> None:
     with pytest.raises(ValueError, match=f"illegal base64 data at input byte {at}$"):
         from_base64(text)
+
+
+@pytest.mark.parametrize("counts", [[], [0], [1], [3, 0, 2]])
+def test_a_range_in_parts_is_encoded_as_a_whole_one_but_never_built(counts: list[int]) -> None:
+    messages = [
+        rpc.RangeResponse(header=rpc.ResponseHeader(revision=7)),
+        *(rpc.RangeResponse(kvs=[kv.KeyValue(version=n) for n in range(c)]) for c in counts),
+        rpc.RangeResponse(more=True, count=9),
+    ]
+    parts = [message.SerializeToString() for message in messages]
+    whole = to_json(rpc.RangeResponse.FromString(b"".join(parts)))
+    with patch.object(encode, "to_json", wraps=to_json) as spy:
+        assert range_to_json(parts) == whole
+    assert all(len(getattr(call.args[0], "kvs", ())) <= 1 for call in spy.call_args_list)

@@ -6,6 +6,7 @@ import asyncio
 import threading
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.fast_path import parse_fast_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
+from kvorum.server.api import rbac_policy
 from kvorum.server.interfaces.read_scheduler import await_response
 from kvorum.server.metrics.request_text import request_text
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
@@ -100,3 +102,11 @@ async def test_size_limit_applies_to_a_nested_txn_without_its_envelope(
         await nested_put(1_572_864 - 64)
         with pytest.raises(RequestTooLargeError):
             await nested_put(1_572_864)
+
+
+@pytest.mark.parametrize("count", [10, 2040, 2050, 100_000])
+def test_gate_measures_a_nested_txn_without_encoding_a_huge_one(count: int) -> None:
+    request = TxnRequest(success=[txn_op(compare=[Compare()] * count)])
+    spy = Mock(wraps=request, compare=[], success=request.success, failure=[])
+    assert rbac_policy._is_larger(spy, 4096) == (request.ByteSize() > 4096)
+    assert spy.ByteSize.called == (count < 2048)

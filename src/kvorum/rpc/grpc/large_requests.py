@@ -1,0 +1,47 @@
+"""Large transactions, parsed in steps.
+
+A message of 2 MB can hold a million operations, which the library takes 0.1 s to parse. A thread
+would not protect the event loop: the parser keeps the GIL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, Final
+
+from kvorum.clock import monotonic_s
+from kvorum.proto import strict
+from kvorum.proto.rpc_pb2 import TxnRequest
+
+INLINE_BYTES_MAX: Final = 256 * 1024
+"""Parsing this much takes at most 15 ms."""
+TIME_SLICE_S: Final = 0.002
+
+
+def is_large_txn(kind: Any, raw: bytes) -> bool:
+    return len(raw) > INLINE_BYTES_MAX and kind is TxnRequest
+
+
+async def parse_txn(raw: bytes, lock: asyncio.Lock) -> TxnRequest:
+    """Parse as `TxnRequest.FromString` does, without blocking the event loop.
+
+    Args:
+        raw: the encoded request.
+        lock: held after the first time slice, because a parsed request may take 100 MB.
+    """
+    request = TxnRequest()
+    steps = strict.merge_in_steps(request, raw)
+    if _run_slice(steps):
+        async with lock:
+            while True:
+                await asyncio.sleep(0)
+                if not _run_slice(steps):
+                    break
+    return request
+
+
+def _run_slice(steps: Iterator[None]) -> bool:
+    """Run steps for one time slice. Return whether any are left."""
+    until_s = monotonic_s() + TIME_SLICE_S
+    return any(monotonic_s() > until_s for _ in steps)
