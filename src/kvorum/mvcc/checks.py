@@ -173,10 +173,11 @@ def _check_operations(
                 if not nested:
                     return UNCHECKED
                 let_threads_run()
-                # `entries.canonical` does this too, but protobuf stops at a depth of 64.
                 inner = operation.request_txn
-                inner.DiscardUnknownFields()
                 does |= NESTS | _check_operations(inner, rules, max_ops - count, lookups, nested)
+                # `entries.canonical` does this too, but protobuf stops at a depth of 64. It comes
+                # after the check, which bounds the operations that it walks.
+                inner.DiscardUnknownFields()
             else:
                 raise KeyNotFoundError
     return does

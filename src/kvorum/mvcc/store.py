@@ -260,10 +260,12 @@ class Store:
     ) -> Iterator[tuple[int, list[Event]]]:
         """Yield the events of each revision in `[start, end]`, in order.
 
+        A large revision comes as an empty list, followed by its events in chunks.
+
         Args:
             start: not below the compact revision.
             end: may be above the current revision.
-            chunk_rows: rows read from the backend at a time. A revision is never split.
+            chunk_rows: rows read from the backend at a time.
 
         Raises:
             CompactedError: `start` is compacted, or a compaction overtakes the iteration.

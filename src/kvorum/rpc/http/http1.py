@@ -165,7 +165,7 @@ class Http1Connection:
         """Write the buffered output, so that a complete response takes one write."""
         output, self._output = self._output, []
         if output:
-            self._transport.write(b"".join(output) if len(output) > 1 else output[0])
+            self._transport.writelines(output)  # a large body is not copied
 
     def set_read_paused(self, held: bool) -> None:
         self._is_held = held

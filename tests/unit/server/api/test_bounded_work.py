@@ -15,6 +15,7 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.fast_path import parse_fast_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
+from kvorum.proto.txns import txn_parts
 from kvorum.server.api import rbac_policy
 from kvorum.server.interfaces.read_scheduler import await_response
 from kvorum.server.metrics.request_text import request_text
@@ -110,3 +111,7 @@ def test_gate_measures_a_nested_txn_without_encoding_a_huge_one(count: int) -> N
     spy = Mock(wraps=request, compare=[], success=request.success, failure=[])
     assert rbac_policy._is_larger(spy, 4096) == (request.ByteSize() > 4096)
     assert spy.ByteSize.called == (count < 2048)
+
+
+def test_empty_operations_count_as_parts_so_that_a_stepwise_check_pauses() -> None:
+    assert len(list(txn_parts(TxnRequest(success=[{}] * 5)))) == 5
