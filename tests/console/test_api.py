@@ -8,8 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
+from hypothesis import given
+from hypothesis import strategies as st
+
 from kvorum.client import op_put
 from kvorum.console.app import READS, REQUEST_BYTES_MAX, WRITES
+from kvorum.console.values import indented
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site
 from tests.console.running import start_console
@@ -194,6 +198,33 @@ def test_prefix_is_not_deleted_where_etcd_would_ignore_the_guard() -> None:
         revision = console.call("put", key="/a/b")["revision"]
         assert console.post("delete", prefix="/a/", revision=revision - 1).error == (409, "refused")
         console.call("value", key="/a/b")
+
+
+def test_any_value_where_secrets_are_stored_is_hidden(site: Site) -> None:
+    key = "/registry/secrets/odd/one"
+    for value in (b"\xd9\xd9\xf7open sesame", b'{"data": "open sesame"}', b"open sesame"):
+        site.etcd.put(key, value)
+        replies = [site.root.post("value", key=key, format=form) for form in ("", "source", "hex")]
+        replies.append(site.root.post("history", key=key))
+        assert not any(b"sesame" in reply.body or b"73 65" in reply.body for reply in replies)
+        found = site.root.post("search", prefix=key, text="sesame", values=True).lines
+        assert not any(one["matches"] for one in found)
+        assert "sesame" in site.root.call("value", key=key, format="text", reveal=True)["text"]
+    site.etcd.delete(key)
+
+
+@given(
+    st.recursive(
+        st.none() | st.integers() | st.floats() | st.text(),
+        lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
+    )
+)
+def test_json_is_indented_as_the_library_does_it(document: object) -> None:
+    assert indented(json.dumps(document, separators=(" ,", ":"))) == json.dumps(document, indent=2)
+
+
+def test_indenting_json_keeps_its_numbers_and_duplicate_names() -> None:
+    assert indented('{"a":1.10,"a":1e999}') == '{\n  "a": 1.10,\n  "a": 1e999\n}'
 
 
 def test_secret_is_in_no_response_until_revealed(site: Site) -> None:

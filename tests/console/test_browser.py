@@ -13,6 +13,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from kvorum import Etcd
 from tests.cluster import start_cluster
 from tests.console.conftest import MARKUP, PASSWORD, SECRET_KEY, Site
 from tests.console.running import CHROMIUM_FLAGS, Console, start_console
@@ -152,10 +153,20 @@ def test_markup_and_binary_keys_stay_text(site: Site, tab: Tab) -> None:
     assert not tab.page.locator("main :is(b, img, script)").count()
     tab.click("Edit")
     expect(tab.page.locator("textarea")).to_have_value("00 0d 0a")
+    tab.page.get_by_label("Written as").select_option("text")
+    tab.sees("dialog", "can be edited as text")
+    tab.type("Value", "c3 a4 0a")
+    for encoding, text in (("text", "ä\n"), ("hex", "c3 a4 0a")):
+        tab.page.get_by_label("Written as").select_option(encoding)
+        expect(tab.page.locator("textarea")).to_have_value(text)
     tab.type("Value", "00 ff")
     tab.click("Save")
     tab.sees(".value", "00 ff")
     assert site.etcd.get(b"/odd/\x00\xff") == b"\x00\xff"
+    tab.click("Delete")
+    tab.sees("dialog", "Delete 1 key")
+    tab.page.go_back()
+    expect(tab.page.locator("dialog")).to_have_count(0)
 
 
 def test_create_edit_conflict_restore_and_delete(
@@ -282,3 +293,10 @@ def test_lost_quorum_is_explained(tab: Tab) -> None:
         tab.sees(".tree .alert", "No quorum")
         tab.click("Cluster", "link")
         tab.sees(".alert", re.compile("No quorum.*m2 is unreachable"))
+        tab.open(console, "keys", tab="live")
+        tab.sees(".pane", "Reconnecting")
+        cluster.restart(1)
+        tab.sees(".pane", "Waiting for changes")
+        with Etcd(cluster.endpoints, timeout_s=60) as etcd:
+            etcd.put("after", "the outage")
+        tab.sees(".pane td", "the outage")

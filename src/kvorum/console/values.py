@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from difflib import SequenceMatcher
 from functools import cached_property
@@ -13,12 +14,16 @@ from typing import Any
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC, as_text
+from kvorum.proto.kv_pb2 import KeyValue
 
 FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
 CONTEXT_LINES = 3
+INDENTS_MAX = 40
 COMPARED_LINES_MAX = 2_000
 """Between the first and the last difference. Matching takes quadratic time."""
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
+_SECRETS_PREFIXES = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
 
 Line = tuple[int, str]
 """A line number and the text."""
@@ -26,12 +31,33 @@ Row = tuple[bool, Line | None, Line | None]
 """Whether it changed, the old line and the new one. A row without lines stands for omitted ones."""
 
 
+def is_hidden(kv: KeyValue) -> bool:
+    """Return whether a value is a Kubernetes Secret, or is stored unencrypted where those are."""
+    is_placed = kv.key.startswith(_SECRETS_PREFIXES) and not kv.value.startswith(ENCRYPTED)
+    return (is_placed and bool(kv.value)) or is_secret(kv.value)
+
+
+def indented(document: str) -> str:
+    """Indent valid JSON. Parsing it instead would round numbers and drop duplicate names."""
+    parts, depth = [], 0
+    for token in _JSON_TOKEN.findall(document):
+        depth += (token in {"[", "{"}) - (token in {"]", "}"})
+        newline = "\n" + "  " * min(depth, INDENTS_MAX)
+        if token in {"[", "{", ","}:
+            parts.append(token + newline)
+        elif token in {"]", "}"}:
+            parts.append(newline + token)
+        else:
+            parts.append(": " if token == ":" else token)
+    return "".join(parts)
+
+
 class Value:
     """A stored value. A Kubernetes Secret has only its masked form, unless `reveal` is set."""
 
-    def __init__(self, data: bytes, *, reveal: bool) -> None:
-        self.data, self._reveal = data, reveal
-        self.is_hidden = not reveal and is_secret(data)
+    def __init__(self, kv: KeyValue, *, reveal: bool) -> None:
+        self.data, self._reveal = kv.value, reveal
+        self.is_hidden = not reveal and is_hidden(kv)
 
     @cached_property
     def formats(self) -> list[str]:
@@ -55,10 +81,12 @@ class Value:
 
     def render(self, form: str) -> str:
         """Return the value in one of its `formats`."""
+        if self.is_hidden and not is_secret(self.data):
+            return "(hidden)"  # in a format whose fields cannot be masked
         if form == "kubernetes":
             return as_yaml(to_serializable(decode(self.data), secrets=self._reveal))
         if form == "json":
-            return json.dumps(self._json, indent=2, ensure_ascii=False)
+            return indented(self.data.decode())
         if form == "yaml":
             return as_yaml(self._json)
         if form == "text":

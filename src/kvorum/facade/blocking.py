@@ -134,6 +134,8 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
         for task in tasks:
             loop.call_soon(task.cancel)  # after its first step, so that a release still happens
             task.add_done_callback(lambda _: results and undo and undo())
+        if all(task.done() for task in tasks):  # never submitted, or its outcome was taken
+            loop.call_soon(inbox.put, None)
 
     try:
         background.submit(lambda: tasks.append(loop.create_task(main(), context=context)))

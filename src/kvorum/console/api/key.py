@@ -49,7 +49,7 @@ async def value(call: Call) -> Documents:
         raise KeyNotFoundError
     kv = response.kvs[0]
     form, offset = call.text("format", ("", "source", *FORMATS)), call.number("offset")
-    stored = Value(kv.value, reveal=call.flag("reveal"))
+    stored = Value(kv, reveal=call.flag("reveal"))
     source = as_text(kv.value)
     if form == "source" and not stored.is_hidden:
         text = kv.value.hex(" ") if source is None else source
@@ -89,7 +89,7 @@ async def history(call: Call) -> Documents:
 async def diff(call: Call) -> Documents:
     """Compare a key at the revisions `before` and `after`, in the best format that both have."""
     kvs = [await _fetch(call, call.number(name, 1)) for name in ("before", "after")]
-    values = [Value(kv.value, reveal=call.flag("reveal")) if kv else None for kv in kvs]
+    values = [Value(kv, reveal=call.flag("reveal")) if kv else None for kv in kvs]
     yield await asyncio.to_thread(_diff, values)
 
 

@@ -8,10 +8,10 @@ from time import monotonic
 
 from kvorum.client import Client
 from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.console.values import is_hidden
 from kvorum.errors import ConfigError, PermissionDeniedError
 from kvorum.golang.quote import quote
 from kvorum.ops.keys.browse import count_keys, list_children, read_ranges
-from kvorum.ops.keys.kubernetes import is_secret
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import format_key
 from kvorum.proto.kv_pb2 import Event, KeyValue
@@ -56,7 +56,7 @@ async def search(call: Call) -> Documents:
                 following = format_key(kv.key)
                 break
             scanned += 1
-            if text in kv.key or (text in kv.value and not is_secret(kv.value)):
+            if text in kv.key or (text in kv.value and not is_hidden(kv)):
                 matches.append(format_key(kv.key))
                 count, size = count + 1, size + json_size(matches[-1])
             if monotonic() >= due_s:
@@ -68,8 +68,8 @@ async def search(call: Call) -> Documents:
 async def tail(call: Call) -> Documents:
     """Report the changes under `prefix`.
 
-    The response ends at its size limit with `resume`, which the next request passes as `after`:
-    the last reported revision of each readable range.
+    The response ends at its size limit. The next request passes the last `resume` as `after`: the
+    last reported revision of each readable range.
     """
     ranges, after = await call.ranges(), call.numbers("after")
     if not ranges:
@@ -88,7 +88,7 @@ async def tail(call: Call) -> Documents:
             await watcher.wait_created()
         reads = {asyncio.ensure_future(anext(one)): index for index, one in enumerate(watchers)}
         stack.callback(lambda: [read.cancel() or read.exception() for read in reads])
-        yield {"events": [], "omitted": 0}
+        yield {"events": [], "omitted": 0, "resume": after}
         size = 0
         while size < RESPONSE_BYTES:
             done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
@@ -98,9 +98,8 @@ async def tail(call: Call) -> Documents:
                 after[index] = events[-1].kv.mod_revision
                 document = _events(list(events))
                 size += json_size(document)
-                yield document
+                yield {**document, "resume": after}
             reads[asyncio.ensure_future(anext(watchers[index]))] = index
-    yield {"events": [], "omitted": 0, "resume": after}
 
 
 def _events(events: list[Event]) -> Document:
@@ -116,7 +115,7 @@ def _events(events: list[Event]) -> Document:
 
 def summarize(kv: KeyValue) -> Document:
     """Describe a version of a key, with the beginning of its value. A deletion has version 0."""
-    if is_secret(kv.value):
+    if is_hidden(kv):
         preview = "(hidden)"
     elif kv.value.startswith(MAGIC):
         preview = "(Kubernetes object)"

@@ -21,7 +21,6 @@ import {
 
 const spans = (list) =>
   list.map(([first, last]) => (first < last ? `${first}–${last}` : first)).join(", ");
-const time = (text) => `${text.slice(0, 10)} ${text.slice(11, 19)}`;
 
 export function backups(main, _, signal) {
   fill(
@@ -123,22 +122,22 @@ function lineageCard({ id, cluster_id, ranges, gaps }, backups, isNewest, signal
     table(
       [
         "Full backup",
-        "Taken (UTC)",
+        "Taken",
         ">Revision",
         ">Size",
         ">Segments",
-        "Reaches (UTC)",
+        "Reaches",
         ">Up to revision",
       ],
       backups
         .toReversed()
         .map((backup) => [
           h("span.mono", backup.name),
-          time(backup.time),
+          backup.time,
           button(`${backup.revision}`, () => choose(`${backup.revision}`), "quiet"),
           size(backup.size_bytes),
           `${backup.segments}`,
-          time(backup.newest_time),
+          backup.newest_time,
           button(`${backup.newest_revision}`, () => choose(`${backup.newest_revision}`), "quiet"),
         ]),
     ),

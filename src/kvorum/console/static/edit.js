@@ -61,10 +61,33 @@ async function dialog(title, prepare) {
   body.querySelector("input, textarea, button")?.focus();
 }
 
-const valueField = (text, encoding) => [
-  field("Value", h("textarea.mono", { name: "value", rows: 14, spellcheck: "false" }, text)),
-  field("Written as", select("encoding", { text: "Text", hex: "Hex bytes" }, encoding)),
-];
+addEventListener("popstate", () => document.querySelector("dialog")?.close());
+
+/** Return the same bytes in the other encoding, or null if a text area cannot hold them. */
+function recoded(text, encoding) {
+  if (encoding === "hex") {
+    const bytes = Array.from(new TextEncoder().encode(text));
+    return bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
+  }
+  const digits = text.replace(/\s/g, "");
+  if (digits.length % 2 || /[^\da-f]/i.test(digits)) return null;
+  const bytes = Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
+  const decoded = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+  return /[\0\r\ufffd]/.test(decoded) ? null : decoded;
+}
+
+function valueField(text, encoding) {
+  const area = h("textarea.mono", { name: "value", rows: 14, spellcheck: "false" }, text);
+  const choice = select("encoding", { text: "Text", hex: "Hex bytes" }, encoding);
+  const problem = h("p.note", { role: "status" });
+  choice.addEventListener("change", () => {
+    const other = recoded(area.value, choice.value);
+    if (other === null) choice.value = "hex";
+    else area.value = other;
+    fill(problem, other === null && "Only UTF-8 without CR or NUL can be edited as text.");
+  });
+  return [field("Written as", choice), problem, field("Value", area)];
+}
 
 export const createKey = (prefix) =>
   dialog("New key", () => ({

@@ -92,7 +92,10 @@ function item({ path, name, is_prefix }) {
   const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
   const row = h("li", link);
   link.update = () => {
-    link.ariaCurrent = params[kind] === path ? "true" : null;
+    const isChosen = params[kind] === path;
+    if (isChosen && !link.ariaCurrent)
+      requestAnimationFrame(() => link.scrollIntoView({ block: "nearest" }));
+    link.ariaCurrent = isChosen ? "true" : null;
     if (!is_prefix) return;
     link.ariaExpanded = opened.has(path);
     if (!opened.has(path)) link.nextSibling?.remove();

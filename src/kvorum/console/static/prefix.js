@@ -30,6 +30,7 @@ import {
 } from "./ui.js";
 
 const EVENTS_MAX = 200;
+const RECONNECT_MS = 1000;
 const LEASES_POLL_MS = 5000;
 
 export function prefixPane(params, signal) {
@@ -115,25 +116,30 @@ function tail(prefix, signal) {
   };
   const follow = async () => {
     let frame;
-    for (let after = []; ;) {
-      for await (const batch of stream("tail", { prefix, after }, signal)) {
-        const time = new Date().toLocaleTimeString("en-GB");
-        pending = [...pending, ...batch.events.map((event) => ({ time, ...event }))].slice(
-          -EVENTS_MAX,
-        );
-        count += batch.events.length + batch.omitted;
-        after = batch.resume ?? after;
+    for (let after = []; !signal.aborted;) {
+      try {
+        for await (const batch of stream("tail", { prefix, after }, signal)) {
+          const time = new Date().toLocaleTimeString("en-GB");
+          const added = batch.events.map((event) => ({ time, ...event }));
+          pending = [...pending, ...added].slice(-EVENTS_MAX);
+          count += added.length + batch.omitted;
+          after = batch.resume;
+          fill(problem);
+          cancelAnimationFrame(frame);
+          frame = requestAnimationFrame(draw);
+        }
+      } catch (error) {
+        const isOutage = ["unavailable", "unreachable"].includes(error.kind);
         cancelAnimationFrame(frame);
-        frame = requestAnimationFrame(draw);
+        draw();
+        status.textContent = isOutage ? "Reconnecting…" : "Stopped.";
+        fill(problem, failure(error, !isOutage && (() => go())));
+        if (!isOutage) return;
+        await sleep(RECONNECT_MS);
       }
     }
   };
-  follow().catch((error) =>
-    fill(
-      problem,
-      failure(error, () => go()),
-    ),
-  );
+  follow();
   const pause = button("Pause", () => {
     isPaused = !isPaused;
     pause.textContent = isPaused ? "Resume" : "Pause";

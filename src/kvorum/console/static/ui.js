@@ -25,7 +25,8 @@ export function fill(element, ...children) {
 }
 
 export const href = (view, params) => `#${view}?${new URLSearchParams(params)}`;
-export const keyLink = (key, more) => h("a.mono", { href: href("keys", { key, ...more }) }, key);
+export const keyLink = (key, more) =>
+  h("a.mono", { href: href("keys", { key, ...more }) }, key.replace(/^(.{300}).+/su, "$1…"));
 export const button = (text, onclick, kind = "plain") =>
   h(`button.${kind}`, { type: "button", onclick }, text);
 export const badge = (text, tone = "neutral") => h(`span.badge.${tone}`, text);

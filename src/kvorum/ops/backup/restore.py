@@ -146,7 +146,9 @@ def _describe_missing(
     nearest = sorted(point for point in points if point < wanted)[-1:]
     nearest += sorted(point for point in points if point > wanted)[:1]
     flags = [
-        f"--to-revision={point}" if target.revision else f"--to-time={format_time(point)}"
+        f"--to-revision={point}"
+        if target.revision is not None
+        else f"--to-time={format_time(point)}"
         for point in nearest
     ]
     lines = [f"{text}. Nearest: {' or '.join(flags)}"]

@@ -46,5 +46,6 @@ async def delete_unless_changed(client: Client, keys: Range, revision: int) -> i
 
 
 def _changed_error(mod_revision: int) -> RefusedError:
-    reason = f"has changed since revision {mod_revision}" if mod_revision else "already exists"
+    changed = f"has changed since revision {mod_revision}, or was deleted"
+    reason = changed if mod_revision else "already exists"
     return RefusedError(f"the key {reason}", "nothing was written")
