@@ -27,6 +27,7 @@ from kvorum.rpc.services import (
     maintenance,
     watch,
 )
+from kvorum.rpc.services.watch_batches import Batcher
 from kvorum.server.concurrency.interface import ConcurrencyClient
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.interfaces.clients import (
@@ -106,9 +107,11 @@ def client_services(
             **election.methods(client, sessions),
         }
 
-    streams = partial(_streams, config, log)
+    batcher = Batcher()
+    streams = partial(_streams, config, log, batcher)
 
     def stop(error: WireError) -> None:
+        batcher.flush()
         for sessions in all_sessions:
             sessions.stop(error)
 
@@ -132,10 +135,12 @@ def client_services(
     return app
 
 
-def _streams(config: RpcConfig, log: Logger, server: ClientServer) -> StreamMethods:
+def _streams(
+    config: RpcConfig, log: Logger, batcher: Batcher, server: ClientServer
+) -> StreamMethods:
     return {
         **kv.streams(server, log, config.version),
-        **watch.streams(server),
+        **watch.streams(server, batcher),
         **lease.streams(server),
         **maintenance.streams(server, log),
         **election.streams(server.local_client(), log),

@@ -38,6 +38,8 @@ POLL_S_MAX: Final = 5.0
 RECONNECT_S_MAX: Final = 2.0
 """Short, because a compaction can overtake a closed watch."""
 POLLS_MAX: Final = 10_000
+BATCHED: Final = (("kvorum-batch", "true"),)
+"""Lets a Kvorum member send many responses in one socket write. Stock etcd ignores it."""
 
 
 class BrokenChainError(OperationError):
@@ -111,7 +113,7 @@ class Capture:
         create = WatchCreateRequest(
             key=b"\0", range_end=EVERYTHING_AFTER, start_revision=start, fragment=True
         )
-        stream = await source.transport.open_stream(WATCH)
+        stream = await source.transport.open_stream(WATCH, BATCHED)
         try:
             await stream.send(WatchRequest(create_request=create))
             self._last_response_s = monotonic_s()

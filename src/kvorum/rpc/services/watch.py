@@ -9,22 +9,23 @@ from __future__ import annotations
 
 from kvorum.proto.rpc_pb2 import WatchRequest
 from kvorum.rpc.grpc.routing import Call, StreamMethods
+from kvorum.rpc.services.watch_batches import Batcher
 from kvorum.server.interfaces.clients import WatchServer
 
 
 class Watching:
     """One Watch call: the handler of its messages, and the sink of its responses."""
 
-    __slots__ = ("_call", "_stream")
+    __slots__ = ("_send", "_stream")
 
-    def __init__(self, server: WatchServer, call: Call) -> None:
-        self._call = call
+    def __init__(self, server: WatchServer, call: Call, batcher: Batcher) -> None:
+        self._send = batcher.sender(call)
         self._stream = server.new_watch_stream(self)
         call.on_writable(self._stream.writable)
         call.start()
 
     def send(self, message: bytes) -> bool:
-        return self._call.send(b"\0" + len(message).to_bytes(4, "big") + message)
+        return self._send(b"\0" + len(message).to_bytes(4, "big") + message)
 
     def message(self, request: WatchRequest) -> None:
         self._stream.handle(request)
@@ -36,6 +37,6 @@ class Watching:
         self._stream.close()
 
 
-def streams(server: WatchServer) -> StreamMethods:
+def streams(server: WatchServer, batcher: Batcher) -> StreamMethods:
     """Return the service's methods by path."""
-    return {"/etcdserverpb.Watch/Watch": (WatchRequest, lambda call: Watching(server, call))}
+    return {"/etcdserverpb.Watch/Watch": (WatchRequest, lambda c: Watching(server, c, batcher))}

@@ -1,0 +1,60 @@
+"""Batches the responses of watch streams that prefer throughput to latency.
+
+A socket write costs several times as much as encoding an event. A client that sends the metadata
+`kvorum-batch: true`, such as the backup service, gets about one write per `INTERVAL_S`. Responses
+wait here already encoded, so their watchers stay synced and no compaction can overtake them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvorum.rpc.grpc.routing import Call
+
+INTERVAL_S: Final = 0.05
+BATCH_BYTES_MAX: Final = 64 << 10
+
+
+class Batcher:
+    """The open batches of one server. A response after a quiet interval is sent at once."""
+
+    def __init__(self) -> None:
+        self._batches: dict[Call, bytearray] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def sender(self, call: Call) -> Callable[[bytes], bool]:
+        """Return `call.send`, or its batching equivalent if the client has asked for that."""
+        if call.metadata.raw(b"kvorum-batch") == b"true":
+            return partial(self._send, call)
+        return call.send
+
+    def flush(self) -> None:
+        """Send all batches."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        batches, self._batches = self._batches, {}
+        for call, batch in batches.items():
+            # A full stream gets no new batch, so that its next send reports the backpressure.
+            if batch and call.send(bytes(batch)):
+                self._open(call)
+
+    def _send(self, call: Call, frame: bytes) -> bool:
+        batch = self._batches.get(call)
+        if batch is None:
+            self._open(call)
+        elif len(batch) + len(frame) <= BATCH_BYTES_MAX:
+            batch += frame
+            return True
+        elif batch:
+            call.send(bytes(batch))
+            batch.clear()
+        return call.send(frame)
+
+    def _open(self, call: Call) -> None:
+        self._batches[call] = bytearray()
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self.flush)
