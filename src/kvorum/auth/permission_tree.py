@@ -12,6 +12,7 @@ the tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias, final
 
@@ -24,10 +25,12 @@ Place: TypeAlias = tuple[bool, bytes]
 class _Node:
     """One permission interval, with its left and right subtrees."""
 
-    __slots__ = ("begin", "below", "end", "is_red", "parent")
+    __slots__ = ("begin", "below", "end", "end_max", "is_red", "parent")
 
     def __init__(self, begin: Place, end: Place, parent: _Node | None) -> None:
         self.begin, self.end = begin, end
+        self.end_max = end
+        """The highest interval end in this subtree, once the tree is filled."""
         self.parent = parent
         self.below: list[_Node | None] = [None, None]
         self.is_red = True
@@ -35,9 +38,9 @@ class _Node:
     def meets(self, begin: Place, end: Place) -> bool:
         return begin < self.end and not (begin < self.begin and end <= self.begin)
 
-    def end_max(self) -> Place:
-        """Return the highest interval end in this subtree."""
-        return max([self.end, *(node.end_max() for node in self.below if node is not None)])
+    def set_end_max(self) -> Place:
+        self.end_max = max([self.end, *(node.set_end_max() for node in self.below if node)])
+        return self.end_max
 
 
 @final
@@ -46,8 +49,21 @@ class PermissionTree:
 
     def __init__(self, intervals: Iterable[tuple[bytes, bytes]]) -> None:
         self._root: _Node | None = None
+        bounds: set[bytes] = set()
         for begin, end in intervals:
             self._add(_place(begin), _place(end))
+            bounds |= {begin, end}
+        self._bounds = sorted(bounds)
+        if self._root is not None:
+            self._root.set_end_max()
+
+    def permits_between(self, first: bytes, last: bytes) -> bool:
+        """Return True only if every key in `[first, last]` is permitted.
+
+        A lookup only asks whether its key is below a bound, so keys between two bounds fare alike.
+        """
+        is_alike = bisect_right(self._bounds, first) == bisect_right(self._bounds, last)
+        return is_alike and self.permits(first, b"")
 
     def permits(self, key: bytes, range_end: bytes) -> bool:
         """Return whether a key or range is permitted."""
@@ -69,7 +85,7 @@ class PermissionTree:
         node = self._root
         while node is not None and not node.meets(begin, end):
             before, behind = node.below
-            node = before if before is not None and before.end_max() > begin else behind
+            node = before if before is not None and before.end_max > begin else behind
         return node is not None
 
     def _met(self, begin: Place, end: Place) -> Iterator[_Node]:
@@ -85,7 +101,7 @@ class PermissionTree:
                 waiting += [(node.below[1], False), (node, True), (node.below[0], False)]
             elif begin < node.begin and end <= node.begin:
                 waiting.append((node.below[0], False))
-            elif node.begin < end and (node.begin >= begin or node.end_max() > begin):
+            elif node.begin < end and (node.begin >= begin or node.end_max > begin):
                 waiting += [(node.below[1], False), (node.below[0], False)]
 
     def _add(self, begin: Place, end: Place) -> None:

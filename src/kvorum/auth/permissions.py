@@ -56,13 +56,18 @@ class KeyRanges:
         """Return whether a key or range is permitted."""
         if self._is_sound and (not range_end or range_end > key or range_end == EVERYTHING_AFTER):
             return self._keys.covers(*interval(key, range_end))
-        if self._tree is None:
-            self._tree = PermissionTree(map(_stock_interval, self._given))
-        return self._tree.permits(key, range_end)
+        return self._stock_tree().permits(key, range_end)
 
     def covers_between(self, first: bytes, last: bytes) -> bool:
         """Return True only if every key in `[first, last]` is permitted."""
-        return self._is_sound and self._keys.covers(first, last + b"\0")
+        if self._is_sound:
+            return self._keys.covers(first, last + b"\0")
+        return self._stock_tree().permits_between(first, last)
+
+    def _stock_tree(self) -> PermissionTree:
+        if self._tree is None:
+            self._tree = PermissionTree(map(_stock_interval, self._given))
+        return self._tree
 
 
 def _stock_interval(permission: Permission) -> tuple[bytes, bytes]:

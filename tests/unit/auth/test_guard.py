@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -19,6 +21,7 @@ from kvorum.errors import (
     UserEmptyError,
     WireError,
 )
+from kvorum.lease.lease import Lease
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.fast_path import parse_fast_txn
@@ -34,6 +37,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.storage import Backend
+from tests.seeds import seeds
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.proto.test_plain import kube_txn
 
@@ -234,3 +238,21 @@ def test_what_makes_no_sense_is_permitted_as_in_stock(
     key, end = granted
     rights = UserPermissions([Permission(key=key, range_end=end)], is_root=False)
     assert rights.reads.covers(*asked) == is_permitted
+
+
+def test_lease_keys_under_inverted_permissions_are_decided_by_bisection() -> None:
+    keys, outcomes = [b"%04d" % number for number in range(5000)], set()
+    for seed in seeds(100):
+        random = Random(seed)
+        given = [(b"9", b"8"), *(random.sample(keys[::50], 2) for _ in range(random.randrange(8)))]
+        random.shuffle(given)
+        permissions = [Permission(key=key, range_end=end) for key, end in given]
+        reads = UserPermissions(permissions, is_root=False).reads
+        lease, covers = Lease(1, 60), Mock(wraps=reads.covers)
+        lease.keys = {*filter(reads.covers, keys), *random.sample(keys, random.randrange(2))}
+        if lease.keys:
+            passes = lease.find_failing_key(covers, reads.covers_between) is None
+            assert passes == all(map(reads.covers, lease.keys))
+            assert covers.call_count <= 64 * 2 * len(given)
+            outcomes.add(passes)
+    assert outcomes == {False, True}
