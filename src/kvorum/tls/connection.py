@@ -7,6 +7,7 @@ fast, but cannot take over a handshake that was done on another thread.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 COMMON_NAME: Final = "common_name"
 """The `get_extra_info` key for the CN of the client certificate."""
 SSL_OBJECT: Final = "ssl_object"
+STEP_BYTES: Final = 2 * 1024 * 1024
+"""A longer write is encrypted over several event loop iterations. This much takes 3 ms."""
 
 
 class TlsConnection(asyncio.Transport, asyncio.Protocol):
@@ -27,7 +30,16 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         unsent: Handshake bytes that have not been sent yet.
     """
 
-    __slots__ = ("_error", "_inner", "_is_closing", "_socket", "_tls", "_unsent")
+    __slots__ = (
+        "_backlog",
+        "_error",
+        "_inner",
+        "_is_closing",
+        "_is_socket_full",
+        "_socket",
+        "_tls",
+        "_unsent",
+    )
 
     def __init__(self, session: Session, inner: asyncio.Protocol, unsent: bytes = b"") -> None:
         super().__init__()
@@ -36,6 +48,9 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._inner: asyncio.Protocol | None = inner
         self._is_closing = False
         self._error: OSError | None = None
+        self._backlog: deque[memoryview] | None = None
+        """Plaintext that waits to be encrypted. The application's writing is paused meanwhile."""
+        self._is_socket_full = False
 
     # Protocol methods
 
@@ -61,7 +76,11 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             self.close()
 
     def eof_received(self) -> bool:
-        return self._inner is not None and bool(self._inner.eof_received())
+        if self._inner is not None and self._inner.eof_received():
+            return True
+        if self._backlog is not None:
+            self.close()
+        return self._backlog is not None
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closing = True
@@ -70,11 +89,13 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             inner.connection_lost(self._error or exc)
 
     def pause_writing(self) -> None:
-        if self._inner is not None:
+        self._is_socket_full = True
+        if self._inner is not None and self._backlog is None:
             self._inner.pause_writing()
 
     def resume_writing(self) -> None:
-        if self._inner is not None:
+        self._is_socket_full = False
+        if self._inner is not None and self._backlog is None:
             self._inner.resume_writing()
 
     def _fail(self, error: OSError) -> None:
@@ -87,6 +108,19 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._is_closing or not data:
             return
+        if self._backlog is None and len(data) <= STEP_BYTES:
+            self._encrypt(data)
+        else:
+            self._queue((data,))
+
+    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
+        parts = list(list_of_data)
+        if sum(map(len, parts)) <= STEP_BYTES:
+            self.write(b"".join(parts))
+        elif not self._is_closing:
+            self._queue(parts)
+
+    def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
         try:
             records = self._tls.encrypt(data)
         except OSError as error:
@@ -94,13 +128,48 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
             return
         self._socket.write(records)
 
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(list_of_data))
+    def _queue(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
+        # `bytes` copies only what the caller might change.
+        views = deque(memoryview(bytes(part)) for part in parts if part)
+        if self._backlog is not None:
+            self._backlog += views
+            return
+        self._backlog = views
+        asyncio.get_running_loop().call_soon(self._write_backlog)
+        if self._inner is not None and not self._is_socket_full:
+            self._inner.pause_writing()
+
+    def _write_backlog(self) -> None:
+        backlog, taken, room = self._backlog, [], STEP_BYTES
+        if self._inner is None or self._socket.is_closing():
+            self._backlog = None
+            return
+        while backlog and room:
+            part = backlog.popleft()
+            if len(part) > room:
+                backlog.appendleft(part[room:])
+            taken.append(part[:room])
+            room -= len(taken[-1])
+        self._encrypt(b"".join(taken))
+        if backlog:
+            asyncio.get_running_loop().call_soon(self._write_backlog)
+            return
+        self._backlog = None
+        if self._is_closing:
+            self._close_socket()
+        elif not self._is_socket_full:
+            self._inner.resume_writing()
 
     def close(self) -> None:
         if self._is_closing:
             return
         self._is_closing = True
+        if self._backlog is None:
+            self._close_socket()
+        else:
+            self._socket.pause_reading()
+
+    def _close_socket(self) -> None:
         if not self._socket.is_closing():
             self._socket.write(self._tls.close())
         self._socket.close()
@@ -125,7 +194,7 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
         self._socket.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        return self._socket.get_write_buffer_size()
+        return self._socket.get_write_buffer_size() + sum(map(len, self._backlog or ()))
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == COMMON_NAME:

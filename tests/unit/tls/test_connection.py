@@ -17,10 +17,12 @@ import pytest
 from kvorum.logs.logger import NO_LOG
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
+from kvorum.tls import connection
 from kvorum.tls.connection import TlsConnection
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import HANDSHAKE_THREADS, Handshake, Secured
 from kvorum.tls.info import TlsInfo
+from kvorum.tls.session import Session
 from tests.certificates import Certificates
 from tests.unit.server.members import eventually
 
@@ -49,7 +51,9 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 @asynccontextmanager
-async def served(certificates: Certificates, **more: bool) -> AsyncIterator[int]:
+async def served(
+    certificates: Certificates, protocol: Any = Echo, **more: bool
+) -> AsyncIterator[int]:
     """The port."""
     pair = certificates.server
     info = TlsInfo(
@@ -60,7 +64,7 @@ async def served(certificates: Certificates, **more: bool) -> AsyncIterator[int]
     )
     secured = Secured(TlsServer(info, NO_LOG), **more)
     acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)
-    acceptor.start(port, Echo, secured)
+    acceptor.start(port, protocol, secured)
     try:
         yield port.getsockname()[1]
     finally:
@@ -85,6 +89,39 @@ async def test_what_is_sent_comes_back(certificates: Certificates) -> None:
         writer.close()
         await writer.wait_closed()
         assert await reader.read() == b""
+
+
+@pytest.mark.parametrize("closes_at_once", [False, True])
+async def test_long_write_is_encrypted_in_steps_under_backpressure(
+    certificates: Certificates, closes_at_once: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sizes, encrypt, pauses = [], Session.encrypt, []
+    monkeypatch.setattr(connection, "STEP_BYTES", 100_000)
+    monkeypatch.setattr(Session, "encrypt", lambda s, d: sizes.append(len(d)) or encrypt(s, d))
+
+    class Sender(asyncio.Protocol):
+        def connection_made(self, transport: Any) -> None:
+            self.transport = transport
+            transport.writelines([b"a", BIG])
+            transport.write(b"z")
+            pauses.append(transport.get_write_buffer_size())
+            if closes_at_once:
+                transport.close()
+
+        def pause_writing(self) -> None:
+            pauses.append("paused")
+
+        def resume_writing(self) -> None:
+            self.transport.close()
+
+    async with served(certificates, Sender) as port, asyncio.timeout(WAIT_S):
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", port, ssl=client_context(certificates)
+        )
+        assert await reader.read() == b"a" + BIG + b"z"
+        writer.close()
+    assert pauses[:2] == ["paused", len(BIG) + 2]
+    assert max(sizes) == connection.STEP_BYTES
 
 
 async def test_bytes_may_come_one_by_one(certificates: Certificates) -> None:
