@@ -11,7 +11,6 @@ Source: RFC 7541; the numbers in comments are its sections.
 
 from __future__ import annotations
 
-from collections import deque
 from functools import lru_cache
 from typing import Final
 
@@ -48,19 +47,10 @@ _STATIC: Final = tuple(
     for field in _STATIC_FIELDS.split()
 )
 _STATIC_COUNT: Final = len(_STATIC)
-_DYNAMIC_FIELD: Final = 0x80 | _STATIC_COUNT + 1
-"""Encoding of the indexed field for the newest dynamic table entry."""
 
 
 @lru_cache(maxsize=4096)
 def _huffman_cached(data: bytes) -> bytes:
-    return decode_huffman(data)
-
-
-def _huffman(name: bytes, data: bytes) -> bytes:
-    # The timeout differs on every call.
-    if len(data) <= CACHED_HUFFMAN_BYTES_MAX and name != b"grpc-timeout":
-        return _huffman_cached(data)
     return decode_huffman(data)
 
 
@@ -73,19 +63,20 @@ class HeaderDecoder:
 
     __slots__ = (
         "_checks_requests",
-        "_dynamic",
         "_good_fields",
         "_literal_at",
         "_saw_bad_value",
         "_size",
         "_size_max",
+        "_table",
         "is_malformed",
         "known",
     )
 
     def __init__(self, *, checks_requests: bool = True) -> None:
         self._checks_requests = checks_requests
-        self._dynamic: deque[tuple[bytes, bytes]] = deque()
+        self._table: list[tuple[bytes, bytes]] = list(_STATIC)
+        """The static table, then the dynamic one from its newest entry (2.3.3)."""
         self._size = 0
         self._size_max = TABLE_BYTES_MAX
         self.known: dict[bytes, DecodedHeaders] = {}
@@ -132,31 +123,30 @@ class HeaderDecoder:
         headers = DecodedHeaders()
         headers.parsed = None
         offset, end, changed = 0, len(block), False
-        dynamic = self._dynamic
+        table = self._table
         while offset < end:
             first = block[offset]
             # The index nearly always fits in this byte. Clients that set deadlines change the table
-            # on every call, so these two branches are on the hot path.
-            if 0x80 < first < _DYNAMIC_FIELD:
-                field = _STATIC[first - 0x81]
+            # on every call, so the first two branches are on the hot path.
+            if 0x80 < first < 0xFF and first - 0x81 < len(table):
+                field = table[first - 0x81]
                 offset += 1
-            elif _DYNAMIC_FIELD <= first < 0xFF and first - _DYNAMIC_FIELD < len(dynamic):
-                field = dynamic[first - _DYNAMIC_FIELD]
-                offset += 1
-            elif first & 0x80:  # 6.1: indexed field
-                index, offset = _integer(block, offset, 0x7F)
-                field = self._entry(index)
             elif first & 0xC0 == 0x40:  # 6.2.1: literal with incremental indexing
                 field, offset = self._literal(block, offset, 0x3F)
                 self._literal_at = len(headers)
-                self._insert(field)
+                table.insert(_STATIC_COUNT, field)
+                self._size += len(field[0]) + len(field[1]) + ENTRY_OVERHEAD_BYTES
+                self._evict()
                 changed = True
+            elif first & 0x80:  # 6.1: indexed field
+                index, offset = _integer(block, offset, 0x7F)
+                field = self._entry(index)
             elif first & 0xE0 == 0x20:  # 6.3: table size update
                 size, offset = _integer(block, offset, 0x1F)
                 if size > TABLE_BYTES_MAX or headers:
                     raise _bad("dynamic table size update too large or misplaced")
                 self._size_max = size
-                self._evict(0)
+                self._evict()
                 changed = True
                 continue
             else:  # 6.2.2, 6.2.3: literal without indexing, or never indexed
@@ -171,11 +161,8 @@ class HeaderDecoder:
         return headers, changed
 
     def _entry(self, index: int) -> tuple[bytes, bytes]:
-        if 0 < index <= _STATIC_COUNT:
-            return _STATIC[index - 1]
-        index -= _STATIC_COUNT + 1
-        if 0 <= index < len(self._dynamic):
-            return self._dynamic[index]
+        if 0 < index <= len(self._table):
+            return self._table[index - 1]
         raise _bad("HPACK index out of range")
 
     def _literal(self, block: bytes, offset: int, mask: int) -> tuple[tuple[bytes, bytes], int]:
@@ -193,16 +180,10 @@ class HeaderDecoder:
             self._saw_bad_value = True  # it may stay in the table
         return (name, value), offset
 
-    def _insert(self, field: tuple[bytes, bytes]) -> None:
-        size = len(field[0]) + len(field[1]) + ENTRY_OVERHEAD_BYTES
-        self._evict(size)
-        if size <= self._size_max:  # 4.4: a larger one empties the table and is not added
-            self._dynamic.appendleft(field)
-            self._size += size
-
-    def _evict(self, room: int) -> None:
-        while self._dynamic and self._size + room > self._size_max:
-            name, value = self._dynamic.pop()
+    def _evict(self) -> None:
+        """Drop the oldest entries until the rest fit. An oversized one empties the table (4.4)."""
+        while self._size > self._size_max:
+            name, value = self._table.pop()
             self._size -= len(name) + len(value) + ENTRY_OVERHEAD_BYTES
 
 
@@ -235,7 +216,11 @@ def _string(name: bytes, block: bytes, offset: int) -> tuple[bytes, int]:
     if end > len(block):
         raise _bad("truncated HPACK string")
     data = block[offset:end]
-    return (_huffman(name, data) if coded else data), end
+    if not coded:
+        return data, end
+    if name == b"grpc-timeout" or size > CACHED_HUFFMAN_BYTES_MAX:  # the timeout keeps changing
+        return decode_huffman(data), end
+    return _huffman_cached(data), end
 
 
 def literal(name: bytes, value: bytes) -> bytes:

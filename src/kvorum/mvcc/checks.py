@@ -148,14 +148,14 @@ def _check_operations(
     count = max(len(compares), len(success), len(failure))
     if count > max_ops:
         raise TooManyOpsError
-    for compare in compares:
+    for compare in compares[:]:  # a slice is faster to iterate: it ends without an IndexError
         if not compare.key:
             raise EmptyKeyError
         if compare.range_end or compare.target == _BY_VALUE:
             lookups.append(compare)
     does = 0
     for branch in (success, failure):
-        for operation in branch:
+        for operation in branch[:]:
             kind = operation.WhichOneof("request")
             if kind == "request_range":
                 wanted = operation.request_range

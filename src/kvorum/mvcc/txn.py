@@ -113,9 +113,9 @@ class Plan:
         nested: list[tuple[Plan, TxnRequest]],
     ) -> None:
         """Choose the branch, and append its nested transactions to `nested`."""
-        self.succeeded = all_hold(store, request.compare, held)
+        self.succeeded = all_hold(store, request.compare[:], held)  # slices iterate faster
         self.steps: list[Step] = []
-        for operation in request.success if self.succeeded else request.failure:
+        for operation in (request.success if self.succeeded else request.failure)[:]:
             kind = operation.WhichOneof("request")
             if kind == _TXN:
                 inner = Plan()

@@ -27,7 +27,7 @@ from kvorum.server.api.rbac_policy import RANGE_STREAM, TXN
 from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
-from kvorum.server.interfaces.proposal import ApplyMethod
+from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
@@ -136,11 +136,9 @@ class KvApi:
             return await self._state.quota.reject_no_space()
         return await self._propose_txn(entry)
 
-    def _propose_txn(self, entry: _TxnEntry) -> asyncio.Future[bytes]:
+    def _propose_txn(self, entry: _TxnEntry) -> Proposal:
         raw, method, request, original = entry
-        return self._propose_canonical(
-            entries.TXN, raw, method, request, original=original
-        ).future()
+        return self._propose_canonical(entries.TXN, raw, method, request, original=original)
 
     def _within_quota_for(self, request: TxnRequest, raw: bytes) -> bool:
         # Try the upper bound first, which needs no walk over the request.
