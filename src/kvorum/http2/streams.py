@@ -7,7 +7,7 @@ plus whatever a sender adds after `Stream.send` has returned False.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from kvorum.http2.errors import ErrorCode
@@ -58,7 +58,7 @@ class Pending:
         self._small = bytearray()
         self.size = 0
 
-    def add(self, data: bytes) -> None:
+    def add(self, data: bytes | memoryview) -> None:
         self.size += len(data)
         if len(data) < SMALL_BYTES:
             self._small += data
@@ -153,19 +153,24 @@ class Stream:
         """
         connection = self.connection
         size = len(data)
-        pending = self.pending
+        if self.pending is None and size <= FRAME_BYTES_MAX and connection.may_send(self, size):
+            connection.emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, self.id) + data)
+            return True
+        return self.send_parts((data,))
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        """Send the concatenation of `parts` as `send` does, without copying them."""
+        connection, pending = self.connection, self.pending
+        was_blocked = pending is not None
         if pending is None:
-            if size <= FRAME_BYTES_MAX and connection.may_send(self, size):
-                connection.emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, self.id) + data)
-                return True
             pending = self.pending = Pending()
-            pending.add(data)
-            connection.blocked(self, size)
+        before = pending.size
+        for part in parts:
+            pending.add(part)
+        if was_blocked:  # retrying here could call `on_writable` from inside `send`
+            connection.unsent_bytes += pending.size - before
         else:
-            # Already blocked on a window. Retrying here could call `on_writable` from inside
-            # `send`.
-            pending.add(data)
-            connection.unsent_bytes += size
+            connection.blocked(self, pending.size)
         if pending.size > connection.limits.stream_buffer_bytes:
             self.is_paused = True
             return False

@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 HISTORY_CHUNK_ROWS = 1000
 """Rows read at a time: about 2 ms of work, and a bound on the values in memory."""
 CHUNK_EVENTS = 1000
-"""A revision with more events is yielded in chunks of this size."""
+CHUNK_BYTES = 4 * 1024 * 1024
+"""A revision with more events, or bytes, is yielded in chunks of this size."""
 
 
 def read_history(
@@ -25,7 +26,7 @@ def read_history(
 ) -> Iterator[tuple[int, list[Event]]]:
     """Yield each revision's events; see `History.events_between`."""
     split_revision = -1
-    current, events = start, list[Event]()
+    current, events, size = start, list[Event](), 0
     rows_of = store.backend.scan(
         KEY, first_row(max(0, start)), first_row(end + 1), chunk_rows=chunk_rows
     )
@@ -38,13 +39,14 @@ def read_history(
             if main != current:
                 if events:
                     yield current, events
-                current, events = main, []
-            elif len(events) == CHUNK_EVENTS:
+                current, events, size = main, [], 0
+            elif len(events) == CHUNK_EVENTS or size >= CHUNK_BYTES:
                 if split_revision != current:
                     split_revision = current
                     yield current, []
                 yield current, events
-                events = []
+                events, size = [], 0
+            size += len(stored)
             if stored:  # `restore --bump-revision` writes an empty row
                 events.append(_event(row, main, stored))
     if events:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from itertools import repeat
 from typing import Any, Final
 
@@ -25,11 +26,9 @@ VARINT_BITS_MAX: Final = 64
 CHECKED_FIELDS_MAX: Final = 4096
 """The fields that `fault` checks: about 5 ms. An anonymous request can have a million."""
 STEP_BYTES: Final = 8 * 1024
-"""A step of `merge_in_steps`: 1 ms for the smallest fields, and 10 ms for unknown ones."""
-_SHORT_FIELDS: Final = re.compile(
-    b"(?s)(?:[\x0a\x12\x1a](?:%b))+" % b"|".join(b"\\x%02x.{%d}" % (n, n) for n in range(16))
-)
-"""A run of a transaction's smallest fields, which this skips over 10 times faster than a loop."""
+"""A step of `merge_in_steps`: 1 ms for the smallest fields."""
+GROUPS_MAX: Final = 4096
+"""Groups that `merge_in_steps` accepts, at 3 µs each. No version of the API has one."""
 _EOF: Final = "unexpected EOF"
 _OVERFLOW: Final = "proto: integer overflow"
 
@@ -74,13 +73,48 @@ def fault(kind: Any, data: bytes) -> str | None:
     return None
 
 
+def has_many_fields(data: bytes) -> bool:
+    """Return whether a message has more than `CHECKED_FIELDS_MAX` fields, nested ones aside."""
+    offset, end, fuel = 0, len(data), repeat(None, CHECKED_FIELDS_MAX)
+    try:
+        while offset < end:
+            next(fuel)
+            tag, offset = _varint(data, offset, end)
+            offset = _skip(tag & 7, data, offset, end, fuel)
+    except StopIteration:
+        return True
+    except DecodeError:
+        pass  # the library stops here too
+    return False
+
+
+@cache
+def _short_fields() -> re.Pattern[bytes]:
+    """Return a pattern for a run of short fields, which it skips 20 times faster than a loop."""
+    rest = rb"[\x80-\xff]{0,8}[\0-\x7f]"  # of a varint
+    sized = [rb"\x%02x.{%d}" % (size, size) for size in range(32)]
+    sized += [rb"\x%02x\x80{0,8}\0.{%d}" % (size | 0x80, size) for size in range(32)]
+    contents = {
+        BYTES: b"(?:%b)" % b"|".join(sized),
+        VARINT: rb"(?:[\0-\x7f]|[\x80-\xff]%b)" % rest,
+        FIXED32: b".{4}",
+        FIXED64: b".{8}",
+    }
+    fields = [
+        b"[%b]%b%b" % (re.escape(bytes(range(low + wire_type, low + 0x80, 8))), tag_rest, content)
+        for low, tag_rest in ((0, b""), (0x80, rest))
+        for wire_type, content in contents.items()
+    ]
+    return re.compile(b"(?:%b)+" % b"|".join(fields), re.DOTALL)
+
+
 def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iterator[None]:
     """Do what `into.MergeFromString(data)` does, yielding after about every `step_bytes`.
 
     This only finds the boundaries of fields. The library parses the slices between them, so the
-    result and the errors are its own.
+    result and the errors are its own, except that more than `GROUPS_MAX` groups are an error.
     """
-    root = type(into)
+    root, skip_short = type(into), _short_fields().match
     outer: list[tuple[Any, int, bytes]] = []
     """The enclosing messages, their ends, and the tags that lead from each to the next."""
 
@@ -92,7 +126,7 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
             root.FromString(nested)
         into.MergeFromString(fields)
 
-    start = offset = groups = 0
+    start = offset = groups = group_tags = 0
     end, pause = len(data), step_bytes
     while offset < end or outer:
         if offset >= end:
@@ -108,14 +142,16 @@ def merge_in_steps(into: Any, data: bytes, step_bytes: int = STEP_BYTES) -> Iter
                 start = offset
             pause = offset + step_bytes
             yield
-        if short := _SHORT_FIELDS.match(data, offset, min(end, pause)):
+        if short := skip_short(data, offset, min(end, pause)):
             offset = short.end()
             continue
         try:
             tag, after_tag = _varint(data, offset, end)
             if tag & 7 in {GROUP, END_GROUP}:
                 groups += 1 if tag & 7 == GROUP else -1
-                offset = after_tag
+                offset, group_tags = after_tag, group_tags + 1
+                if group_tags > 2 * GROUPS_MAX:
+                    raise ProtobufDecodeError("proto: too many unknown groups")
                 continue
             offset = _skip(tag & 7, data, after_tag, end, repeat(None))
         except DecodeError:

@@ -29,7 +29,13 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, final
 
 from kvorum.mvcc.watch import response
-from kvorum.mvcc.watch.history import HistoryWindow, LargeRevision, Part, frame_with_prev
+from kvorum.mvcc.watch.history import (
+    HistoryWindow,
+    LargeRevision,
+    Part,
+    frame_with_prev,
+    new_response,
+)
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
@@ -255,9 +261,14 @@ class WatchHub:
     def _deliver(
         self, group: WatchGroup, revision: int, header: bytes, frames: list[bytes]
     ) -> None:
-        body = frames[0] if len(frames) == 1 else b"".join(frames)
-        limit = self.limits.fragment_bytes_max
-        cuts = group.flags & FRAGMENT and len(body) + len(header) >= limit - 16
+        size = len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
+        large, body = None, b""
+        if size > response.WHOLE_BYTES_MAX or (
+            group.flags & FRAGMENT and size + len(header) >= self.limits.fragment_bytes_max - 16
+        ):
+            large = new_response(group, frames, self.limits)
+        else:
+            body = frames[0] if len(frames) == 1 else b"".join(frames)
         messages: dict[bytes, bytes] = {}
         missed: list[Watcher] = []
         sent = 0
@@ -270,9 +281,8 @@ class WatchHub:
                 continue
             sent += 1
             id_part = watcher.id_part
-            if cuts:
-                for message in response.fragments(header, id_part, frames, limit):
-                    stream.reply(message)
+            if large is not None:
+                stream.send_events(large, header, id_part)
                 continue
             known = messages.get(id_part)
             if known is None:
@@ -319,36 +329,41 @@ class WatchHub:
         if not batch:
             return
         first = batch[0].min_revision
-        window = HistoryWindow(self._history, first, self.header(), self.limits)
+        with_prev = {watcher.group for watcher in batch if watcher.group.flags & PREV_KV}
+
+        def wants_prev(key: bytes) -> bool:
+            return not with_prev.isdisjoint(self.index.matching(key))
+
+        window = HistoryWindow(self._history, first, self.limits, wants_prev if with_prev else None)
         if window.last_revision < first:
             waiting = [watcher for watcher in batch if watcher.min_revision == first]
-            self._large = LargeRevision(self._history, first, waiting)
+            self._large = LargeRevision(self._history, waiting, self.index, self.limits)
         for watcher in batch:
+            if window.work >= self.limits.work_per_round_max:
+                break  # the others keep their place in the queue
             if watcher.min_revision <= window.last_revision:
                 parts = window.parts(watcher.group, watcher.min_revision)
-                self._catch_up(watcher, parts, window.last_revision)
+                window.work += self._catch_up(watcher, parts, window.last_revision) >> 10
 
     def _step_large(self, large: LargeRevision) -> None:
-        """Read one chunk of the revision or, after the last, send it to one watcher."""
+        """Take one step through the revision and, after the last, send it to one watcher."""
         watchers = large.watchers
         while watchers and watchers[0].home is not self.unsynced:  # cancelled meanwhile
             del watchers[0]
         if not watchers or large.is_overtaken():
             self._large = None
-        elif not large.read_chunk(self.index):
-            watcher = watchers.pop(0)
-            parts = large.parts(watcher.group, self.header(), self.limits)
-            self._catch_up(watcher, parts, large.revision)
+        elif (parts := large.step(watchers[0].group)) is not None:
+            self._catch_up(watchers.pop(0), parts, large.revision)
 
-    def _catch_up(self, watcher: Watcher, parts: list[Part], last_revision: int) -> None:
-        """Send the watcher its history up to `last_revision`, until its sink is full."""
-        stream = watcher.stream
+    def _catch_up(self, watcher: Watcher, parts: list[Part], last_revision: int) -> int:
+        """Send history up to `last_revision`, until the sink is full. Returns the bytes sent."""
+        stream, sent_bytes = watcher.stream, 0
         for part in parts:
             if stream.is_blocked:
                 watcher.move(stream.stalled)
-                return
-            for message in part.response.messages(watcher.id_part):
-                stream.reply(message)
+                return sent_bytes
+            stream.send_events(part.response, self.header(), watcher.id_part)
+            sent_bytes += part.response.size_bytes
             watcher.min_revision = part.last_revision + 1
             watcher.is_quiet = False
             self._events_total += part.response.events_count
@@ -358,6 +373,7 @@ class WatchHub:
             watcher.move(watcher.group.synced)
         else:
             self.unsynced.move_to_end(watcher)  # round-robin
+        return sent_bytes
 
     def _end_compacted(self, watcher: Watcher) -> None:
         """Cancel a watcher as compacted. Its ID stays in use until the client cancels."""

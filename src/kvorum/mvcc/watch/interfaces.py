@@ -48,6 +48,9 @@ class StreamSink(Protocol):
         repeatedly, and to several sinks.
         """
 
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        """Accept a large WatchResponse as `send` does. Each part consists of whole fields."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchLimits:
@@ -79,6 +82,9 @@ class WatchLimits:
 
     events_per_round_max: int = 1_000
     """A sync round reads no further revision once it has this many events."""
+
+    work_per_round_max: int = 10_000
+    """A sync round ends at this work: one for each event matched to a group, and per KiB copied."""
 
     unsynced_per_round_max: int = 512
     """Watchers per sync round."""

@@ -8,6 +8,8 @@ Source: etcd api/etcdserverpb/rpc.proto (WatchResponse); docs/facts/client.md, "
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final, final
 
 from kvorum.proto.wire import varint
@@ -17,6 +19,8 @@ if TYPE_CHECKING:
 
 NO_WATCH_ID: Final = -1
 """The ID in responses without a watcher: rejections and progress responses."""
+WHOLE_BYTES_MAX: Final = 64 * 1024
+"""A response with more bytes of events is sent in parts, which are never copied."""
 
 _WATCH_ID_TAG = b"\x10"
 _CREATED = b"\x18\x01"
@@ -54,53 +58,75 @@ def refused(header: bytes, reason: str, id_part: bytes = NO_WATCH_ID_FIELD) -> b
     return header + id_part + _CREATED + _CANCELED + _CANCEL_REASON_TAG + varint(len(text)) + text
 
 
-def fragments(
-    header: bytes, id_part: bytes, frames: Sequence[bytes], size_bytes_max: int
-) -> list[bytes]:
-    """Split events into responses below `size_bytes_max`.
-
-    All but the last have the fragment flag. An event is never split, so a response with a single
-    event may be larger.
-    """
-    start = header + id_part
-    if len(frames) < 2 or len(start) + sum(map(len, frames)) < size_bytes_max:
-        return [start + b"".join(frames)]
-    start_marked = start + _FRAGMENT
-    messages: list[bytes] = []
-    first, size = 0, len(start_marked)
-    for position, frame in enumerate(frames):
-        if position > first and size + len(frame) >= size_bytes_max:
-            messages.append(start_marked + b"".join(frames[first:position]))
-            first, size = position, len(start_marked)
-        size += len(frame)
-    messages.append(start + b"".join(frames[first:]))
-    return messages
-
-
 @final
 class EventResponse:
-    """A batch of events for a group, with the response cached per watch ID."""
+    """A batch of events for a group, with the messages cached per watch ID.
 
-    __slots__ = ("_body", "_by_id", "_frames", "_header", "_size_bytes_max", "events_count")
+    Args:
+        fragment_bytes_max: None to never fragment.
+    """
 
-    def __init__(
-        self, header: bytes, frames: Sequence[bytes], fragment_bytes_max: int | None
-    ) -> None:
-        """Concatenate the frames. `fragment_bytes_max` is None to never fragment."""
-        self._header = header
-        self._frames = frames
-        self.events_count = len(frames)
-        self._body = b"".join(frames)
-        self._size_bytes_max = fragment_bytes_max
-        self._by_id: dict[bytes, list[bytes]] = {}
+    __slots__ = (
+        "_blocks",
+        "_cache",
+        "_ends",
+        "_fragment_bytes_max",
+        "_starts",
+        "events_count",
+        "size_bytes",
+    )
 
-    def messages(self, id_part: bytes) -> list[bytes]:
-        """Return one message, or fragments that must be sent consecutively."""
-        messages = self._by_id.get(id_part)
+    def __init__(self, frames: Sequence[bytes], fragment_bytes_max: int | None) -> None:
+        self._fragment_bytes_max = fragment_bytes_max
+        self._blocks: list[bytes] = []
+        self._starts: list[int] = []  # the offset of each block
+        self._ends: list[int] = []  # the offset after each event, if there may be fragments
+        self._cache: dict[bytes, list[list[bytes | memoryview]]] = {}
+        self.events_count = 0
+        self.size_bytes = 0
+        self.add(frames)
+
+    def add(self, frames: Sequence[bytes]) -> None:
+        """Append events, before the first call of `messages`. Only these are copied."""
+        if self._fragment_bytes_max is not None:
+            self._ends.extend(
+                islice(accumulate(map(len, frames), initial=self.size_bytes), 1, None)
+            )
+        self._blocks.append(b"".join(frames))
+        self._starts.append(self.size_bytes)
+        self.events_count += len(frames)
+        self.size_bytes += len(self._blocks[-1])
+
+    def messages(self, header: bytes, id_part: bytes) -> list[list[bytes | memoryview]]:
+        """Return the parts of one message, or of fragments that must be sent consecutively."""
+        start = header + id_part
+        messages = self._cache.get(start)
         if messages is None:
-            if self._size_bytes_max is None:
-                messages = [self._header + id_part + self._body]
-            else:
-                messages = fragments(self._header, id_part, self._frames, self._size_bytes_max)
-            self._by_id[id_part] = messages
+            messages = self._cache[start] = self._cut(start)
         return messages
+
+    def _cut(self, start: bytes) -> list[list[bytes | memoryview]]:
+        """Split the events into messages below the limit, all but the last marked as fragments.
+
+        An event is never split, so a message with a single event may be larger.
+        """
+        messages: list[list[bytes | memoryview]] = []
+        size_max, offset = self._fragment_bytes_max, 0
+        if size_max is not None and len(start) + self.size_bytes >= size_max:
+            marked, ends, count = start + _FRAGMENT, self._ends, 0
+            while True:
+                count = max(count + 1, bisect_left(ends, offset + size_max - len(marked)))
+                if count >= len(ends):
+                    break
+                messages.append(self._parts(marked, offset, ends[count - 1]))
+                offset = ends[count - 1]
+        messages.append(self._parts(start, offset, self.size_bytes))
+        return messages
+
+    def _parts(self, start: bytes, low: int, high: int) -> list[bytes | memoryview]:
+        """Return a message with the events between two offsets."""
+        parts: list[bytes | memoryview] = [start]
+        for at in range(bisect_right(self._starts, low) - 1, bisect_left(self._starts, high)):
+            offset = self._starts[at]
+            parts.append(memoryview(self._blocks[at])[max(0, low - offset) : high - offset])
+        return parts if high - low > WHOLE_BYTES_MAX else [b"".join(parts)]

@@ -92,6 +92,7 @@ class WatchStream:
         "_authorize",
         "_hub",
         "_next_id",
+        "_send_parts",
         "behind_count",
         "future",
         "is_blocked",
@@ -107,6 +108,7 @@ class WatchStream:
         self._hub = hub
         self._authorize = authorize
         self.send = sink.send
+        self._send_parts = sink.send_parts
         self.watchers: dict[int, Watcher] = {}
         self.stalled: dict[Watcher, None] = {}
         self.future: dict[Watcher, None] = {}  # watchers that start at a future revision
@@ -146,6 +148,14 @@ class WatchStream:
     def reply(self, message: bytes) -> None:
         if not self.send(message):
             self.is_blocked = True
+
+    def send_events(self, events: response.EventResponse, header: bytes, id_part: bytes) -> None:
+        for parts in events.messages(header, id_part):
+            first = parts[0]
+            if len(parts) == 1 and isinstance(first, bytes):
+                self.reply(first)
+            elif not self._send_parts(parts):
+                self.is_blocked = True
 
     def _refuse(self, reason: str, watch_id: int = response.NO_WATCH_ID) -> None:
         self.reply(response.refused(self._hub.header(), reason, response.id_field(watch_id)))

@@ -15,7 +15,6 @@ import random
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from itertools import islice
 from json.encoder import encode_basestring as _quoted
 from typing import Any, Final
 
@@ -25,10 +24,11 @@ from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
 from kvorum.rpc.metrics.requests import (
-    INSPECTED_RANGES_MAX,
+    INSPECTED_PARTS_MAX,
     READS,
     Touch,
     changes_keys,
+    has_more_parts,
     loggable_fields,
     text_of,
     touched,
@@ -76,14 +76,14 @@ class AuditLog:
         method = _method(path)
         if method in READS and not self._takes_read(call):
             return
-        request = call.kind.FromString(call.message)
+        request = call.request()
         is_refused = call.status in _AUTH_ERRORS
-        touches = list(islice(touched(request), INSPECTED_RANGES_MAX if is_refused else None))
+        touches = list(touched(request, INSPECTED_PARTS_MAX if is_refused else None))
         if method == TXN and not changes_keys(touches) and not self._takes_read(call):
             return
         if method == ALARM and request.action == AlarmRequest.GET and not self._takes_read(call):
             return
-        is_cut = is_refused and len(touches) == INSPECTED_RANGES_MAX
+        is_cut = is_refused and method == TXN and has_more_parts(request, INSPECTED_PARTS_MAX)
         if touches and not is_cut and not self._is_watched(touches):
             return
         self._write(self._line(method, request, touches, call))

@@ -46,6 +46,7 @@ class AuditedStream:
         """The final status, unless the method finishes the call."""
         self.metadata = call.metadata
         self.start = call.start
+        self.send_parts = call.send_parts
         self.has_room = call.has_room
         self.on_writable = call.on_writable
         self._handler: CallHandler = method(self)
@@ -95,8 +96,9 @@ class AuditedStream:
             took_s=monotonic_s() - self._start_s,
             client=self._client,
             kind=type(request),
-            message=request.SerializeToString(),
+            message=b"",
             response=None,
             status=status,
+            parsed=request,
         )
         self._audit.report(self._path, ended)

@@ -13,6 +13,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
+from kvorum.rpc.grpc.large_requests import is_large_txn
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
@@ -31,7 +32,9 @@ def audited_unary(
 
         def ended(status: int, response: bytes | LongResponse | None = None) -> None:
             took_s = monotonic_s() - start_s
-            metrics.report(path, EndedCall(took_s, client, type(request), raw, response, status))
+            kind = type(request)
+            parsed = request if is_large_txn(kind, raw) else None
+            metrics.report(path, EndedCall(took_s, client, kind, raw, response, status, parsed))
 
         try:
             response = method(request, raw)

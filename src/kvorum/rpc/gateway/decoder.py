@@ -27,7 +27,7 @@ from kvorum.rpc.gateway.dialect import Dialect
 from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
-from kvorum.rpc.grpc.large_requests import is_large_txn, parse_txn
+from kvorum.rpc.grpc.large_requests import is_large_txn, parse_inline, parse_txn
 
 MAX_INLINE_BYTES: Final = 32 * 1024
 MAX_INLINE_VALUES: Final = 2_000
@@ -73,10 +73,10 @@ def from_protobuf(kind: Any, raw: bytes) -> Any:
     """Parse `raw` as gRPC does, so that nothing unparsable reaches the Raft log.
 
     Raises:
-        StatusError: it is nested too deeply.
+        StatusError: it is nested too deeply, or has too many fields.
     """
     try:
-        return kind.FromString(raw)
+        return parse_inline(kind, raw)
     except (ProtobufError, RecursionError):
         raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
 

@@ -11,18 +11,27 @@ Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from binascii import b2a_base64
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import Any, Final
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
+from google.protobuf.message_factory import GetMessageClass
 
-from kvorum.proto.rpc_pb2 import RangeResponse
+from kvorum.clock import monotonic_s
+from kvorum.proto.strict import BYTES
+from kvorum.proto.wire import read_varint
+from kvorum.rpc.http.exchange import TIME_SLICE_S
 
 Writer = Callable[[Any], bytes]
 """Encodes a field's value as JSON."""
+
+STEP_BYTES: Final = 16 * 1024
+"""Protobuf bytes that `json_chunks` converts at a time: 4 ms for the smallest keys."""
+_FIELD_HEAD_BYTES_MAX: Final = 15
 
 _ESCAPES: Final = {
     "<": "\\u003c",
@@ -53,24 +62,79 @@ def to_json(message: Any) -> bytes:
     return b"{" + b",".join(parts) + b"}"
 
 
-def range_to_json(parts: Iterable[bytes]) -> bytes:
-    """Encode a RangeResponse, given as parts that are messages themselves.
+async def to_json_in_steps(
+    kind: Any, parts: Iterable[bytes | memoryview], turn: asyncio.Lock
+) -> list[bytes]:
+    """Collect `json_chunks`. All who share `turn` get one time slice per event loop iteration."""
+    chunks: list[bytes] = []
+    steps = json_chunks(kind, parts)
+    while True:
+        async with turn:
+            await asyncio.sleep(0)
+            until_s = monotonic_s() + TIME_SLICE_S
+            for chunk in steps:
+                if chunk:
+                    chunks.append(chunk)
+                if monotonic_s() > until_s:
+                    break
+            else:
+                return chunks
 
-    Only the final join handles all of it, and that releases the GIL.
+
+def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[bytes]:
+    """Yield the JSON of a `kind` message in chunks, each after a bounded amount of work.
+
+    Args:
+        kind: the message class.
+        parts: its protobuf encoding. Each part consists of whole fields.
     """
-    rest = RangeResponse()
-    pieces: list[bytes] = []
+    runs: dict[int, list[memoryview]] = {}
     for part in parts:
-        message = RangeResponse.FromString(part)
-        if message.kvs:
-            pieces += b",", b",".join([to_json(kv) for kv in message.kvs])
-            message.ClearField("kvs")
-        rest.MergeFrom(message)
-    if not pieces:
-        return to_json(rest)
-    rest.kvs.add()  # a placeholder
-    before, _, after = to_json(rest).partition(b"[{}]")
-    return b"".join([before, b"[", *pieces[1:], b"]", after])
+        for number, run in _runs(memoryview(part)):
+            runs.setdefault(number, []).append(run)
+            yield b""
+    yield b"{"
+    comma = b""
+    for name, is_list, is_message, key, write in _fields(kind.DESCRIPTOR):
+        field = kind.DESCRIPTOR.fields_by_name[name]
+        found = runs.get(field.number, [])
+        if len(found) > 1 and not is_list:
+            found = [memoryview(b"".join(found))]  # the library merges them
+        before = comma + key + (b"[" if is_list else b"")
+        for run in found:
+            _, start, end = _field_at(run, 0)
+            if is_message and STEP_BYTES < end == len(run):
+                yield before
+                yield from json_chunks(GetMessageClass(field.message_type), [run[start:]])
+            elif (value := getattr(kind.FromString(bytes(run)), name)) or is_message:
+                yield before + (b",".join(map(write, value)) if is_list else write(value))
+            else:
+                continue
+            before = comma = b","
+        if is_list and before == b",":
+            yield b"]"
+    yield b"}"
+
+
+def _runs(data: memoryview) -> Iterator[tuple[int, memoryview]]:
+    """Split a message into runs of one field number: up to `STEP_BYTES`, or a single field."""
+    start = offset = current = 0
+    while offset < len(data):
+        number, _, end = _field_at(data, offset)
+        if offset and (number != current or end - start > STEP_BYTES):
+            yield current, data[start:offset]
+            start = offset
+        current, offset = number, end
+    if data:
+        yield current, data[start:]
+
+
+def _field_at(data: memoryview, offset: int) -> tuple[int, int, int]:
+    """Return a field's number, and the start and end of its content. The API has no fixed types."""
+    head = bytes(data[offset : offset + _FIELD_HEAD_BYTES_MAX])
+    tag, size = read_varint(head, 0)
+    value, size = read_varint(head, size)
+    return tag >> 3, offset + size, offset + size + (value if tag & 7 == BYTES else 0)
 
 
 def string_to_json(text: str) -> bytes:

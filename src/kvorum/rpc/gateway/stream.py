@@ -8,7 +8,8 @@ after a time slice and while a large message is being decoded.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +18,7 @@ from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.rpc.gateway.body import Reservation, body_too_large
 from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
 from kvorum.rpc.gateway.dialect import EMPTY_STREAM, GOOD_STREAM
-from kvorum.rpc.gateway.encode import to_json
+from kvorum.rpc.gateway.encode import to_json, to_json_in_steps
 from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
 from kvorum.rpc.gateway.values import ValueReader
@@ -41,6 +42,7 @@ class StreamRequest:
     __slots__ = (
         "_broken",
         "_decoding_bytes",
+        "_encoder",
         "_ended",
         "_exchange",
         "_frames",
@@ -57,6 +59,7 @@ class StreamRequest:
         "_route",
         "_started",
         "_timer",
+        "_unsent",
         "_values",
         "metadata",
     )
@@ -77,6 +80,9 @@ class StreamRequest:
         self._paused: asyncio.Handle | asyncio.Future[bytes] | None = None
         """Reading waits for this: the next event loop iteration, or a message from the decoder."""
         self._decoding_bytes = 0
+        self._unsent: deque[Sequence[bytes | memoryview]] = deque()
+        """A large response that `_encoder` converts, and those that wait behind it."""
+        self._encoder: asyncio.Task[None] | None = None
         self._is_holding_back = False
         self._started = False
         self._is_send_paused = False
@@ -211,7 +217,7 @@ class StreamRequest:
         return self._handler
 
     def _writable(self) -> None:
-        if self._over:
+        if self._over or self._unsent:
             return
         self._is_send_paused = False
         try:
@@ -241,8 +247,17 @@ class StreamRequest:
                 self._send(message)
         return not self._is_send_paused
 
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        if self._over:
+            return True
+        self._is_send_paused = True
+        self._unsent.append(parts)
+        if len(self._unsent) == 1:
+            self._encoder = asyncio.ensure_future(self._send_unsent())
+        return False
+
     def has_room(self, unsent_bytes_max: int) -> bool:
-        return self._over or self._exchange.has_room(unsent_bytes_max)
+        return self._over or (not self._unsent and self._exchange.has_room(unsent_bytes_max))
 
     def on_writable(self, callback: Callable[[], None]) -> None:
         self._on_writable = callback
@@ -263,12 +278,31 @@ class StreamRequest:
 
     def _send(self, message: bytes) -> None:
         """Send a line as one HTTP/1.1 chunk: some clients treat each chunk as a line."""
-        if not self._started:
-            self._started = True
-            self._exchange.start(200, GOOD_STREAM)
+        if self._unsent:
+            self._unsent.append((message,))
+            return
+        self._start_response()
         line = b'{"result":%b}\n' % to_json(self._route.response.FromString(message))
         if not self._exchange.send(line):
             self._is_send_paused = True
+
+    async def _send_unsent(self) -> None:
+        kind, turn, has_room = self._route.response, self._gateway.encoding_turn, False
+        try:
+            while self._unsent:
+                chunks = await to_json_in_steps(kind, self._unsent[0], turn)
+                self._start_response()
+                has_room = self._exchange.send_line([b'{"result":', *chunks, b"}"])
+                self._unsent.popleft()
+        except Exception as error:
+            self._fail(error)
+        if has_room:
+            self._writable()
+
+    def _start_response(self) -> None:
+        if not self._started:
+            self._started = True
+            self._exchange.start(200, GOOD_STREAM)
 
     # Closing.
 
@@ -292,6 +326,8 @@ class StreamRequest:
         self._over = True
         if self._paused is not None:
             self._paused.cancel()
+        if self._encoder is not None:
+            self._encoder.cancel()  # a watch's client resumes after the last response it got
         if self._is_holding_back:
             self._exchange.set_read_paused(False)
         self._reservation.drop()

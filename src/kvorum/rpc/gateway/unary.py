@@ -11,7 +11,7 @@ from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
 from kvorum.rpc.gateway.decoder import from_protobuf, is_cheap
-from kvorum.rpc.gateway.encode import range_to_json, to_json
+from kvorum.rpc.gateway.encode import to_json, to_json_in_steps
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
 from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvorum.rpc.gateway.routes import Route
 
 INLINE_JSON_BYTES_MAX: Final = 64 * 1024
-"""Larger responses are converted to JSON on a thread."""
+"""Larger responses are converted to JSON in steps."""
 
 
 class UnaryRequest:
@@ -138,14 +138,18 @@ class UnaryRequest:
         answer = response if isinstance(response, bytes) else await response
         if isinstance(answer, bytes) and len(answer) <= INLINE_JSON_BYTES_MAX:
             return self._json(answer)
-        # A list of 100,000 keys takes half a second.
-        return await asyncio.to_thread(self._json, answer)
-
-    def _json(self, answer: bytes | LongResponse) -> bytes:
         kind = self._route.response
-        if isinstance(answer, LongResponse) and kind is RangeResponse:
-            return range_to_json(answer.parts)
-        return to_json(kind.FromString(bytes(answer)))
+        if isinstance(answer, bytes):
+            parts = [answer]
+        elif kind is RangeResponse:
+            parts = answer.parts
+        else:  # a transaction's parts end within fields
+            parts = [await asyncio.to_thread(bytes, answer)]
+        chunks = await to_json_in_steps(kind, parts, self._gateway.encoding_turn)
+        return await asyncio.to_thread(b"".join, chunks)  # a large join releases the GIL
+
+    def _json(self, answer: bytes) -> bytes:
+        return to_json(self._route.response.FromString(answer))
 
     def _respond(self, body: bytes) -> None:
         self._end()

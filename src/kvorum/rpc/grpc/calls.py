@@ -10,7 +10,7 @@ Source: gRPC over HTTP/2; error texts are those of grpc-go, the server inside st
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
@@ -32,6 +32,7 @@ from kvorum.proto import strict
 from kvorum.proto.fast_path import FastParsers
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, check_encoding
+from kvorum.rpc.grpc.large_requests import parse_inline
 from kvorum.rpc.grpc.metadata import (
     CLIENT_API_VERSION,
     CallHead,
@@ -173,6 +174,13 @@ class Call(Protocol):
         """
         ...
 
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        """Send one large message as `send` does, without copying it.
+
+        It is not framed, and each part consists of whole fields.
+        """
+        ...
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         """Return whether at most `unsent_bytes_max` bytes are unsent. For bulk senders.
 
@@ -251,6 +259,15 @@ class StreamCall:
         if not self._started:
             self.start()
         return self._stream.send(frames)
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        if self._over:
+            return True
+        size = sum(map(len, parts))
+        self._metrics.sent += 1
+        self._metrics.sent_bytes += size
+        self.start()
+        return self._stream.send_parts([size.to_bytes(HEAD_BYTES, "big"), *parts])
 
     def has_room(self, unsent_bytes_max: int) -> bool:
         pending = None if self._over else self._stream.pending
@@ -389,7 +406,7 @@ def _parsed(kind: Any, message: bytes) -> Any:
     """
     reason = None
     try:
-        request = kind.FromString(message)
+        request = parse_inline(kind, message)
     except ProtobufDecodeError as error:
         reason = strict.fault(kind, message) or str(error)
     if reason is not None:

@@ -7,7 +7,7 @@ Calls over HTTP/2 update the metrics inline (`rpc.grpc.unary`), which is faster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from kvorum.clock import monotonic_s
@@ -82,6 +82,11 @@ class CountedStream:
         self._metrics.sent += 1
         self._metrics.sent_bytes += len(frames) - HEAD_BYTES
         return self._call.send(frames)
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        self._metrics.sent += 1
+        self._metrics.sent_bytes += sum(map(len, parts))
+        return self._call.send_parts(parts)
 
     def finish(self, error: WireError | None = None) -> None:
         self._status = Code.OK if error is None else status_of(error)

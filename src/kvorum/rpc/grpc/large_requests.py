@@ -1,4 +1,4 @@
-"""Large transactions, parsed in steps.
+"""Large requests: transactions are parsed in steps, and others limited in their fields.
 
 A message of 2 MB can hold a million operations, which the library takes 0.1 s to parse. A thread
 would not protect the event loop: the parser keeps the GIL.
@@ -11,16 +11,30 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import Code, StatusError
 from kvorum.proto import strict
-from kvorum.proto.rpc_pb2 import TxnRequest
+from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberUpdateRequest, TxnRequest, WatchRequest
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """Parsing this much takes at most 15 ms."""
 TIME_SLICE_S: Final = 0.002
+_ALLOCATING: Final = (WatchRequest, MemberAddRequest, MemberUpdateRequest)
+"""The other requests for which the library allocates at every field: a oneof, or a list."""
 
 
 def is_large_txn(kind: Any, raw: bytes) -> bool:
     return len(raw) > INLINE_BYTES_MAX and kind is TxnRequest
+
+
+def parse_inline(kind: Any, raw: bytes) -> Any:
+    """Parse a request that is not `is_large_txn`, as `kind.FromString` does.
+
+    Raises:
+        StatusError: that would block the event loop.
+    """
+    if len(raw) > INLINE_BYTES_MAX and kind in _ALLOCATING and strict.has_many_fields(raw):
+        raise StatusError(Code.RESOURCE_EXHAUSTED, "grpc: received message has too many fields")
+    return kind.FromString(raw)
 
 
 async def parse_txn(raw: bytes, lock: asyncio.Lock) -> TxnRequest:

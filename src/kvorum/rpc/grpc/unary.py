@@ -23,7 +23,7 @@ from kvorum.http2.streams import SMALL_BYTES, Stream
 from kvorum.proto import strict
 from kvorum.rpc.grpc.calls import CallServer, UnaryMethod, buffer_limit_error, client_of
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader, too_large
-from kvorum.rpc.grpc.large_requests import is_large_txn, parse_txn
+from kvorum.rpc.grpc.large_requests import is_large_txn, parse_inline, parse_txn
 from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
@@ -46,6 +46,7 @@ class UnaryCall:
         "_message",
         "_method",
         "_metrics",
+        "_parsed",
         "_reader",
         "_server",
         "_start_s",
@@ -70,6 +71,8 @@ class UnaryCall:
         self._stream: Stream | None = stream
         self._headers = headers
         self._client: Client | None = None
+        self._parsed: Any = None
+        """A large transaction, once it is parsed."""
         self._reader: FrameReader | None = None
         self._future: asyncio.Future[Any] | Proposal | None = None
         """The pending response. Cancelled with the call, because some methods block for long."""
@@ -121,7 +124,7 @@ class UnaryCall:
             self._stream.hold(0)
         self._run(method, message)
 
-    def _run(self, method: UnaryMethod, message: bytes, request: Any = None) -> None:
+    def _run(self, method: UnaryMethod, message: bytes) -> None:
         self._method = None
         stream = self._stream
         if stream is not None and stream.connection.unsent_bytes and stream.connection.is_congested:
@@ -132,6 +135,7 @@ class UnaryCall:
         try:
             if head.is_special:
                 server.check_head(head)
+            request = self._parsed
             if request is None:
                 kind = self._kind
                 parse_fast = server.plain.get(kind)
@@ -140,7 +144,7 @@ class UnaryCall:
                     if stream is not None and is_large_txn(kind, message):
                         self._run_when_parsed(stream, method, message)
                         return
-                    request = kind.FromString(message)
+                    request = parse_inline(kind, message)
             self._message = message
             metrics.started += 1
             metrics.received_bytes += len(message)
@@ -180,7 +184,8 @@ class UnaryCall:
             if isinstance(error, Exception):
                 self._fail(error, message)
             else:
-                self._run(method, message, task.result())
+                self._parsed = task.result()
+                self._run(method, message)
 
         if stream.hold(HEAD_BYTES + len(message)):
             future = asyncio.ensure_future(parse_txn(message, self._server.parse_lock))
@@ -197,6 +202,7 @@ class UnaryCall:
             self._run(method, message)
 
         if stream.hold(HEAD_BYTES + len(message)):
+            self._parsed = None  # only its bytes count toward the connection's limit
             stream.connection.waiting[stream] = resume
         else:
             self._reject(buffer_limit_error())
@@ -296,7 +302,7 @@ class UnaryCall:
         stream = self._stream
         assert stream is not None  # the response has not been sent yet
         client = self._client or client_of(stream, self._headers)
-        ended = EndedCall(took_s, client, self._kind, self._message, response, status)
+        ended = EndedCall(took_s, client, self._kind, self._message, response, status, self._parsed)
         self._server.metrics.finished(self._metrics, took_s, ended)
 
 

@@ -55,6 +55,10 @@ class Exchange(Protocol):
         """
         ...
 
+    def send_line(self, parts: list[bytes]) -> bool:
+        """Send `parts` and a newline as one chunk, as `send` does, without copying them."""
+        ...
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         """Return whether at most `unsent_bytes_max` bytes are unsent."""
         ...

@@ -161,6 +161,13 @@ class Http1Connection:
             # A chunk does not change h11's state, and costs it more than a Raft message does.
             self._transport.write(b"%x\r\n%b\r\n" % (len(data), data))
 
+    def send_chunk_parts(self, parts: list[bytes]) -> None:
+        """Do what `send_chunk` does with the concatenation of `parts`."""
+        if self._machine.their_http_version == b"1.1":
+            parts = [b"%x\r\n" % sum(map(len, parts)), *parts, b"\r\n"]
+        self._output += parts
+        self.flush()
+
     def flush(self) -> None:
         """Write the buffered output, so that a complete response takes one write."""
         output, self._output = self._output, []
@@ -391,6 +398,14 @@ class Http1Exchange:
             return True
         if not self._is_head:
             connection.send_chunk(data)
+        return not connection.is_write_paused
+
+    def send_line(self, parts: list[bytes]) -> bool:
+        connection = self._connection
+        if connection is None:
+            return True
+        if not self._is_head:
+            connection.send_chunk_parts([*parts, b"\n"])
         return not connection.is_write_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:

@@ -106,6 +106,9 @@ class Http2Exchange:
     def send(self, data: bytes) -> bool:
         return self._stream is None or self._is_head or self._stream.send(data)
 
+    def send_line(self, parts: list[bytes]) -> bool:
+        return self._stream is None or self._is_head or self._stream.send_parts([*parts, b"\n"])
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         stream = self._stream
         pending = None if stream is None else stream.pending

@@ -82,6 +82,13 @@ def _authorization(request: HttpRequest) -> str:
     return f"{_BEARER} {token.strip(' ')}" if bearer else ""
 
 
+def _text_head(size: int) -> bytes:
+    """Return the header of a text frame (5.2). wsproto would copy the payload several times."""
+    if size < 126:
+        return b"\x81%c" % size
+    return b"\x81\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x81\x7f" + size.to_bytes(8)
+
+
 class WebSocket:
     """One WebSocket, and the `exchange.Exchange` of its inner request."""
 
@@ -184,6 +191,11 @@ class WebSocket:
         for line in lines:
             if line:
                 self._send(TextMessage(line.decode()))
+        return not self._connection.is_write_paused
+
+    def send_line(self, parts: list[bytes]) -> bool:
+        if not self._over:
+            self._transport.writelines([_text_head(sum(map(len, parts))), *parts])
         return not self._connection.is_write_paused
 
     def has_room(self, unsent_bytes_max: int) -> bool:

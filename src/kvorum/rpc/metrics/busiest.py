@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from itertools import islice
-from typing import Any, Final
+from typing import Final
 
-from kvorum.proto import strict
 from kvorum.proto.insight_pb2 import BusiestResponse, Busy
 from kvorum.rpc.metrics.calls import Client, EndedCall
-from kvorum.rpc.metrics.requests import INSPECTED_RANGES_MAX, Touch, touched
+from kvorum.rpc.metrics.requests import INSPECTED_PARTS_MAX, Touch, touched
 
 SAMPLING_STEP: Final = 2_000
 """After this many calls one in two is sampled, after twice as many one in three."""
@@ -54,8 +52,7 @@ class Busiest:
         weight = 1 + self._calls // SAMPLING_STEP
         if weight > 1 and random.random() * weight >= 1:
             return
-        request: Any = strict.parse(call.kind, call.message)
-        looked_at = islice(touched(request), INSPECTED_RANGES_MAX)
+        looked_at = touched(call.request(), INSPECTED_PARTS_MAX)
         touches = [one for one in looked_at if one.overlaps(self._prefix)]
         for touch in touches:
             self._count(touch, weight)

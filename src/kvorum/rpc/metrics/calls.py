@@ -128,6 +128,11 @@ class EndedCall(NamedTuple):
     response: bytes | LongResponse | None
     """None if the call failed."""
     status: int = Code.OK
+    parsed: Any = None
+    """The request, if parsing `message` again could block the event loop."""
+
+    def request(self) -> Any:
+        return self.kind.FromString(self.message) if self.parsed is None else self.parsed
 
 
 class Audit(Protocol):

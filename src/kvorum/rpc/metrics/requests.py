@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
@@ -60,8 +61,8 @@ _LOGGED_FIELDS: Final = frozenset(
 _IDS: Final = frozenset({"ID", "lease", "memberID", "targetID"})
 _PERMISSIONS: Final = {0: "read", 1: "write", 2: "readwrite"}
 KEY_BYTES_MAX: Final = 1024
-INSPECTED_RANGES_MAX: Final = 4096
-"""Key ranges inspected in an untrusted request. More would block the event loop."""
+INSPECTED_PARTS_MAX: Final = 4096
+"""Compares and operations inspected in an untrusted request. More would block the event loop."""
 LISTED_MAX: Final = 16
 """Member URLs listed per request. Even an unauthenticated client can send many."""
 
@@ -100,14 +101,14 @@ class Touch(NamedTuple):
         )
 
 
-def touched(request: Any) -> Iterator[Touch]:
-    """Yield the key ranges that a request accesses."""
+def touched(request: Any, parts_max: int | None = None) -> Iterator[Touch]:
+    """Yield the key ranges that a request accesses; of a transaction, those of its first parts."""
     name = type(request).__name__
     action = _ACTIONS.get(name)
     if action is not None:
         yield Touch(action, request.key, getattr(request, "range_end", b""))
     elif name == "TxnRequest":
-        for kind, part in txn_parts(request):
+        for kind, part in islice(txn_parts(request), parts_max):
             if kind != "request_txn":
                 yield from touched(part)
     elif name in _LEADER_ACTIONS:
@@ -120,6 +121,10 @@ def touched(request: Any) -> Iterator[Touch]:
             yield Touch("put", prefix, prefix_end(prefix))
     elif name == "AuthRoleGrantPermissionRequest":
         yield Touch("grant", request.perm.key, request.perm.range_end)
+
+
+def has_more_parts(txn: Any, parts_max: int) -> bool:
+    return any(islice(txn_parts(txn), parts_max, parts_max + 1))
 
 
 def changes_keys(touches: Iterable[Touch]) -> bool:

@@ -72,7 +72,7 @@ def _content(call: EndedCall) -> dict[str, Any]:
     text = ""
     if known:
         assert call.response is not None
-        request = call.kind.FromString(call.message)
+        request = call.request()
         counts = _counts(request, call.response)
         text = request_text(request)
     return {

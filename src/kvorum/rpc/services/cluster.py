@@ -39,7 +39,7 @@ def methods(server: ClusterServer) -> UnaryMethods:
         return respond(MemberListResponse)
 
     async def member_add(request: MemberAddRequest, _: bytes) -> bytes:
-        added = await server.member_add(list(request.peerURLs), is_learner=request.isLearner)
+        added = await server.member_add(request.peerURLs, is_learner=request.isLearner)
         return respond(MemberAddResponse, member=Member(**added))
 
     async def member_remove(request: MemberRemoveRequest, _: bytes) -> bytes:
@@ -47,7 +47,7 @@ def methods(server: ClusterServer) -> UnaryMethods:
         return respond(MemberRemoveResponse)
 
     async def member_update(request: MemberUpdateRequest, _: bytes) -> bytes:
-        await server.member_update(request.ID, list(request.peerURLs))
+        await server.member_update(request.ID, request.peerURLs)
         return respond(MemberUpdateResponse)
 
     async def member_promote(request: MemberPromoteRequest, _: bytes) -> bytes:

@@ -7,6 +7,8 @@ become unsynced, and catch up from history when the client reads again.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from kvorum.proto.rpc_pb2 import WatchRequest
 from kvorum.rpc.grpc.routing import Call, StreamMethods
 from kvorum.rpc.services.watch_batches import Batcher
@@ -16,9 +18,10 @@ from kvorum.server.interfaces.clients import WatchServer
 class Watching:
     """One Watch call: the handler of its messages, and the sink of its responses."""
 
-    __slots__ = ("_send", "_stream")
+    __slots__ = ("_batcher", "_call", "_send", "_stream")
 
     def __init__(self, server: WatchServer, call: Call, batcher: Batcher) -> None:
+        self._batcher, self._call = batcher, call
         self._send = batcher.sender(call)
         self._stream = server.new_watch_stream(self)
         call.on_writable(self._stream.writable)
@@ -26,6 +29,9 @@ class Watching:
 
     def send(self, message: bytes) -> bool:
         return self._send(b"\0" + len(message).to_bytes(4, "big") + message)
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        return self._batcher.send_parts(self._call, parts)
 
     def message(self, request: WatchRequest) -> None:
         self._stream.handle(request)

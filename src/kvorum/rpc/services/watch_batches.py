@@ -8,7 +8,7 @@ wait here already encoded, so their watchers stay synced and no compaction can o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -30,6 +30,13 @@ class Batcher:
         if call.metadata.raw(b"kvorum-batch") == b"true":
             return partial(self._send, call)
         return call.send
+
+    def send_parts(self, call: Call, parts: Sequence[bytes | memoryview]) -> bool:
+        """Send a large response at once, after the call's batch."""
+        batch = self._batches.pop(call, None)
+        if batch:
+            call.send(bytes(batch))
+        return call.send_parts(parts)
 
     def flush(self) -> None:
         """Send all batches."""

@@ -10,11 +10,18 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kvorum.cluster.member import Member
-from kvorum.errors import Code, StatusError, WireError
+from kvorum.errors import Code, MemberBadUrlsError, StatusError, WireError
 from kvorum.proto.rpc_pb2 import DowngradeRequest
 from kvorum.server.api.parts import MemberParts
 
 UNKNOWN_METHOD: Final = "etcdserver: unknown method"
+PEER_URLS_MAX: Final = 1000
+"""Per request. Validating the 100,000 that fit in one would block the event loop."""
+
+
+def check_url_count(peer_urls: Sequence[str]) -> None:
+    if len(peer_urls) > PEER_URLS_MAX:
+        raise MemberBadUrlsError
 
 
 class ClusterApi:
@@ -31,6 +38,7 @@ class ClusterApi:
         return [_fields(member) for member in self._state.cluster.members()]
 
     async def member_add(self, peer_urls: Sequence[str], *, is_learner: bool) -> dict[str, Any]:
+        check_url_count(peer_urls)
         added = await self._membership.reconfiguration.add(peer_urls, is_learner=is_learner)
         return _fields(added)
 
@@ -38,6 +46,7 @@ class ClusterApi:
         await self._membership.reconfiguration.remove(member_id)
 
     async def member_update(self, member_id: int, peer_urls: Sequence[str]) -> None:
+        check_url_count(peer_urls)
         await self._membership.reconfiguration.update(member_id, peer_urls)
 
     async def member_promote(self, member_id: int, token: str = "") -> None:

@@ -24,6 +24,7 @@ from kvorum.proto.ranges import prefix_end
 from kvorum.proto.rpc_pb2 import AlarmRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.proto.versions import Version
+from kvorum.server.api.cluster import check_url_count
 from kvorum.server.membership.reconfiguration import checked_urls
 from kvorum.server.options import ServerOptions
 from kvorum.server.workers.steps import in_steps
@@ -199,6 +200,7 @@ def _root(subject: Subject, _: Any) -> None:
 
 
 def _member_add(subject: Subject, request: Any) -> None:
+    check_url_count(request.peerURLs)
     checked_urls(request.peerURLs)
     _root(subject, request)
 

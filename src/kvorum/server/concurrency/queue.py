@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, final
 
@@ -152,6 +153,9 @@ class Queue:
                 self._created[kv.key] = kv.create_revision
         self._settle()
         return True
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        return self.send(b"".join(parts))
 
     def _read(self) -> None:
         self._created, self._seen = OrderedDict(), 0  # no turn is decided meanwhile

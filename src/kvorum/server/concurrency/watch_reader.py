@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -35,6 +36,9 @@ class WatchReader:
         self._came.set()
         self._full = len(self._buffered) >= BUFFERED_MAX
         return not self._full
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        return self.send(b"".join(parts))
 
     async def next(self) -> WatchResponse:
         """Return the next response that has events or cancels the watch."""

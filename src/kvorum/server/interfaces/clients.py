@@ -179,6 +179,10 @@ class WatchSink(Protocol):
         """Send an encoded WatchResponse. False is backpressure: wait for `writable`."""
         ...
 
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        """Send a large one. Each part consists of whole fields."""
+        ...
+
 
 class WatchHandle(Protocol):
     """One watch stream, which receives the client's requests."""

@@ -8,13 +8,14 @@ from kvorum.proto.rpc_pb2 import WatchResponse
 from .watching import Member, header_of, member, text
 
 
-def window(of: Member, first: int, **limits: int) -> HistoryWindow:
-    return HistoryWindow(of.store, first, header_of(of.store.revision), WatchLimits(**limits))
+def window(of: Member, first: int, *, prev: bool = False, **limits: int) -> HistoryWindow:
+    return HistoryWindow(of.store, first, WatchLimits(**limits), lambda _: prev)
 
 
 def texts(of: HistoryWindow, group: WatchGroup, from_revision: int) -> list[str]:
     parts = of.parts(group, from_revision)
-    messages = [message for part in parts for message in part.response.messages(b"")]
+    header = header_of(of._history.revision)
+    messages = [b"".join(one) for part in parts for one in part.response.messages(header, b"")]
     return [text(WatchResponse.FromString(message)) for message in messages]
 
 
@@ -23,7 +24,7 @@ def test_a_window_gives_each_group_its_events_in_order() -> None:
         m.txn([(b"b", b"1"), (b"a", b"1"), (b"c", b"1")])
         m.delete(b"a")
         m.put(b"b")
-        w = window(m, 2)
+        w = window(m, 2, prev=True)
         assert (w.first_revision, w.last_revision) == (2, 4)
         all_keys = WatchGroup(b"a", TO_LAST_KEY, 0)
         assert texts(w, all_keys, 2) == ["0: +b@2 +a@2 +c@2 -a@3 +b@4 at 4"]
@@ -95,5 +96,5 @@ def test_no_previous_value_is_given_where_it_was_compacted() -> None:
         for value in (b"1", b"2", b"3"):
             m.put(b"k", value)
         m.compact(3)
-        w = window(m, 3)
+        w = window(m, 3, prev=True)
         assert texts(w, WatchGroup(b"k", ONE_KEY, PREV_KV), 3) == ["0: +k@3 +k@4<2 at 4"]

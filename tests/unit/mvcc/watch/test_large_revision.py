@@ -105,3 +105,53 @@ def test_full_sink_between_chunks_delays_the_revision(m: Member) -> None:
     client.drain()
     m.catch_up()
     assert [len(response.events) for response in client.take()] == [KEYS]
+
+
+VALUE = bytes(10 * 1024)
+SMALL_STEPS = WatchLimits(
+    window_bytes_max=30 * 1024, work_per_round_max=30, fragment_bytes_max=200_000
+)
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("fragment", [False, True])
+@pytest.mark.parametrize("keys_per_revision", [1, 4, 60])
+@pytest.mark.parametrize("deletes", [False, True])
+def test_rounds_read_and_copy_bounded_bytes(
+    deletes: bool, keys_per_revision: int, fragment: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(history, "CHUNK_BYTES", 30 * 1024)
+    keys, fields = [b"k%02d" % number for number in range(60)], {"fragment": fragment}
+    with member(SMALL_STEPS) as m:
+        start = m.txn([(key, VALUE) for key in keys]) + 1
+        live, late = m.client(), m.client()
+        live.create(b"k", b"l", prev_kv=deletes, **fields)
+        for at in range(0, len(keys), keys_per_revision):
+            changed = keys[at : at + keys_per_revision]
+            m.txn([(key, None, "delete") if deletes else (key, VALUE) for key in changed])
+        reads = Mock(wraps=m.store.kv_at if deletes else history.parse)
+        monkeypatch.setattr(*((m.store, "kv_at") if deletes else (history, "parse")), reads)
+        late.create(b"k", b"l", start_revision=start, prev_kv=deletes, **fields)
+        is_busy = True
+        while is_busy:
+            reads.reset_mock()
+            is_busy = m.hub.sync_round()
+            assert reads.call_count <= 8
+    assert max(late.part_sizes, default=0) < 4 * len(VALUE)
+    assert late.part_sizes or keys_per_revision < 60
+    got, wanted = ([e for one in client.take() for e in one.events] for client in (late, live))
+    assert got == wanted
+
+
+def test_round_serves_watchers_up_to_its_work_limit() -> None:
+    with member(SMALL_STEPS) as m:
+        m.txn([(b"k%02d" % number, b"v") for number in range(20)])
+        client = m.client()
+        for number in range(10):
+            client.create(b"k", b"l%d" % number, start_revision=2)
+        client.take()
+        served = []
+        while m.hub.unsynced:
+            m.hub.sync_round()
+            served.append([one.watch_id for one in client.take()])
+    assert served == [[0, 1], [2, 3], [4, 5], [6, 7], [8, 9]]

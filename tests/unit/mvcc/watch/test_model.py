@@ -24,6 +24,7 @@ LIMITS = WatchLimits(
     window_bytes_max=200,
     events_per_round_max=5,
     revisions_per_round_max=4,
+    work_per_round_max=4,
     unsynced_per_round_max=3,
     progress_per_round_max=2,
 )

@@ -18,6 +18,13 @@ def frame(revision: int, size: int) -> bytes:
     return Event(False, b"k", kv.SerializeToString(), revision).frame()
 
 
+def fragments(header: bytes, id_part: bytes, frames: list[bytes], size_max: int) -> list[bytes]:
+    events = response.EventResponse([], size_max)
+    for at in range(0, len(frames), 5):
+        events.add(frames[at : at + 5])
+    return [b"".join(parts) for parts in events.messages(header, id_part)]
+
+
 @given(watch_id=watch_ids, revision=st.integers(1, 2**62))
 def test_each_kind_of_response_is_what_protobuf_would_write(watch_id: int, revision: int) -> None:
     header, id_part = header_of(9), response.id_field(watch_id)
@@ -51,7 +58,7 @@ def test_fragments_hold_all_events_in_order_and_stay_below_the_bound(
 ) -> None:
     frames = [frame(10 + number, size) for number, size in enumerate(sizes)]
     id_part = response.id_field(3)
-    messages = response.fragments(header_of(99), id_part, frames, size_max)
+    messages = fragments(header_of(99), id_part, frames, size_max)
     parts = [WatchResponse.FromString(message) for message in messages]
     revisions = [event.kv.mod_revision for part in parts for event in part.events]
     assert revisions == [10 + number for number in range(len(sizes))]
@@ -65,14 +72,14 @@ def test_fragments_hold_all_events_in_order_and_stay_below_the_bound(
 def test_fragments_are_cut_where_stock_cuts_them() -> None:
     """Checked on 3.5.1 with --max-request-bytes 100000: 30 events of 50,000 bytes."""
     frames = [frame(2 + number, 50_000) for number in range(30)]
-    messages = response.fragments(header_of(31), b"", frames, 100_000 + 524_288)
+    messages = fragments(header_of(31), b"", frames, 100_000 + 524_288)
     assert [len(WatchResponse.FromString(m).events) for m in messages] == [12, 12, 6]
 
 
 def test_the_message_of_a_watch_id_is_made_once() -> None:
-    events = response.EventResponse(header_of(5), [frame(4, 10), frame(5, 10)], None)
-    (first,) = events.messages(response.id_field(1))
-    assert events.messages(response.id_field(1))[0] is first
-    (other,) = events.messages(response.id_field(2))
+    events = response.EventResponse([frame(4, 10), frame(5, 10)], None)
+    ((first,),) = events.messages(header_of(5), response.id_field(1))
+    assert events.messages(header_of(5), response.id_field(1))[0][0] is first
+    ((other,),) = events.messages(header_of(5), response.id_field(2))
     assert WatchResponse.FromString(other).watch_id == 2
     assert WatchResponse.FromString(first).events == WatchResponse.FromString(other).events

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -102,6 +102,7 @@ class Client:
     def __init__(self, hub: WatchHub, room: int | None) -> None:
         self.responses: list[WatchResponse] = []
         self.messages: list[bytes] = []
+        self.part_sizes: list[int] = []
         self.room = room
         self.stream = hub.new_stream(self)
 
@@ -112,6 +113,12 @@ class Client:
             return True
         self.room -= 1
         return self.room > 0
+
+    def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
+        for part in parts:
+            WatchResponse.FromString(bytes(part))  # whole fields
+        self.part_sizes += map(len, parts)
+        return self.send(b"".join(parts))
 
     def create(self, key: bytes, end: bytes = b"", **fields: Any) -> None:
         request = WatchCreateRequest(key=key, range_end=end, **fields)

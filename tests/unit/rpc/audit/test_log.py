@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.rpc.audit.log import TOUCHES_MAX, AuditLog
+from kvorum.rpc.metrics import requests
 from kvorum.rpc.metrics.calls import Client, EndedCall
 
 PUT, RANGE, TXN = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn"
@@ -128,6 +130,16 @@ def test_a_line_has_a_limit() -> None:
     puts = [RequestOp(request_put=PutRequest(key=b"k")) for _ in range(TOUCHES_MAX + 5)]
     told.report(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
     assert (len(told.lines[0]["keys"]), told.lines[0]["more_keys"]) == (TOUCHES_MAX, 5)
+
+
+def test_rejected_txn_is_logged_after_a_bounded_walk(monkeypatch: pytest.MonkeyPatch) -> None:
+    told, visits = Lines(prefixes=(b"/secret",)), Mock(wraps=requests.touched)
+    monkeypatch.setattr(requests, "touched", visits)
+    padding = [{"request_put": {"key": b"/other"}}] + [{}] * 2 * requests.INSPECTED_PARTS_MAX
+    request = TxnRequest(success=[*padding, {"request_put": {"key": b"/secret"}}])
+    told.report(TXN, request, Code.INVALID_ARGUMENT)
+    assert len(told.lines) == 1
+    assert visits.call_count == requests.INSPECTED_PARTS_MAX
 
 
 def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:

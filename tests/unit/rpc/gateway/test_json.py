@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from random import Random
 from typing import Any
 from unittest.mock import patch
 
@@ -17,8 +18,9 @@ from kvorum.proto import kv_pb2 as kv
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.gateway import encode
 from kvorum.rpc.gateway.base64 import from_base64
-from kvorum.rpc.gateway.encode import range_to_json, string_to_json, to_json
+from kvorum.rpc.gateway.encode import json_chunks, string_to_json, to_json
 from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
+from tests.seeds import seeds
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 UINT64 = st.integers(0, 2**64 - 1)
@@ -300,5 +302,41 @@ def test_a_range_in_parts_is_encoded_as_a_whole_one_but_never_built(counts: list
     parts = [message.SerializeToString() for message in messages]
     whole = to_json(rpc.RangeResponse.FromString(b"".join(parts)))
     with patch.object(encode, "to_json", wraps=to_json) as spy:
-        assert range_to_json(parts) == whole
+        assert b"".join(json_chunks(rpc.RangeResponse, parts)) == whole
     assert all(len(getattr(call.args[0], "kvs", ())) <= 1 for call in spy.call_args_list)
+
+
+def fill(message: Any, random: Random, depth: int = 0) -> None:
+    for field in message.DESCRIPTOR.fields:
+        for _ in range(random.randrange(4 if field.is_repeated else 2) if depth < 5 else 0):
+            held = getattr(message, field.name)
+            if field.message_type is not None:
+                part = held.add() if field.is_repeated else held
+                part.SetInParent()
+                fill(part, random, depth + 1)
+                continue
+            text = "é" * random.randrange(30)
+            texts = {field.TYPE_BYTES: text.encode(), field.TYPE_STRING: text}
+            value = texts.get(field.type, random.randrange(2))
+            held.append(value) if field.is_repeated else setattr(message, field.name, value)
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [rpc.TxnResponse, rpc.WatchResponse, rpc.LeaseTimeToLiveResponse, rpc.MemberListResponse],
+)
+def test_chunks_equal_the_whole(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    for seed in seeds(100):
+        random, messages = Random(seed), [kind(), kind()]
+        monkeypatch.setattr(encode, "STEP_BYTES", random.randrange(1, 200))
+        for message in messages:
+            fill(message, random)
+        parts = [message.SerializeToString() for message in messages]
+        assert b"".join(json_chunks(kind, parts)) == to_json(kind.FromString(b"".join(parts)))
+
+
+def test_chunks_of_a_nested_response_are_short() -> None:
+    deleted = {"response_delete_range": {"prev_kvs": [{"key": bytes(90)}] * 2000}}
+    raw = rpc.TxnResponse(responses=[{"response_txn": {"responses": [deleted]}}])
+    chunks = json_chunks(rpc.TxnResponse, [raw.SerializeToString()])
+    assert max(map(len, chunks)) < 2 * encode.STEP_BYTES

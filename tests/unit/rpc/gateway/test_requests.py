@@ -6,7 +6,7 @@ import asyncio
 import base64
 import json
 from collections.abc import AsyncIterator
-from threading import current_thread
+from unittest.mock import Mock
 
 import pytest
 
@@ -55,17 +55,15 @@ async def test_a_method_is_called_and_its_answer_is_json(server: GatewayServer) 
     assert headers["access-control-allow-origin"] == "*"
 
 
-async def test_large_response_is_converted_to_json_off_the_event_loop(
+async def test_large_response_is_converted_to_json_in_steps(
     server: GatewayServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    threads, to_json = [], unary.to_json
-    monkeypatch.setattr(
-        unary, "to_json", lambda message: threads.append(current_thread()) or to_json(message)
-    )
+    in_steps = Mock(wraps=unary.to_json_in_steps)
+    monkeypatch.setattr(unary, "to_json_in_steps", in_steps)
     client = await server.connect()
-    for size in (10, 100_000):
+    for size, calls in ((10, 0), (100_000, 1)):
         assert (await client.ask(RANGE, f'{{"key":"{KEY}","limit":{size}}}'))[0] == 200
-    assert [thread is current_thread() for thread in threads] == [True, False]
+        assert in_steps.call_count == calls
 
 
 async def test_a_connection_serves_request_after_request(server: GatewayServer) -> None:

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum.errors import StatusError
 from kvorum.proto import strict
-from kvorum.proto.rpc_pb2 import RangeRequest, TxnRequest
+from kvorum.proto.rpc_pb2 import MemberAddRequest, RangeRequest, TxnRequest, WatchRequest
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
 from kvorum.rpc.gateway.decoder import Decoder
@@ -32,6 +32,8 @@ FIELDS = (
     b"\x08\x01",  # the wrong wire type
     b"\x2b\x0a\x00\x2b\x2c\x2c",  # unknown groups
     b"\x35abcd",
+    b"\xb1\x01abcdefgh",
+    b"\xa8\x00\xff\xff\x01",
     delimited(b"\x2a", bytes(40)),
 )
 
@@ -107,6 +109,30 @@ def test_each_step_parses_a_bounded_number_of_compares(fields: bytes, depth: int
     assert request == TxnRequest.FromString(raw)
 
 
+@pytest.mark.parametrize("field", [one for one in FIELDS[:-1] if one[0] != 0x2B])
+def test_short_fields_take_no_loop_iteration_each(
+    field: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    varints = Mock(wraps=strict._varint)
+    monkeypatch.setattr(strict, "_varint", varints)
+    assert in_steps(field * 10_000, strict.STEP_BYTES) == TxnRequest.FromString(field * 10_000)
+    assert varints.call_count < 100
+
+
+def test_groups_beyond_the_limit_are_rejected() -> None:
+    in_steps(b"\x2b\x2c" * strict.GROUPS_MAX, strict.STEP_BYTES)
+    with pytest.raises(DecodeError, match="too many unknown groups"):
+        in_steps(b"\x2b\x2c" * (strict.GROUPS_MAX + 1), strict.STEP_BYTES)
+
+
+@pytest.mark.parametrize("kind", [WatchRequest, MemberAddRequest])
+def test_large_request_is_rejected_unparsed_only_for_many_fields(kind: type) -> None:
+    size = large_requests.INLINE_BYTES_MAX
+    large_requests.parse_inline(kind, delimited(b"\x2a", bytes(size)))
+    with pytest.raises(StatusError, match="too many fields"):
+        large_requests.parse_inline(kind, b"\x0a\x00" * size + b"malformed")
+
+
 async def test_long_parses_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_requests, "TIME_SLICE_S", -1.0)  # one step in each slice
     raw, lock = EMPTY_COMPARE * 5 * strict.STEP_BYTES, asyncio.Lock()
@@ -142,6 +168,14 @@ async def test_call_runs_after_its_steps_unless_cancelled(steps: Mock) -> None:
     assert messages_in(client.responses[echoed].body) == [key]
     assert not client.server.methods.futures
     assert steps.call_count == 1
+
+
+async def test_observers_get_the_request_that_was_parsed_in_steps(steps: Mock) -> None:
+    client, calls = H2Client(), []
+    with client.server.methods.app.metrics.watched(calls.append):
+        client.call(ECHO, key=b"k" * 20)
+        await wait_until(lambda: calls)
+    assert calls[0].request() is steps.call_args.args[0]
 
 
 async def test_gateway_parses_in_steps(steps: Mock) -> None:

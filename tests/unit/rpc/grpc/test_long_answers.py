@@ -11,7 +11,7 @@ from kvorum.http2.errors import ErrorCode
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.interfaces.read_scheduler import LongResponse
-from tests.unit.rpc.peer import LATER, H2Client, grpc_frame
+from tests.unit.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
 
 PART_BYTES = 100_000
 PARTS = [bytes([number]) * PART_BYTES for number in range(60)]
@@ -124,3 +124,19 @@ async def test_short_answer_counts_for_the_budget_until_it_is_sent() -> None:
     asked.client.h2.increment_flow_control_window(SIZE, asked.stream)
     asked.client.exchange()
     assert (asked.client.responses[asked.stream].status[0], asked.held_bytes) == ("0", 0)
+
+
+async def test_stream_message_in_parts_is_one_message_and_is_not_copied() -> None:
+    client = H2Client()
+    client.reads = False
+    stream = client.open(STREAM)
+    client.exchange()
+    call = client.server.methods.calls[0].call
+    assert not call.send_parts([b"head", *map(memoryview, PARTS)])
+    call.send(grpc_frame(b"next"))
+    assert client.server.connection.streams[stream].pending._chunks[-1].obj is PARTS[-1]
+    client.exchange()
+    client.reads = True
+    client.h2.acknowledge_received_data(len(client.responses[stream].body), stream)
+    client.exchange()
+    assert messages_in(client.responses[stream].body) == [b"head" + b"".join(PARTS), b"next"]

@@ -32,6 +32,21 @@ class Recorder:
         self.unread_bytes += len(frames)
         return self.unread_bytes <= BUFFER_BYTES
 
+    def send_parts(self, parts: list[bytes]) -> bool:
+        return self.send(b"".join(parts))
+
+
+async def test_response_in_parts_follows_the_batch() -> None:
+    batcher = Batcher()
+    call: Any = Recorder((b"kvorum-batch", b"true"))
+    send = batcher.sender(call)
+    send(b"a")
+    send(b"b")
+    batcher.send_parts(call, [b"c", b"d"])
+    send(b"e")
+    batcher.flush()
+    assert b"".join(call.writes) == b"abcde"
+
 
 async def test_batching_needs_the_metadata_and_ends_with_a_quiet_interval() -> None:
     batcher = Batcher()

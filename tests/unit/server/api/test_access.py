@@ -13,6 +13,7 @@ from kvorum.errors import (
     InvalidAuthMgmtError,
     InvalidSortOptionError,
     KeyNotFoundError,
+    MemberBadUrlsError,
     PermissionDeniedError,
     StatusError,
     UserEmptyError,
@@ -25,6 +26,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.versions import Version
 from kvorum.rpc.app import client_services
 from kvorum.server.api import rbac_policy
+from kvorum.server.api.cluster import PEER_URLS_MAX
 from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import Caller
 from tests.random_requests import METHODS, Requests
@@ -79,6 +81,19 @@ async def test_rpc_missing_from_the_policy_is_denied_even_to_root(tmp_path, monk
             await ask(
                 gated(server, b"root", rbac_policy.RANGE, "range"), rpc.RangeRequest(key=b"a")
             )
+
+
+async def test_too_many_peer_urls_are_rejected_before_they_are_parsed(tmp_path):
+    urls = ["http://127.0.0.1:1"] * (PEER_URLS_MAX + 1)
+    async with running(tmp_path) as server:
+        with pytest.raises(MemberBadUrlsError):
+            await server.api.member_add(urls, is_learner=True)
+        with pytest.raises(MemberBadUrlsError):
+            await server.api.member_update(1, urls)
+        await enable_auth(server)
+        add = gated(server, b"", "/etcdserverpb.Cluster/MemberAdd", "member_add")
+        with pytest.raises(MemberBadUrlsError):
+            await ask(add, rpc.MemberAddRequest(peerURLs=urls))
 
 
 async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(tmp_path):
