@@ -23,6 +23,16 @@ def fsync_directory(path: Path) -> None:
         os.close(fd)
 
 
+def fsync_file(path: Path) -> None:
+    """Fsync a file by its name.
+
+    Raises:
+        OSError
+    """
+    with path.open("r+b") as file:
+        os.fsync(file.fileno())
+
+
 def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:
     """Replace a file atomically and durably.
 

@@ -33,7 +33,7 @@ KVORUM_BEHIND = 500
 BIG_VALUE = 100_000
 BIG_COUNT = 200
 PASS_S = 60.0
-SNAPSHOT_PATH = "/raft/snapshot"
+SNAPSHOT_PATHS = ("/raft/snapshot", "/kvorum/snapshot/lmdb1")
 SLOW_BYTES_PER_S = 3_000_000
 """So that sending the big database takes 7 s."""
 
@@ -204,7 +204,7 @@ def test_a_transfer_that_breaks_off_is_begun_again(kinds: tuple[str, ...]) -> No
         state = {"sent": 0, "broken": 0}
 
         def change(path: str, data: bytes) -> bytes:
-            if path != SNAPSHOT_PATH or state["broken"] == len(breaks_at):
+            if path not in SNAPSHOT_PATHS or state["broken"] == len(breaks_at):
                 return data
             state["sent"] += len(data)
             if state["sent"] > breaks_at[state["broken"]] + rng.randrange(1000):
@@ -235,7 +235,7 @@ def test_a_damaged_transfer_is_not_used(kinds: tuple[str, ...]) -> None:
         state = {"sent": 0, "damaged": 0}
 
         def change(path: str, data: bytes) -> bytes:
-            if path != SNAPSHOT_PATH:
+            if path not in SNAPSHOT_PATHS:
                 return data
             at, state["sent"] = state["sent"], state["sent"] + len(data)
             if state["damaged"] == len(damages):
@@ -355,7 +355,7 @@ def count_snapshot_bytes(cluster: Cluster) -> list[int]:
     sizes: list[int] = []
 
     def note(path: str, data: bytes) -> bytes:
-        if path == SNAPSHOT_PATH:
+        if path in SNAPSHOT_PATHS:
             sizes.append(len(data))
         return data
 

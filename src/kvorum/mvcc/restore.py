@@ -212,7 +212,7 @@ def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:
     bounds = sample[16::16]
     parts: list[list[bytes]] = [[] for _ in range(len(bounds) + 1)]
     for at in range(0, len(keys), STEP_KEYS):
-        for key in islice(keys, at, at + STEP_KEYS):
+        for key in keys[at : at + STEP_KEYS]:
             parts[bisect(bounds, key)].append(key)
         yield
     found: SortedList[bytes] = SortedList()

@@ -45,24 +45,21 @@ class IncomingFile:
         self.size_bytes += len(data)
         self._thread.submit(self._write, data)
 
-    async def close(self) -> None:
-        """Fsync and close the file.
+    async def flush(self) -> None:
+        """Wait until all is written. Whoever keeps the file fsyncs it.
 
         Raises:
-            OSError: a write or the fsync failed.
+            OSError: a write failed.
         """
-        await get_running_loop().run_in_executor(self._thread, self._sync)
-        self._end()
+        await get_running_loop().run_in_executor(self._thread, self._raise_error)
 
     def discard(self) -> None:
-        """Delete the file, if it still exists."""
+        """Close the file, and delete it unless it was moved."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.path)
-        self._end()
-
-    def _end(self) -> None:
         if self._is_open:
             self._is_open = False
+            # The last close frees the blocks, which takes seconds for gigabytes.
             self._thread.submit(os.close, self._fd)
             self._thread.shutdown(wait=False)
 
@@ -78,7 +75,6 @@ class IncomingFile:
         self._written_bytes += len(data)
         self._on_written()
 
-    def _sync(self) -> None:
+    def _raise_error(self) -> None:
         if self.error is not None:
             raise self.error
-        os.fsync(self._fd)

@@ -30,7 +30,12 @@ from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
-from kvorum.server.interfaces.peers import RaftHandler, RemovedSenderError, WrongTargetError
+from kvorum.server.interfaces.peers import (
+    PeerError,
+    RaftHandler,
+    RemovedSenderError,
+    WrongTargetError,
+)
 from kvorum.server.metrics.families import TRANSFER_SECONDS
 
 
@@ -55,6 +60,7 @@ class Remote:
         self._options = options
         self._log = log
         self._snapshot: asyncio.Task[None] | None = None
+        self._offers_lmdb = True
         self.pipeline = Pipeline(
             self.urls, options, removed=port.removed_from_cluster, done=self._posted
         )
@@ -101,10 +107,12 @@ class Remote:
         self._log.info("sending database snapshot", snapshot_index=index, **fields)
         try:
             size_bytes = await send_snapshot(
-                message, self.urls, self._options, port, port.removed_from_cluster
+                message, self.urls, self._options, port, offers_lmdb=self._offers_lmdb
             )
         except Exception as error:
             self.snapshot_failures += 1
+            # liblmdb refuses to copy a file with leaked pages, whose rows are sound.
+            self._offers_lmdb &= isinstance(error, PeerError)
             self._log.warn(
                 "failed to send database snapshot", snapshot_index=index, error=error, **fields
             )

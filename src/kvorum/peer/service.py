@@ -35,7 +35,7 @@ from kvorum.peer.checks import (
 from kvorum.peer.metrics import PeerMetrics
 from kvorum.peer.pipeline import RAFT_PATH, REMOVED
 from kvorum.peer.prober import PROBING_PATH
-from kvorum.peer.snapshots import SNAPSHOT_PATH, SnapshotReceiver
+from kvorum.peer.snapshots import LMDB_PATH, SNAPSHOT_PATH, SnapshotReceiver
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message
@@ -88,7 +88,9 @@ class PeerService:
             return self._checked(request, exchange, "POST", self._open_raft)
         if path_is_stream(path):
             return self._checked(request, exchange, "GET", self._open_stream)
-        if path == SNAPSHOT_PATH:
+        if path == LMDB_PATH and request.method == "GET":
+            return FixedReceiver(TAKEN, exchange)
+        if path in {SNAPSHOT_PATH, LMDB_PATH}:
             return self._checked(request, exchange, "POST", self._open_snapshot)
         if path == PROBING_PATH:
             return FixedReceiver(_probe_response(), exchange)
@@ -226,7 +228,7 @@ class PeerService:
         file = receiver.file
         assert message.snapshot is not None
         assert file is not None
-        await file.close()
+        await file.flush()
         self._log.info(
             "received and saved database snapshot",
             snapshot_index=message.snapshot.metadata.index,

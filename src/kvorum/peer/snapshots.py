@@ -3,12 +3,17 @@
     u64 length, raftpb.Message (MsgSnap)
     the database in bbolt format, to the end of the body
 
+Kvorum members use `LMDB_PATH` and their own format, which saves two conversions. A GET there tells
+whether the receiver has it. The path differs so that stock, which would install any file, cannot be
+sent one by mistake.
+
 Source: docs/facts/peer.md, "Sending a snapshot".
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from typing import Final
 
 from kvorum.clock import monotonic_s
@@ -24,6 +29,7 @@ from kvorum.server.interfaces.peers import RaftHandler, SnapshotBytes
 from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
+LMDB_PATH: Final = "/kvorum/snapshot/lmdb1"
 HEAD_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit of the Raft message, which holds the membership."""
 STUCK_S_MAX: Final = 60.0
@@ -40,22 +46,25 @@ async def send_snapshot(
     urls: UrlPicker,
     options: PeerOptions,
     port: RaftHandler,
-    removed: Callable[[], None],
+    *,
+    offers_lmdb: bool,
 ) -> int:
     """Send a MsgSnap with its database. Returns the database's size.
 
     Raises:
         PeerHttpError: the transfer failed.
+        StatusError: the database could not be read.
     """
     url = urls.pick()
     connection = connection_to(
         url, options, io_timeout_s=STUCK_S_MAX, response_timeout_s=RESPONSE_TIMEOUT_S
     )
     try:
-        async with port.snapshot_bytes(message) as database:
+        lmdb = offers_lmdb and await _takes_lmdb(url, options)
+        async with port.snapshot_bytes(message, lmdb=lmdb) as database:
             response = await connection.request(
                 "POST",
-                SNAPSHOT_PATH,
+                LMDB_PATH if lmdb else SNAPSHOT_PATH,
                 [
                     *request_headers(options),
                     ("Content-Type", "application/octet-stream"),
@@ -63,13 +72,18 @@ async def send_snapshot(
                 ],
                 _body(database),
             )
-            check_response(response, removed)
+            check_response(response, port.removed_from_cluster)
             return database.size_bytes
     except PeerHttpError:
         urls.failed(url)
         raise
     finally:
         connection.close()
+
+
+async def _takes_lmdb(url: str, options: PeerOptions) -> bool:
+    with closing(connection_to(url, options)) as connection:
+        return (await connection.request("GET", LMDB_PATH, request_headers(options))).status == 204
 
 
 async def _body(database: SnapshotBytes) -> AsyncIterator[bytes]:

@@ -345,6 +345,11 @@ class Backend:
         """Whether every sealed batch is committed."""
         return self._sealed is EMPTY
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether a full batch waits for the committer. Background work should wait too."""
+        return self._sealed is not EMPTY and len(self._pending) >= self._limit
+
     def _is_backlogged(self) -> bool:
         return (
             self._bytes >= self._limit_bytes * BACKLOG_FACTOR

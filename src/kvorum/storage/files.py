@@ -88,9 +88,11 @@ def open_database(path: Path) -> DatabaseFile:
         CorruptionError: the database is corrupt.
     """
     from kvorum.storage import bbolt, lmdb_file, lmdb_open  # noqa: PLC0415 - they know this module
+    from kvorum.storage.bbolt.format import HEADER_BYTES, has_magic  # noqa: PLC0415
 
     head = _read_head(path)
-    if lmdb_file.is_lmdb(head):
+    # A value in a bbolt file may have LMDB's magic number where a second meta page would be.
+    if lmdb_file.is_lmdb(head) and not has_magic(head[HEADER_BYTES:]):
         return lmdb_file.LmdbFile.open(path)
     if bbolt.is_bolt(path):
         return bbolt.BoltFile.open(path)

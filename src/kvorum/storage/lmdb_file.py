@@ -11,11 +11,10 @@ and `check` also validates the rows of each bucket.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Final, Literal, Self
+from typing import Final, Literal, NamedTuple, Self
 
 import lmdb
 
@@ -63,16 +62,27 @@ def is_lmdb(head: bytes) -> bool:
     return False
 
 
+class _Reader(NamedTuple):
+    """The read transaction that pins a live file's pages."""
+
+    environment: lmdb.Environment
+    txn: lmdb.Transaction[bytes]
+
+    def close(self) -> None:
+        self.txn.abort()
+        self.environment.close()
+
+
 class LmdbFile:
     """An LMDB database file, opened read-only with `open`."""
 
     kind: Literal["lmdb", "bbolt"] = "lmdb"
 
-    def __init__(self, path: Path, pages: Pages, let_go: Callable[[], None]) -> None:
+    def __init__(self, path: Path, pages: Pages, reader: _Reader | None) -> None:
         self.path = path
         self.size_bytes = pages.size_bytes
         self._pages = pages
-        self._let_go = let_go
+        self._reader = reader
         self._tables = self._read_tables()
         self._long = self._read_long_keys()
 
@@ -88,13 +98,26 @@ class LmdbFile:
             ConfigError: the file is unreadable, or not a Kvorum database.
             CorruptionError: it is corrupt.
         """
-        pages, let_go = _pinned(path) if live else (_bare(path), _nothing)
+        pages, reader = _pinned(path) if live else (_bare(path), None)
         try:
-            return cls(path, pages, let_go)
+            return cls(path, pages, reader)
         except BaseException:
             pages.close()
-            let_go()
+            if reader is not None:
+                reader.close()
             raise
+
+    def copy_to(self, fd: int) -> None:
+        """Write a defragmented copy of a live file to `fd`, in LMDB's format.
+
+        Raises:
+            OSError: the write failed, or liblmdb refuses the file.
+        """
+        assert self._reader is not None
+        try:
+            self._reader.environment.copyfd(fd, compact=True, txn=self._reader.txn)
+        except lmdb.Error as error:
+            raise OSError(f"{self.path} cannot be copied: {error}") from error
 
     def bucket_names(self) -> list[bytes]:
         return [name for name in self._tables if name != MARKS.name]
@@ -160,7 +183,8 @@ class LmdbFile:
 
     def close(self) -> None:
         self._pages.close()
-        self._let_go()
+        if self._reader is not None:
+            self._reader.close()
 
     def __enter__(self) -> Self:
         return self
@@ -194,10 +218,6 @@ class LmdbFile:
         return found
 
 
-def _nothing() -> None:
-    """Release nothing, for a bare file."""
-
-
 def _bare(path: Path) -> Pages:
     try:
         return Pages(path)
@@ -205,8 +225,8 @@ def _bare(path: Path) -> Pages:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
 
 
-def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
-    """Pin the newest transaction. Returns its pages, and a function that unpins it.
+def _pinned(path: Path) -> tuple[Pages, _Reader]:
+    """Pin the newest transaction.
 
     The read transaction starts first. The second commit after it overwrites its meta page, so
     reading that may have to be retried.
@@ -219,7 +239,6 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
             readonly=True,
             max_dbs=0,
             max_readers=READERS_MAX,
-            readahead=False,
             create=False,
         )
         for _ in range(_PIN_TRIES):
@@ -231,7 +250,7 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
                 failure: Exception = error
                 continue
             if pages.is_intact():
-                return pages, partial(_end_reader, environment, reader)
+                return pages, _Reader(environment, reader)
             pages.close()
             reader.abort()
             failure = LookupError("the meta pages change too fast")
@@ -244,12 +263,6 @@ def _pinned(path: Path) -> tuple[Pages, Callable[[], None]]:
         if environment is not None:
             environment.close()
         raise
-
-
-def _end_reader(environment: lmdb.Environment, reader: lmdb.Transaction[bytes]) -> None:
-    """End the transaction and close the environment."""
-    reader.abort()
-    environment.close()
 
 
 def _merged(found: Iterator[list[Row]], extra: list[Row], start: bytes) -> Iterator[list[Row]]:

@@ -34,9 +34,8 @@ class SnapshotStream:
     def __init__(self, source: DatabaseFile, *, tick: Callable[[], None] | None = None) -> None:
         self._source = source
         self._tick = tick
-        self._hash = sha256()
         buckets = [(name, partial(self._rows, name)) for name in source.bucket_names()]
-        self._layout = BoltLayout(buckets)
+        self._layout = BoltLayout(buckets, dense=True)
 
     @property
     def size_bytes(self) -> int:
@@ -44,20 +43,16 @@ class SnapshotStream:
         return self._layout.size_bytes
 
     def database(self) -> Iterator[bytes]:
-        """Yield the database in chunks of about 1 MiB. Call it once."""
-        for chunk in self._layout.chunks():
-            self._hash.update(chunk)
-            yield chunk
-
-    @property
-    def trailer(self) -> bytes:
-        """The SHA-256 of the chunks yielded so far."""
-        return self._hash.digest()
+        """Yield the database in chunks of about 1 MiB."""
+        return self._layout.chunks()
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the whole file: database and trailer."""
-        yield from self.database()
-        yield self.trailer
+        digest = sha256()
+        for chunk in self.database():
+            digest.update(chunk)
+            yield chunk
+        yield digest.digest()
 
     def _rows(self, bucket: bytes) -> Iterator[list[Row]]:
         for rows in self._source.rows(bucket):

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any, cast
 
 from kvorum.config.config import Config
+from kvorum.errors import Code, StatusError
 from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.peer.peer import Peer
@@ -57,6 +58,8 @@ class Port:
         self.snapshots: list[tuple[int, bool]] = []
         self.was_removed = 0
         self.database: list[bytes] = []
+        self.has_leaked_pages = False
+        self.sent_as_lmdb: list[bool] = []
         self.received: list[bytes] = []
         self.fails_with: Exception | None = None
 
@@ -91,7 +94,10 @@ class Port:
         return self.folder
 
     @asynccontextmanager
-    async def snapshot_bytes(self, message: Message) -> AsyncIterator[Outgoing]:
+    async def snapshot_bytes(self, message: Message, *, lmdb: bool) -> AsyncIterator[Outgoing]:
+        self.sent_as_lmdb.append(lmdb)
+        if lmdb and self.has_leaked_pages:
+            raise StatusError(Code.INTERNAL, "MDB_INCOMPATIBLE")
         yield Outgoing(message, self.database)
 
     async def receive_snapshot(self, message: Message, path: str) -> None:

@@ -486,7 +486,9 @@ async def begin_snapshot(side: Side) -> tuple[asyncio.StreamReader, asyncio.Stre
 async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
     begun: list[str] = []
 
-    async def silent(head: bytes, reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
+    async def silent(head: bytes, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
+        if head.startswith(b"GET /kvorum/"):
+            to.write(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
         if b"/raft/snapshot" in head:
             begun.append("begun")
             await reader.read()
@@ -499,6 +501,17 @@ async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
         a.transport.send([snapshot()])
         await wait_until(lambda: sorted(begun) == ["begun", "begun", "ended"])
         assert a.port.snapshots == []
+
+
+async def test_a_database_that_cannot_be_copied_as_lmdb_is_sent_as_bbolt() -> None:
+    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
+        a.knows(b)
+        for count, leaked in enumerate((False, True, True), 1):
+            a.port.has_leaked_pages = leaked
+            a.transport.send([snapshot()])
+            await wait_until(lambda count=count: len(a.port.snapshots) == count)
+        assert a.port.sent_as_lmdb == [True, True, False]
+        assert a.port.snapshots == [(B, True), (B, False), (B, True)]
 
 
 async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:

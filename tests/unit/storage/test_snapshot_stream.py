@@ -29,7 +29,7 @@ def test_the_size_is_known_first_and_the_checksum_is_last(source: Path) -> None:
         *chunks, trailer = stream.chunks()
     database = b"".join(chunks)
     assert len(database) == size_bytes
-    assert trailer == sha256(database).digest() == stream.trailer
+    assert trailer == sha256(database).digest()
     assert len(trailer) == TRAILER_BYTES
     assert max(map(len, chunks)) < 4 << 20
 

@@ -22,6 +22,7 @@ from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 from kvorum.server.replication.node import Node
 from kvorum.server.snapshots.receiver import SnapshotInstaller
 from kvorum.server.snapshots.sender import SnapshotSource, SnapshotSources
+from kvorum.server.workers.snapshot import Format
 
 _V2_ADVICE: Final = (
     "This snapshot would erase it: move the leadership to a stock member (`etcdctl move-leader`)"
@@ -41,7 +42,10 @@ class OutgoingSnapshot:
     def __init__(self, source: SnapshotSource, message: Message) -> None:
         self._source = source
         self.message = message
-        self.size_bytes = source.size_bytes
+
+    @property
+    def size_bytes(self) -> int:
+        return self._source.size_bytes
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while chunk := await self._source.read():
@@ -141,14 +145,16 @@ class RaftApi:
             self._installer.forget_unused(self._node.snapshots_in_flight())
 
     @asynccontextmanager
-    async def snapshot_bytes(self, message: Message) -> AsyncIterator[OutgoingSnapshot]:
+    async def snapshot_bytes(
+        self, message: Message, *, lmdb: bool = False
+    ) -> AsyncIterator[OutgoingSnapshot]:
         """Open the current database, with the MsgSnap updated to match it.
 
         The database of the snapshot that Raft asked for no longer exists. A newer one is as good,
         if the message has its index.
         """
         check_no_marker(self._installer.directory, _V2_ADVICE)
-        async with self._sources.for_member() as source:
+        async with self._sources.for_member(Format.LMDB if lmdb else Format.BBOLT) as source:
             # The marker may have appeared meanwhile
             check_no_marker(self._installer.directory, _V2_ADVICE)
             yield OutgoingSnapshot(source, _at(source, message))

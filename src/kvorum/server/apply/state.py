@@ -258,7 +258,8 @@ class State:
         self._compaction_scheduled = False
         counters = self.store.counters
         removed = counters.rows_compacted
-        self.store.step_compaction(self._options.compaction_batch_limit)
+        if not self.backend.is_behind:  # or backpressure would block the event loop
+            self.store.step_compaction(self._options.compaction_batch_limit)
         self.backend.maybe_commit_nowait()
         has_written = counters.rows_compacted > removed
         pause_s = self._options.compaction_sleep_interval_s

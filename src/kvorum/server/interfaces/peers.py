@@ -68,7 +68,11 @@ class SnapshotBytes(Protocol):
 
     message: Message
     """The MsgSnap that precedes it, updated to this database's index."""
-    size_bytes: int
+
+    @property
+    def size_bytes(self) -> int:
+        """Its size, valid after the last chunk."""
+        ...
 
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
@@ -102,12 +106,14 @@ class RaftHandler(Protocol):
         """Stop, because a peer reports that this member was removed."""
         ...
 
-    def snapshot_bytes(self, message: Message) -> AbstractAsyncContextManager[SnapshotBytes]:
-        """Open the database for a MsgSnap, in bbolt format."""
+    def snapshot_bytes(
+        self, message: Message, *, lmdb: bool
+    ) -> AbstractAsyncContextManager[SnapshotBytes]:
+        """Open the database for a MsgSnap, in bbolt or LMDB format."""
         ...
 
     async def receive_snapshot(self, message: Message, path: str) -> None:
-        """Accept a snapshot whose database was downloaded to `path`. The file is moved.
+        """Accept a snapshot whose database was downloaded to `path`, which may be moved.
 
         Raises:
             RemovedSenderError, WrongTargetError

@@ -1,12 +1,12 @@
 """Receives and installs a leader's snapshot.
 
 A follower that is too far behind gets the whole database, and serves its old state meanwhile. The
-slow parts come first: a process converts the file to LMDB, and the key index is built in steps. The
-swap then takes one event loop iteration.
+slow parts come first: a process converts a bbolt file to LMDB, and the key index is built in steps.
+The swap then takes one event loop iteration.
 
 Crash safety needs this order:
 
-    1. the converted database is complete, as `member/snap/<index>.snap.db`   (`take`)
+    1. the new database is durable, as `member/snap/<index>.snap.db`          (`take`)
     2. the `.snap` file and the WAL's snapshot record are durable             (`save`)
     3. the new database replaces `member/snap/db`                             (`restore`)
 
@@ -28,7 +28,7 @@ from kvorum.cluster import v2store
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
-from kvorum.durable import fsync_directory
+from kvorum.durable import fsync_directory, fsync_file
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
 from kvorum.proto.raftpb import Snapshot
@@ -37,6 +37,8 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,
+    KEY,
+    MARKS,
     META,
     STORAGE_VERSION,
     TERM,
@@ -44,6 +46,8 @@ from kvorum.storage.buckets import (
 )
 from kvorum.storage.environment import lock_table
 from kvorum.storage.files import open_database
+from kvorum.storage.lmdb_file import is_lmdb
+from kvorum.storage.lmdb_pages import MAGIC, MAGIC_OFFSET
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 
 TEMPORARY_PREFIX: Final = "tmp"
@@ -85,6 +89,8 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
     received.put(META, CONF_STATE, encode_conf_state(metadata.conf_state))
     received.put(META, CONSISTENT_INDEX, encode_u64(metadata.index))
     received.put(META, TERM, encode_u64(metadata.term))
+    for mark, _ in received.range(MARKS, b"", None):  # they vouch for the sender's saved index
+        received.delete(MARKS, mark)
     if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
 
@@ -137,7 +143,7 @@ class SnapshotInstaller:
         """The key indexes of converted databases that are not installed yet."""
 
     async def take(self, received: Path, index: int) -> None:
-        """Convert a downloaded bbolt file to LMDB and build its key index.
+        """Verify and fsync a downloaded database, convert it to LMDB, and build its key index.
 
         Raises:
             StatusError: it is corrupt or cannot be saved.
@@ -149,8 +155,19 @@ class SnapshotInstaller:
         work = self.directory / f"{index:016x}.{os.getpid()}.snap.db.tmp"
         work.unlink(missing_ok=True)
         try:
-            await self._workers.run_beside(_CONVERSION_WORKER, os.fspath(received), os.fspath(work))
-            stored = await self._read(work)
+            with received.open("rb") as file:
+                head = file.read(MAGIC_OFFSET + len(MAGIC))
+            if is_lmdb(head):
+                os.replace(received, work)
+            else:
+                await self._workers.run_beside(
+                    _CONVERSION_WORKER, *map(os.fspath, (received, work))
+                )
+            synced = asyncio.get_running_loop().run_in_executor(None, fsync_file, work)
+            try:
+                stored = await self._read(work)
+            finally:
+                await synced
             os.replace(work, target)
             await asyncio.to_thread(fsync_directory, self.directory)
             self._indexes[index] = stored
@@ -158,7 +175,11 @@ class SnapshotInstaller:
             work.unlink(missing_ok=True)
 
     async def _read(self, path: Path) -> StoredIndex:
+        """Build the key index. This reads, and so validates, every page that is in use."""
         with open_database(path) as database:
+            for name in set(database.bucket_names()) - {KEY.name} | {MARKS.name}:
+                for _ in database.rows(name):
+                    await asyncio.sleep(0)
             steps = read_index(database)
             while True:
                 try:

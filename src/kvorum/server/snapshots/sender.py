@@ -1,6 +1,6 @@
 """Streams database snapshots, for `snapshot save` and for slow followers.
 
-`SnapshotSources.open` returns a `SnapshotSource`: the member's database in bbolt format, read in
+`SnapshotSources.open` returns a `SnapshotSource`: the member's database in a `Format`, read in
 chunks. A worker process (`workers.snapshot`) builds it from one read transaction, so it needs
 neither the event loop nor the GIL. The pipe provides backpressure.
 
@@ -30,7 +30,7 @@ from kvorum.server.workers.pool import (
     start_worker,
     wait_committed,
 )
-from kvorum.server.workers.snapshot import HEAD
+from kvorum.server.workers.snapshot import HEAD, Format
 from kvorum.storage import Backend
 from kvorum.storage.snapshot_stream import TRAILER_BYTES
 
@@ -58,7 +58,9 @@ class SnapshotSource:
         process: subprocess.Popen[bytes],
         reader: asyncio.StreamReader,
         end: Callable[[], None],
+        form: Format,
     ) -> None:
+        self._form = form
         self._process = process
         self._reader = reader
         self._end = end
@@ -71,7 +73,8 @@ class SnapshotSource:
         self._too_slow = False
         self._closing: asyncio.Task[None] | None = None
         self.size_bytes = 0
-        """The size of the database."""
+        """The size of the database; in LMDB's format, what was read so far."""
+        self.is_complete = False
         self.consistent_index = 0
         self.term = 0
         """The term of the entry at `consistent_index`."""
@@ -80,7 +83,7 @@ class SnapshotSource:
         self.membership = b""
         """The membership at that index, as Raft snapshot data."""
         self.digest = b""
-        """SHA-256 of the database, valid after the last chunk."""
+        """SHA-256 of the database in `Format.SNAPSHOT`, valid after the last chunk."""
 
     async def start(self) -> None:
         """Wait for the worker's header, which has the size.
@@ -101,19 +104,31 @@ class SnapshotSource:
             StatusError: the worker failed; discard what was read.
             StoppedError: the member is stopping.
         """
-        if self._left == 0:
-            if not self.digest:
-                self.digest = await self._exactly(TRAILER_BYTES)
-                await self.close()  # buffered data needs no worker
+        if self.is_complete:
             return b""
+        is_sized = self._form is not Format.LMDB
+        if is_sized and self._left == 0:
+            if self._form is Format.SNAPSHOT:
+                self.digest = await self._exactly(TRAILER_BYTES)
+            return await self._complete()
         self._is_reading = True
-        chunk = await self._reader.read(min(CHUNK_BYTES, self._left))
+        chunk = await self._reader.read(min(CHUNK_BYTES, self._left) if is_sized else CHUNK_BYTES)
         self._is_reading = False
         if not chunk:
-            raise await self._failure()
-        self._left -= len(chunk)
+            if is_sized or self._closing is not None or await self._wait_exit() != 0:
+                raise await self._failure()
+            return await self._complete()
+        if is_sized:
+            self._left -= len(chunk)
+        else:
+            self.size_bytes += len(chunk)
         self._taken_bytes += len(chunk)
         return chunk
+
+    async def _complete(self) -> bytes:
+        self.is_complete = True
+        await self.close()  # buffered data needs no worker
+        return b""
 
     async def close(self) -> None:
         """Kill the worker and wait for it to exit."""
@@ -218,11 +233,11 @@ class SnapshotSources:
             raise
 
     @asynccontextmanager
-    async def for_member(self) -> AsyncIterator[SnapshotSource]:
+    async def for_member(self, form: Format) -> AsyncIterator[SnapshotSource]:
         """Open a snapshot for a follower, and retain the Raft log for its catch-up."""
         self._members += 1
         try:
-            source = await self.open()
+            source = await self.open(form=form)
             try:
                 yield source
             finally:
@@ -235,11 +250,14 @@ class SnapshotSources:
         """Return whether a follower that is catching up needs the Raft log uncompacted."""
         return self._members > 0 or monotonic_s() < self._log_retained_until_s
 
-    async def open(self, ended: Callable[[], None] | None = None) -> SnapshotSource:
+    async def open(
+        self, ended: Callable[[], None] | None = None, form: Format = Format.SNAPSHOT
+    ) -> SnapshotSource:
         """Open a snapshot that includes everything applied before this call.
 
         Args:
             ended: called when its worker has exited.
+            form: its format.
 
         Raises:
             StatusError: the worker failed.
@@ -249,7 +267,7 @@ class SnapshotSources:
             raise StoppedError
         await wait_committed(self._backend, lambda: self._stopped)
         async with self._gate.opening():
-            source = await self._spawn(ended)
+            source = await self._spawn(ended, form)
             try:
                 await source.start()
             except BaseException:
@@ -263,15 +281,15 @@ class SnapshotSources:
         for source in tuple(self._open):
             await source.close()
 
-    async def _spawn(self, ended: Callable[[], None] | None) -> SnapshotSource:
+    async def _spawn(self, ended: Callable[[], None] | None, form: Format) -> SnapshotSource:
         process, reader, transport = await start_worker(
-            _MODULE, os.fspath(self._backend.path), output_bytes_max=CHUNK_BYTES
+            _MODULE, os.fspath(self._backend.path), form, output_bytes_max=CHUNK_BYTES
         )
         started_s = monotonic_s()
 
         def end() -> None:
             transport.close()
-            if source.digest and self._times_s is not None:
+            if source.is_complete and self._times_s is not None:
                 self._times_s.observe(monotonic_s() - started_s)
             self._open.discard(source)
             if ended is not None:
@@ -279,6 +297,6 @@ class SnapshotSources:
             if not self._stopped:
                 self._backend.forget_dead_readers()
 
-        source = SnapshotSource(process, reader, end)
+        source = SnapshotSource(process, reader, end, form)
         self._open.add(source)
         return source

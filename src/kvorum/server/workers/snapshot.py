@@ -1,7 +1,7 @@
-"""Worker that streams a snapshot: `python -m kvorum.server.workers.snapshot DB`.
+"""Worker that streams a snapshot: `python -m kvorum.server.workers.snapshot DB FORMAT`.
 
-It opens the member's database read-only and writes to stdout: `HEAD` and its blocks, the database
-in bbolt format, and its SHA-256. Exit code 0 means all of it was written; otherwise stderr has the
+It opens the member's database read-only and writes to stdout: `HEAD` and its blocks, then the
+database in the given `Format`. Exit code 0 means all of it was written; otherwise stderr has the
 reason.
 
 It exits at EOF on stdin, so no reader outlives its member. Imports are minimal: it starts in 60 ms.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
+from enum import StrEnum
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -34,34 +35,49 @@ from kvorum.storage.snapshot_stream import SnapshotStream
 HEAD: Final = Struct("<QQQII")
 """Database size, consistent index, term, and the lengths of the two blocks that follow.
 
-These are the configuration (JSON, as in the bucket `meta`) and the membership (as in a Raft
-snapshot).
+The size is 0 in LMDB's format, where it is known last. The blocks are the configuration (JSON, as
+in the bucket `meta`) and the membership (as in a Raft snapshot).
 """
 NICENESS: Final = 10
 """Not 19: it would starve on a busy machine, and a slow follower would wait forever."""
 
 
+class Format(StrEnum):
+    """The format of a streamed database."""
+
+    SNAPSHOT = "snapshot"
+    """bbolt and its SHA-256, for a client."""
+    BBOLT = "bbolt"
+    """For any member."""
+    LMDB = "lmdb"
+    """For a Kvorum member, which installs it without conversion."""
+
+
 def main(arguments: list[str]) -> int:
-    (path,) = arguments
-    return run_worker(lambda: _write_snapshot(Path(path)), NICENESS)
+    path, form = arguments
+    return run_worker(lambda: _write_snapshot(Path(path), Format(form)), NICENESS)
 
 
-def _write_snapshot(path: Path) -> None:
+def _write_snapshot(path: Path, form: Format) -> None:
     with LmdbFile.open(path, live=True) as source:
-        _write(source)
+        if form is Format.LMDB:
+            _write_head(source, 0)
+            source.copy_to(STDOUT)
+            return
+        stream = SnapshotStream(source, tick=watch_input())
+        _write_head(source, stream.size_bytes)
+        for chunk in stream.chunks() if form is Format.SNAPSHOT else stream.database():
+            _write_all(chunk)
 
 
-def _write(source: LmdbFile) -> None:
-    stream = SnapshotStream(source, tick=watch_input())
+def _write_head(source: LmdbFile, size_bytes: int) -> None:
     index, term = (
         decode_u64(source.get(META.name, name) or bytes(8)) for name in (CONSISTENT_INDEX, TERM)
     )
     conf_state = source.get(META.name, CONF_STATE) or b"{}"
     membership = _membership(source)
-    _write_all(HEAD.pack(stream.size_bytes, index, term, len(conf_state), len(membership)))
+    _write_all(HEAD.pack(size_bytes, index, term, len(conf_state), len(membership)))
     _write_all(conf_state + membership)
-    for chunk in stream.chunks():
-        _write_all(chunk)
 
 
 class _Buckets:

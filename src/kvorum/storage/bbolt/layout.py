@@ -5,7 +5,8 @@ are written last. For a stream, `_Planner` first counts the pages and `_Builder`
 with the same code. A branch follows its children, so only the open page of each level is in memory.
 
 Pages are filled as bbolt does for sequential keys: to 90 %, with at least two keys, and overflow
-pages for anything larger. As in etcd, there is no freelist.
+pages for anything larger. As in etcd, there is no freelist. A `dense` file also fills its overflow
+pages to 90 %, which nearly halves it for values of 2 kB.
 """
 
 from __future__ import annotations
@@ -57,7 +58,11 @@ class BoltLayout:
     """A planned bbolt file: its size is known at once, and its bytes are built on demand."""
 
     def __init__(
-        self, buckets: Sequence[tuple[bytes, Source]], *, page_size: int = PAGE_BYTES_DEFAULT
+        self,
+        buckets: Sequence[tuple[bytes, Source]],
+        *,
+        page_size: int = PAGE_BYTES_DEFAULT,
+        dense: bool = False,
     ) -> None:
         """Plan the file, in one pass over the rows.
 
@@ -65,12 +70,13 @@ class BoltLayout:
             buckets: sorted names, each with a callable that yields chunks of sorted rows. It is
                 called once per pass, and must yield the same rows.
             page_size: in bytes.
+            dense: whether a leaf that overflows takes more rows, until its pages are full.
 
         Raises:
             ConfigError: a key or value exceeds bbolt's limit.
         """
         self._buckets = buckets
-        self._planner = _Planner(page_size)
+        self._planner = _Planner(page_size, dense)
         for _ in _lay_out(buckets, self._planner):
             pass
         self.size_bytes = self._planner.next_page * page_size
@@ -78,7 +84,7 @@ class BoltLayout:
     def chunks(self) -> Iterator[bytes]:
         """Yield the file in chunks of about 1 MiB, in a second pass over the rows."""
         plan = self._planner
-        builder = _Builder(plan.page_size)
+        builder = _Builder(plan.page_size, plan.dense)
         builder.out.append(plan.metas())
         builder.out_bytes = FIRST_DATA_PAGE * plan.page_size
         for _ in _lay_out(self._buckets, builder):
@@ -101,7 +107,7 @@ def write_bolt(file: BinaryIO, buckets: Sequence[tuple[bytes, Source]]) -> Itera
         ConfigError: a key or value exceeds bbolt's limit.
         OSError: the write failed.
     """
-    builder = _Builder(PAGE_BYTES_DEFAULT)
+    builder = _Builder(PAGE_BYTES_DEFAULT, False)
     file.seek(FIRST_DATA_PAGE * builder.page_size)
     for _ in _lay_out(buckets, builder):
         if builder.out_bytes >= CHUNK_BYTES:
@@ -132,9 +138,10 @@ def _lay_out(buckets: Sequence[tuple[bytes, Source]], planner: _Planner) -> Iter
 class _Planner:
     """Allocates page IDs."""
 
-    def __init__(self, page_size: int) -> None:
+    def __init__(self, page_size: int, dense: bool) -> None:
         assert is_page_size(page_size), page_size
         self.page_size = page_size
+        self.dense = dense
         self.next_page = FIRST_DATA_PAGE
         self.root = 0
         """The root bucket's page, known at the end."""
@@ -170,8 +177,8 @@ class _Planner:
 class _Builder(_Planner):
     """Also builds the pages, and buffers them in `out`."""
 
-    def __init__(self, page_size: int) -> None:
-        super().__init__(page_size)
+    def __init__(self, page_size: int, dense: bool) -> None:
+        super().__init__(page_size, dense)
         self.out: list[bytes] = []
         self.out_bytes = 0
 
@@ -242,7 +249,8 @@ class _Tree:
         Cost: 0.3 µs a row, and 2 µs for each page filled.
         """
         waiting, size, previous = self._rows, self._size, self._key
-        long_run = LONG_RUN_PAGES * self._planner.page_size
+        page_size, dense = self._planner.page_size, self._planner.dense
+        long_run = LONG_RUN_PAGES * page_size
         full = self._full
         count, start = len(waiting), 0
         for index, (key, value) in enumerate(rows):
@@ -251,7 +259,11 @@ class _Tree:
                 self._refuse(key_size, value_size)
             assert key > previous, (self._bucket, key, previous)
             needed = ELEMENT_BYTES + key_size + value_size
-            if size + needed > full and (count >= KEYS_PER_PAGE_MIN or size > long_run):
+            if (
+                size + needed > full
+                and (count >= KEYS_PER_PAGE_MIN or size > long_run)
+                and not (dense and page_size < size < FILL_SHARE * (size + -size % page_size))
+            ):
                 waiting += rows[start:index]
                 self._leaf(waiting, size)
                 waiting, count, size, start = [], 0, HEADER_BYTES, index

@@ -25,10 +25,12 @@ _HEADER_FIELDS = {"id": (0, 8), "flags": (8, 2), "count": (10, 2), "overflow": (
 _LEAF_FIELDS = {"flags": 0, "pos": 4, "key_size": 8, "value_size": 12}
 
 
-def build(buckets: Mapping[bytes, Sequence[Row]], page_size: int = SMALL_PAGE) -> bytearray:
+def build(
+    buckets: Mapping[bytes, Sequence[Row]], page_size: int = SMALL_PAGE, *, dense: bool = False
+) -> bytearray:
     """The bytes of a sound file."""
     sources = [(name, lambda rows=rows: iter([rows])) for name, rows in sorted(buckets.items())]
-    return bytearray(b"".join(BoltLayout(sources, page_size=page_size).chunks()))
+    return bytearray(b"".join(BoltLayout(sources, page_size=page_size, dense=dense).chunks()))
 
 
 def rows_of(count: int, value_size: int = 40, prefix: bytes = b"k") -> list[Row]:

@@ -56,9 +56,18 @@ def read(data: bytes) -> dict[bytes, list[Row]]:
 
 
 @settings(max_examples=120)
-@given(content=buckets(), page_size=st.sampled_from([1024, 4096, 16384]))
-def test_what_is_written_is_read(content: dict[bytes, list[Row]], page_size: int) -> None:
-    assert read(build(content, page_size)) == content
+@given(content=buckets(), page_size=st.sampled_from([1024, 4096, 16384]), dense=st.booleans())
+def test_what_is_written_is_read(
+    content: dict[bytes, list[Row]], page_size: int, dense: bool
+) -> None:
+    assert read(build(content, page_size, dense=dense)) == content
+
+
+@settings(max_examples=30)
+@given(size=st.integers(2040, 20_000))
+def test_a_dense_file_fills_its_overflow_pages(size: int) -> None:
+    rows = rows_of(300, size)
+    assert len(build({b"b": rows}, 4096, dense=True)) < 1.2 * size * len(rows)
 
 
 @settings(max_examples=15)
