@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from time import monotonic, time_ns
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.revision import first_row, is_tombstone, row_key
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashing
     from kvorum.mvcc.store import Store
 
-STEP_ROWS = 1000
+STEP_ROWS: Final = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
-READ_ROWS = 1000
+READ_ROWS: Final = 1000
 """The most rows scanned per step."""
-_END: list[bytes] = []
+_END: Final[list[bytes]] = []
 
 
 class Compaction:
@@ -126,10 +126,10 @@ class Compaction:
 
     def delete_dropped(self, rows_max: int = STEP_ROWS) -> bool:
         """Delete rows that the index has dropped. Returns False if the two agree already."""
-        dropped, delete = self._dropped, self._store.backend.delete
+        dropped, backend = self._dropped, self._store.backend
         count = min(rows_max, len(dropped))
         for _ in range(count):
-            delete(KEY, dropped.popleft())
+            backend.delete(KEY, dropped.popleft())
         self.rows_removed += count
         self._store.counters.rows_compacted += count
         return count > 0
@@ -148,7 +148,6 @@ class Compaction:
         store, last = self._store, first_row(self.revision + 1)
         buried = first_row(self.revision) if store.rules.keep_tombstone_at_compact else last
         index = store.index
-        drop, record_of = index.drop, index.record
         previous = first_row(store.swept_revision)
         chunks = store.backend.scan(KEY, previous, last, chunk_rows=READ_ROWS)
         for number, rows in enumerate(chunks):
@@ -158,15 +157,15 @@ class Compaction:
                 while row >= self._reached:
                     yield None
                 key = key_of(stored)
-                record = record_of(key) or b""
+                record = index.record(key) or b""
                 if record == row:
                     continue  # the key's only revision
                 if is_tombstone(row) and row < buried:
-                    yield drop(key, row + b"\0") or [row]  # the index may have dropped it
+                    yield index.drop(key, row + b"\0") or [row]  # the index may have dropped it
                 elif record.startswith(row) or (
                     record >= last and index.last_before(key, record, last) == row
                 ):
-                    yield drop(key, row)
+                    yield index.drop(key, row)
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""

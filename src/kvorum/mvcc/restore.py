@@ -20,17 +20,17 @@ from sortedcontainers import SortedList
 from kvorum.clock import monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.keyvalue import key_of, parse
+from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk
-from kvorum.mvcc.record import CREATE_AT, MARK_AT, TOMBSTONE_NUMBERS, first_known, is_alive
+from kvorum.mvcc.record import CREATE_AT, MARK_AT, is_alive
 from kvorum.mvcc.revision import (
     NEVER_COMPACTED,
-    PUT_ROW_BYTES,
     check_row,
     first_row,
     is_tombstone,
     main_of,
 )
+from kvorum.mvcc.row_indexer import RowIndexer
 from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
 from kvorum.mvcc.version_compat import Rules
 from kvorum.storage import Backend
@@ -162,9 +162,7 @@ def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
     return StoredIndex(index, leases, revision, finished, scheduled)
 
 
-def _log_progress(
-    chunks: Iterable[Sequence[Row]], total: int, log: Logger
-) -> Iterator[Sequence[Row]]:
+def _log_progress(chunks: Iterable[list[Row]], total: int, log: Logger) -> Iterator[list[Row]]:
     done, logged_s = 0, monotonic_s()
     for rows in chunks:
         yield rows
@@ -240,20 +238,15 @@ def free_incrementally(index: KeyIndex) -> None:
 
 
 class Restorer:
-    """Adds all rows to an index, and records each key's lease.
+    """Adds all rows to an index, and records each key's lease."""
 
-    Cost: 3 µs a row (CPython 3.11), a quarter of it for reading.
-    """
-
-    __slots__ = ("_compact_revision", "_index", "_leases", "_main")
+    __slots__ = ("_index", "_rows")
 
     def __init__(self, index: KeyIndex, leases: dict[bytes, int], compact_revision: int) -> None:
         self._index = index
-        self._leases = leases
-        self._compact_revision = compact_revision
-        self._main = 0
+        self._rows = RowIndexer(index, leases, compact_revision)
 
-    def run(self, chunks: Iterable[Sequence[Row]]) -> int:
+    def run(self, chunks: Iterable[list[Row]]) -> int:
         """Add every row. Returns the highest main revision, or 0.
 
         Raises:
@@ -261,7 +254,7 @@ class Restorer:
         """
         index = self._index
         for rows in chunks:
-            self._add(rows)
+            self._rows.add(rows)
         # Sorting all keys at the end costs a fifth of adding them one by one.
         records = index.records
         # `is_alive`, inlined.
@@ -269,14 +262,14 @@ class Restorer:
         index.live = SortedList(live)
         if len(live) < len(records):
             index.dead = SortedList([key for key, one in records.items() if not is_alive(one)])
-        return self._main
+        return self._rows.revision
 
-    def steps(self, chunks: Iterable[Sequence[Row]]) -> Generator[None, None, int]:
+    def steps(self, chunks: Iterable[list[Row]]) -> Generator[None, None, int]:
         """Add every row, in steps. Returns the highest main revision, or 0."""
         index = self._index
         for rows in chunks:
             for at in range(0, len(rows), STEP_ROWS):
-                self._add(rows[at : at + STEP_ROWS])
+                self._rows.add(rows[at : at + STEP_ROWS])
                 yield
         live: list[bytes] = []
         dead: list[bytes] = []
@@ -287,53 +280,4 @@ class Restorer:
             yield
         index.live = yield from _ordered(live)
         index.dead = yield from _ordered(dead)
-        return self._main
-
-    def _add(self, rows: Sequence[Row]) -> None:
-        # One flat loop with local names: each extra call costs 25 ms per 400,000 rows.
-        index, leases, main = self._index, self._leases, self._main
-        records, follow = index.records, index.follow
-        main_bytes = main.to_bytes(8, "big")
-        for row, stored in rows:
-            if row[:8] != main_bytes:
-                check_row(row)
-                main_bytes, main = row[:8], main_of(row)
-            if len(row) != PUT_ROW_BYTES:
-                check_row(row)
-                self._add_tombstone(row, main, key_of(stored))
-                continue
-            kv = parse(stored)
-            key, lease = kv.key, kv.lease
-            record = records.get(key)
-            if record is None:
-                # The key's first revision since the last compaction, whose numbers summarize the
-                # earlier ones. The empty row has none.
-                create = kv.create_revision or main
-                records[key] = first_known(row, create, kv.version or 1)
-                if create == main:
-                    self._note_birth(main, key)
-            else:
-                if not is_alive(record):
-                    self._note_birth(main, key)
-                follow(key, record, row, main)
-            if lease:
-                leases[key] = lease
-            elif leases:
-                leases.pop(key, None)
-        self._main = main
-
-    def _note_birth(self, main: int, key: bytes) -> None:
-        if main > self._compact_revision:  # older counts cannot be requested
-            self._index.key_counts.add(main, key, True)
-
-    def _add_tombstone(self, row: bytes, main: int, key: bytes) -> None:
-        index = self._index
-        record = index.records.get(key)
-        if record is None:
-            # A compaction kept only this tombstone; the next one deletes it.
-            index.records[key] = row + TOMBSTONE_NUMBERS
-        else:
-            if is_alive(record):
-                index.key_counts.add(main, key, False)
-            index.bury(key, record, row)
-        self._leases.pop(key, None)
+        return self._rows.revision
