@@ -12,16 +12,25 @@ import time
 from collections.abc import Callable
 from itertools import chain
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from kvorum.client import Client
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
+from tests.robustness.calls import Calls
 from tests.servers import Server, server_environment, start_server
-from tests.stock import BinDir, require_stock_34, require_stock_35, start_stock_etcd
+from tests.stock import (
+    BinDir,
+    require_stock_34,
+    require_stock_35,
+    require_stock_36,
+    start_stock_etcd,
+)
 
 DEADLINE_S = 60.0
 VALUE = b"v" * 3_000
@@ -107,6 +116,34 @@ def test_our_etcdctl_saves_from_stock_what_stocks_saves(
         run(tools.etcdctl, f"--endpoints={member.client_url}", "snapshot", "save", other)
     assert stock_status(path) == stock_status(other)
     assert path.stat().st_size == other.stat().st_size
+
+
+def overwrite(url: str, seed: int) -> None:
+    """Put values of about half a page and more, and compact the old ones away."""
+    rng = Random(seed)
+    with Calls(url.removeprefix("http://")) as calls:
+        for _ in range(300):
+            size = rng.choice([rng.randrange(1900, 2300), rng.randrange(9000)])
+            calls.put(b"%d" % rng.randrange(200), rng.randbytes(size))
+        calls.compact_call(CompactionRequest(revision=calls.revision() - 50, physical=True))
+
+
+@pytest.mark.parametrize("stock", [require_stock_34, require_stock_36], ids=["3.4", "3.6"])
+def test_stock_rewrites_the_dense_pages_of_a_snapshot(
+    stock: Callable[[], BinDir], tmp_path: Path
+) -> None:
+    tools, path = stock(), tmp_path / "s.db"
+    with start_server() as server:
+        overwrite(server.client_url, 1)
+        ours(server.client_url, path)
+        overwrite(server.client_url, 2)
+        expected = seen(server.client_url)
+    stock_restore(tools, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
+    with start_stock_etcd(tools, data_dir=tmp_path / "restored") as member:
+        overwrite(member.client_url, 2)
+        assert seen(member.client_url).keys == expected.keys
+    with BoltFile.open(tmp_path / "restored/member/snap/db") as file:
+        assert file.check() == []
 
 
 def test_what_was_acknowledged_before_the_call_is_in_it(tmp_path: Path) -> None:
