@@ -44,6 +44,24 @@ listen etcd
     bind 127.0.0.1:{port} proto h2
     server member {target} proto h2
 """
+FAILOVER = """
+global
+    maxconn 100
+defaults
+    timeout connect 30s
+    timeout client 120s
+    timeout server 120s
+    timeout check 2s
+backend health
+    option httpchk GET /health
+    server first {target} check inter 500ms fall 2
+listen etcd
+    mode {mode}
+    bind 127.0.0.1:{port} {proto}
+    server first {target} {proto} track health/first
+    server other {backup} {proto} backup
+"""
+"""Like most balancers, it leaves open connections and streams on a member that fails its check."""
 
 
 @contextmanager
@@ -73,15 +91,23 @@ def start_listener(
 
 
 @contextmanager
-def start_balancer(name: str, target: str, directory: Path) -> Iterator[str]:
-    """Run "nginx" or "haproxy" in front of `target`, and yield its endpoint."""
+def start_balancer(
+    name: str, target: str, directory: Path, *, backup: str = "", mode: str = "http"
+) -> Iterator[str]:
+    """Run "nginx" or "haproxy" in front of `target`, and yield its endpoint.
+
+    HAProxy can fail over to `backup`: for each call in `mode` "http", for each connection in "tcp".
+    """
     program, port, file = Path("/usr/sbin", name), free_port(), directory / "balancer.conf"
     if not program.exists():
         pytest.skip(f"no {program}: install Debian's {name}")
     template, flags = {
         "nginx": (NGINX, ["-e", "stderr", "-p", str(directory), "-c"]),
-        "haproxy": (HAPROXY, ["-db", "-f"]),
+        "haproxy": (FAILOVER if backup else HAPROXY, ["-db", "-f"]),
     }[name]
-    file.write_text(template.format(port=port, target=target))
+    proto = "proto h2" if mode == "http" else ""
+    file.write_text(
+        template.format(port=port, target=target, backup=backup, mode=mode, proto=proto)
+    )
     with start_listener([str(program), *flags, str(file)], port, directory):
         yield f"127.0.0.1:{port}"

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import AsyncExitStack, nullcontext
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from kvorum import Etcd, Event, LockLostError, LockTimeoutError
+from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
+from kvorum.client import Client, ClientOptions, PrefixCache
 from kvorum.errors import LeaseNotFoundError
-from tests.cluster import start_member, wait_for
+from tests.cluster import start_cluster, start_member, wait_for
 from tests.interop.balancers import start_balancer
+from tests.unit.client.fakes import until
 
 WAIT_S = 30.0
 
@@ -80,3 +85,50 @@ def test_keys_leases_watches_and_locks_work(etcd: Etcd) -> None:
     check_keys(etcd)
     check_leases(etcd)
     check_locks(etcd)
+
+
+async def start_waiters(stack: AsyncExitStack, endpoint: str, name: str) -> dict[str, Any]:
+    """Wait for the key "key" and for a lock in every way, each on its own connection."""
+    options, enter = ClientOptions(watch_progress_interval_s=1), stack.enter_async_context
+    one, two, three = [await enter(Client(endpoint, options=options)) for _ in range(3)]
+    watcher, cache = await enter(one.watch(b"key")), await enter(PrefixCache(two, b"key"))
+    watch = await enter((await enter(AsyncEtcd(endpoint))).watch("key"))
+    lock = (await enter(three.session(ttl_s=300))).lock(name.encode())
+    waits = {
+        "Client.watch": anext(watcher),
+        "AsyncEtcd.watch": anext(watch),
+        "cache": until(lambda: b"key" in cache, WAIT_S),
+        "lock": lock.acquire(),
+    }
+    tasks = {f"{kind} by {name}": asyncio.ensure_future(wait) for kind, wait in waits.items()}
+    for task in tasks.values():
+        stack.callback(task.cancel)
+    await until(lambda: three._watches.stream(require_leader=False)._running, WAIT_S)
+    return tasks
+
+
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+async def test_waiters_behind_a_balancer_leave_a_member_that_is_cut_off(
+    kind: str, tmp_path: Path
+) -> None:
+    async with AsyncExitStack() as stack:
+        cluster = stack.enter_context(start_cluster([kind] * 3, proxied=True))
+        leader = cluster.wait_leader()
+        alone, third = (leader + 1) % 3, (leader + 2) % 3
+        first, backup = cluster.targets[alone], cluster.targets[leader]
+        direct = await stack.enter_async_context(Client(backup))
+        holder = await stack.enter_async_context(direct.session(ttl_s=300))
+        waiters = {}
+        for mode in ("http", "tcp"):
+            (tmp_path / mode).mkdir()
+            balancer = start_balancer("haproxy", first, tmp_path / mode, backup=backup, mode=mode)
+            await holder.lock(mode.encode()).acquire()
+            waiters |= await start_waiters(stack, stack.enter_context(balancer), mode)
+        assert cluster.proxy is not None
+        cluster.proxy.cut([alone], [leader, third])
+        stack.callback(cluster.proxy.heal)
+        await direct.kv.put(b"key")
+        await holder.close()
+        await asyncio.wait(waiters.values(), timeout=WAIT_S)
+        assert [name for name, task in waiters.items() if not task.done()] == []
+        await asyncio.gather(*waiters.values())

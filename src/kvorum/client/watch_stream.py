@@ -10,8 +10,9 @@ A watcher is in at most one of these, and in none once it is done:
     _running   it is active on the member, keyed by watch ID
     _paused    its consumer is slow; it resumes when the buffer is drained (see WatchLimits)
 
-With several endpoints the stream always asks for a leader, so that a member that is cut off closes
-it. If no member has one, it connects without asking, to serve the history, and soon tries again.
+The stream always asks for a leader, so that a member that is cut off closes it: even a single
+endpoint may be a load balancer. If no endpoint has a leader, it connects without asking, to serve
+the history, and soon tries again.
 """
 
 from __future__ import annotations
@@ -153,8 +154,7 @@ class WatchStream:
             await asyncio.sleep(delay_s)
 
     async def _connect_and_serve(self) -> None:
-        endpoints_count = len(self._transport.ring)
-        may_find_leader = endpoints_count > max(1, self._no_leader_count)
+        may_find_leader = len(self._transport.ring) > self._no_leader_count
         self._asks_for_leader = self.require_leader or may_find_leader
         metadata = REQUIRE_LEADER if self._asks_for_leader else ()
         stream = await self._transport.open_stream(WATCH, metadata)
@@ -242,7 +242,7 @@ class WatchStream:
         transport, progress = self._transport, self._progress
         while True:
             await asyncio.sleep(transport.options.watch_progress_interval_s)
-            if not self._asks_for_leader and len(transport.ring) > 1:
+            if not self._asks_for_leader:
                 return
             if progress.is_reliable is None and self._running:
                 progress.is_reliable = await has_reliable_progress(
@@ -325,8 +325,7 @@ class WatchStream:
                 watcher.on_progress(shown)
 
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
-        is_fallback = not self._asks_for_leader and len(self._transport.ring) > 1
-        self._is_healthy = not is_fallback
+        self._is_healthy = self._asks_for_leader
         self._renewals_count = self._no_leader_count = 0
         self._member_id = response.header.member_id
         if response.canceled:
@@ -334,7 +333,7 @@ class WatchStream:
             return
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
-        watcher.history.add(response.header, has_leader=not is_fallback)
+        watcher.history.add(response.header, has_leader=self._asks_for_leader)
         watcher.on_created(response)
         if watcher.is_done:
             self._stop_running(watcher)

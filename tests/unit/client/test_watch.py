@@ -305,7 +305,7 @@ async def test_a_leader_can_be_required() -> None:
         with pytest.raises(NoLeaderError):
             await anext(strict)
         await client.watch(b"k").wait_created()
-        assert [m.get("hasleader") for m in member.metadata] == ["true", None]
+        assert [m.get("hasleader") for m in member.metadata] == ["true", "true"]
 
 
 async def test_without_that_a_missing_leader_is_waited_for() -> None:

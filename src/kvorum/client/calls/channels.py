@@ -93,6 +93,11 @@ class Channels:
         headers = request_headers(endpoint.authority, is_secure, path, metadata, timeout_s)
         return GrpcCall(connection, headers, request, timeout_s)
 
+    def redial(self, endpoint: Endpoint) -> None:
+        """Give later calls a new connection, for which a TCP balancer may pick another member."""
+        if (connection := self.established(asyncio.get_running_loop(), endpoint)) is not None:
+            connection.drain()
+
     def established(self, loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> Connection | None:
         """Return a loop's connection to an endpoint if it works. Any thread may ask."""
         connection = self._current.get((loop, endpoint.text))

@@ -28,6 +28,8 @@ DIAL_S_MIN: Final = 5.0
 FRESH_S: Final = 0.005
 """After a longer silence, `catch_up` is worth its system call."""
 CATCH_UP_ITERATIONS_MAX: Final = 16
+DRAIN_AGE_S_MIN: Final = 2.0
+"""Limits the handshakes that a cluster without a leader gets from each client."""
 
 Dial = Callable[[Endpoint, asyncio.Protocol], Awaitable[socket.socket]]
 """Connects a protocol. Raises OSError with the reason as its text."""
@@ -45,6 +47,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
+        self._dialed_s = self._received_s
         self.raw: socket.socket | None = None
         self._greeted = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
@@ -120,6 +123,12 @@ class Connection(asyncio.Protocol):
         stream = self.http2.open(headers, body, receiver)
         self._flush()
         return stream
+
+    def drain(self) -> None:
+        """Open no more streams, and close after the last one, unless the connection is new."""
+        if monotonic() - self._dialed_s >= DRAIN_AGE_S_MIN:
+            self.http2.is_draining = True
+            self._schedule_flush()
 
     def close(self) -> None:
         """Close the connection. Its calls raise `ClientClosedError`."""

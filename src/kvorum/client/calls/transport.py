@@ -25,7 +25,14 @@ from kvorum.client.errors import (
     TransportError,
 )
 from kvorum.client.options import ClientOptions
-from kvorum.errors import Code, PermissionDeniedError, StatusError, WireError
+from kvorum.errors import (
+    Code,
+    NoLeaderError,
+    PermissionDeniedError,
+    RequestTimeoutError,
+    StatusError,
+    WireError,
+)
 from kvorum.proto.rpc_pb2 import (
     AuthenticateRequest,
     AuthenticateResponse,
@@ -148,6 +155,7 @@ class Transport:
             except WireError as error:
                 first = None
                 attempt_timeout_s *= 2
+                self._redial_if_cut_off(target, error)
                 if retry is None:
                     retry = self.retry(ring, search, is_read=method.is_read)
                 raised = await retry.after(target, error)
@@ -352,6 +360,11 @@ class Transport:
         """Fail over after a stream error, unless a new token will fix it."""
         if not self._token.renews(error):
             self.ring.failed(endpoint)
+        self._redial_if_cut_off(endpoint, error)
+
+    def _redial_if_cut_off(self, endpoint: Endpoint, error: WireError) -> None:
+        if isinstance(error, (NoLeaderError, RequestTimeoutError)):
+            self._channels.redial(endpoint)
 
     def renews_token(self, error: WireError) -> bool:
         """Return whether `error` is about credentials that the next call will refresh."""
