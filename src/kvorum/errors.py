@@ -16,7 +16,8 @@ Source: etcd api/v3rpc/rpctypes/error.go; docs/facts/client.md, "Errors".
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import ClassVar
+
+from kvorum.static import ClassVar
 
 
 class Code(IntEnum):

@@ -9,9 +9,6 @@ Requests and responses are the protobuf messages in `kvorum.proto.rpc_pb2`. Serv
 as the classes in `kvorum.errors`, and transport errors as those in `kvorum.client.errors`.
 """
 
-from contextlib import suppress
-from importlib import import_module
-
 # Names are loaded on first use, so that `calls.blocking` can be imported without asyncio.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,6 +58,9 @@ else:
     """The first that has a name supplies it."""
 
     def __getattr__(name: str) -> object:
+        from contextlib import suppress  # noqa: PLC0415
+        from importlib import import_module  # noqa: PLC0415
+
         for module in _MODULES if name in __all__ else ():
             if (value := getattr(import_module(module, __name__), name, None)) is not None:
                 return globals().setdefault(name, value)

@@ -16,8 +16,6 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 from kvorum.errors import (
     Code,
     CompactedError,
@@ -27,6 +25,7 @@ from kvorum.errors import (
     WireError,
     status_of,
 )
+from kvorum.static import ClassVar
 
 
 class TransportError(UnavailableError):

@@ -11,7 +11,6 @@ Source: RFC 9113; the numbers in comments are its sections.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
 
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.frames import (
@@ -33,6 +32,7 @@ from kvorum.http2.frames import (
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.receiving import RENEWED_BYTES, Endpoint
 from kvorum.http2.streams import TABLE_EMPTIED, Stream
+from kvorum.static import Final, Protocol
 
 LAST_STREAM_ID: Final = WINDOW_MAX
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))

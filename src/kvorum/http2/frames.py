@@ -6,9 +6,9 @@ Source: RFC 9113, sections 4, 6 and 7.
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final
 
 from kvorum.http2.errors import ErrorCode, Http2Error
+from kvorum.static import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+
+from kvorum.static import Any, Final
 
 Headers = Sequence[tuple[bytes, bytes]]
 

@@ -8,7 +8,7 @@ Source: RFC 7541, 5.2 and appendix B.
 
 from __future__ import annotations
 
-from typing import Final
+from kvorum.static import Final
 
 _CODE_BITS: Final = (
     "dnsssssssoussussssssssusssssssss6aacd68baa8b8666555666666678f6ca"

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final
 
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import (
@@ -35,6 +34,7 @@ from kvorum.http2.frames import (
     frame,
 )
 from kvorum.http2.streams import Stream
+from kvorum.static import Final
 
 LATE_STREAMS_MAX: Final = 1024
 """Streams that we closed first are remembered, because the client may still send trailers."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
 
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import (
@@ -20,6 +19,7 @@ from kvorum.http2.frames import (
     header_frames,
 )
 from kvorum.http2.headers import DecodedHeaders
+from kvorum.static import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from kvorum.http2.sending import Sender

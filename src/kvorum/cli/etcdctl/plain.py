@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from kvorum.cli.shared.stdio import write, write_error, write_text
+from kvorum.static import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kvorum.proto.kv_pb2 import KeyValue

@@ -6,12 +6,11 @@ module does not cover, and continues after a failed attempt as if it had made it
 
 from __future__ import annotations
 
+import _socket as socket  # see `blocking`
 import os
 import re
-import socket
 from collections.abc import Callable, Mapping
 from time import monotonic, perf_counter_ns
-from typing import TYPE_CHECKING, Any
 
 from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
 from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
@@ -20,6 +19,7 @@ from kvorum.client.calls.blocking import BlockingConnection, patience_s
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
+from kvorum.static import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from kvorum.cli.etcdctl.display import Display
@@ -121,7 +121,7 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
         elif scheme == "https":
             return None
         # A str host would import the IDNA codec.
-        addresses = socket.getaddrinfo(host.encode(), int(port), type=socket.SOCK_STREAM)
+        addresses = socket.getaddrinfo(host.encode(), int(port), 0, socket.SOCK_STREAM)
     except (OSError, ConfigError):
         return None
     keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s

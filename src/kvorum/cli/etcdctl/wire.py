@@ -8,7 +8,8 @@ Source: kvorum/proto/rpc.proto, kv.proto; the protobuf encoding specification.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+
+from kvorum.static import Any
 
 BY_HAND_BYTES_MAX = 32 * 1024
 """Above this size, importing and using the message classes is faster."""

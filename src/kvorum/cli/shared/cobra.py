@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from importlib import import_module
 
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import BOOL, Flag, FlagError, FlagSet, Kind
@@ -213,7 +212,7 @@ class Group:
         """Import and return a subcommand."""
         module, _, attribute = self._modules[name].partition(":")
         try:
-            child = getattr(import_module(module), attribute)
+            child = getattr(__import__(module, fromlist=[attribute]), attribute)
         except ImportError as error:
             if not needs_linux(error):
                 raise

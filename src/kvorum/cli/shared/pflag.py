@@ -8,7 +8,6 @@ Source: spf13/pflag 1.0.5, as in stock etcdctl 3.5.1.
 
 from __future__ import annotations
 
-import csv
 from collections.abc import Callable, Iterable, Sequence
 
 from kvorum.golang.quote import quote, quote_first_byte
@@ -52,6 +51,10 @@ class Kind:
 def _strings(text: str) -> list[str]:
     if not text:
         return []
+    if text.isprintable() and '"' not in text:
+        return text.split(",")
+    import csv  # noqa: PLC0415 - rarely needed
+
     try:
         return next(csv.reader([text], strict=True))
     except csv.Error as error:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from contextlib import suppress
 
 from kvorum.cli.shared.cobra import Context, flags_of
 from kvorum.cli.shared.exits import CommandError, Exit
@@ -117,8 +116,10 @@ def load_settings(
     }
     for variable, name in by_variable.items():
         if name not in flag_set.changed and environment.get(variable):
-            with suppress(FlagError):
+            try:
                 flag_set.set(name, environment[variable])
+            except FlagError:
+                continue
     for variable, value in environment.items():
         if not variable.startswith(PREFIX) or variable in SPECIAL_VARIABLES | known_variables:
             continue

@@ -7,12 +7,10 @@ failed dial is not reported either, since the transport dials again and gives th
 
 from __future__ import annotations
 
+import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a non-blocking one
 import os
-import selectors
-import socket
-from contextlib import suppress
+import select
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.calls.call_state import NOT_UNARY, CallState, framed
 from kvorum.client.calls.limits import KEEPALIVE_TIME_S_MIN, LIMITS, UNSENT_BYTES_MAX
@@ -27,6 +25,7 @@ from kvorum.client.calls.status import (
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import WireError
 from kvorum.http2.client import PING_ACK_DELAY_S, ClientConnection
+from kvorum.static import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -85,14 +84,11 @@ class BlockingConnection:
             self._sock = socket.socket(family)
         except OSError:
             return False
-        # Not epoll or kqueue, whose state a forked child would share.
-        self._selector: Any = getattr(selectors, "PollSelector", selectors.SelectSelector)()
-        self._key = self._selector.register(self._sock, selectors.EVENT_WRITE)
         is_open = False
         try:
             self._connect(address, context, host)
             if not self.http2.closing:
-                self._select(end_s)
+                self._select(end_s, is_writing=True)
             while not self.http2.has_preface and not self.http2.closing and monotonic() < end_s:
                 self._exchange(end_s)
             is_open = self.http2.can_open()
@@ -167,12 +163,13 @@ class BlockingConnection:
     def abort(self) -> None:
         """Make a call in flight raise `ClientClosedError`."""
         self.is_closed_by_client = True
-        with suppress(OSError):
+        try:
             self._sock.shutdown(socket.SHUT_RDWR)
+        except OSError:
+            return
 
     def close(self) -> None:
         self.http2.lost(CLOSED)
-        self._selector.close()
         self._sock.close()
         self.is_closed = True
 
@@ -181,14 +178,17 @@ class BlockingConnection:
         if self.http2.closing:
             self.http2.lost(CLOSED)
             return
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._unsent else 0)
-        if events != self._key.events:
-            self._key = self._selector.modify(self._sock, events)
-        self._select(end_s)
+        self._select(end_s, is_writing=bool(self._unsent))
         self._read()
 
-    def _select(self, end_s: float) -> None:
-        self._selector.select(min(end_s - monotonic(), _WAIT_S_MAX))
+    def _select(self, end_s: float, *, is_writing: bool) -> None:
+        sock, wait_s = self._sock, max(0.0, min(end_s - monotonic(), _WAIT_S_MAX))
+        if hasattr(select, "poll"):  # not epoll or kqueue, whose state a forked child would share
+            poll = select.poll()
+            poll.register(sock, select.POLLIN | (select.POLLOUT if is_writing else 0))
+            poll.poll(wait_s * 1000)
+        else:  # on Windows, a failed connect is an exceptional condition
+            select.select([sock], [sock] if is_writing else [], [sock], wait_s)
         if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our socket
             import threading  # noqa: PLC0415
 

@@ -8,8 +8,6 @@ Source: gRPC over HTTP/2; texts: grpc-go.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
-
 from kvorum.client.calls.status import read_head, wire_error
 from kvorum.client.errors import (
     ClientClosedError,
@@ -20,6 +18,7 @@ from kvorum.client.errors import (
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.streams import Stream
+from kvorum.static import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from kvorum.client.calls.blocking import BlockingConnection

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 from functools import lru_cache
 from math import ceil
-from typing import TYPE_CHECKING, Final
 
 from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError, from_wire
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.hpack import literal
+from kvorum.static import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from kvorum.client.calls.token import Metadata

@@ -131,6 +131,7 @@ def test_a_write_with_an_unknown_outcome_is_not_sent_again(server: Server) -> No
 @pytest.mark.parametrize("line", ["get a", "put z 1", "member list", "endpoint health"])
 def test_a_good_answer_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
+    slow |= {"contextlib", "csv", "selectors", "socket", "typing"}
     words = f"--endpoints={server.target}", *line.split()
     # Several tries, because a member that stalls is left to the library.
     assert any(not imported_by("etcdctl", *words) & slow for _ in range(5))

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
 
 from kvorum.cli.etcdctl.commands.key_range import key_range
 from kvorum.cli.etcdctl.consistency import CONSISTENCIES, CONSISTENCY_TEXT, is_serializable
@@ -14,6 +12,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.cli.shared.settings import load_settings
+from kvorum.static import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from kvorum.cli.etcdctl.display import Display
@@ -70,6 +69,8 @@ def get(call: Context) -> None:
 
 async def _streamed(session: Session, fields: Mapping[str, Any]) -> RangeResponse:
     """Merge the chunks of a RangeStream, which avoids the message size limit."""
+    from contextlib import aclosing  # noqa: PLC0415
+
     from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse  # noqa: PLC0415
 
     whole = RangeResponse()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from kvorum.cli.etcdctl.unary import run_unary
 from kvorum.cli.etcdctl.wire import PUT
@@ -14,6 +13,7 @@ from kvorum.cli.shared.settings import load_settings
 from kvorum.cli.shared.stdio import stdin
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.values import GoParseError, parse_int
+from kvorum.static import Any
 
 _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 
