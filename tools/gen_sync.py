@@ -49,6 +49,11 @@ EXTRA = {
 def __iter__(self) -> Self:
     return self
 def __next__(self) -> Event[T]:
+    if self._ready:  # hot path: even `os.getpid` costs as much as an event
+        try:
+            return self._ready.popleft()
+        except IndexError:  # another thread was first
+            pass
     if (event := self._poll(None)) is None:
         raise StopIteration
     return event

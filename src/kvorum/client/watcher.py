@@ -62,6 +62,7 @@ class Watcher:
         "on_resumed",
         "progress_requests_count",
         "stream",
+        "take",
         "watch_id",
     )
 
@@ -79,6 +80,8 @@ class Watcher:
         self.history = History()
         self.on_resumed: Callable[[], None] | None = None
         """Called when the watch has been created again, before any further response."""
+        self.take: Callable[[WatchResponse], bool] | None = None
+        """Is offered each response while none is buffered, and returns whether it took it."""
         self.progress_requests_count = 0
         """The progress requests that preceded the create request on its connection."""
         self.watch_id = 0
@@ -247,6 +250,8 @@ class Watcher:
         return joined
 
     def _add(self, response: WatchResponse) -> None:
+        if self.take is not None and not self._responses and self.take(response):
+            return
         self._responses.append(response)
         self._size_bytes += response.ByteSize()
         self._arrived.set()

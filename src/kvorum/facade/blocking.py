@@ -23,8 +23,11 @@ from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.retry import Deadline
 from kvorum.errors import WireError
 from kvorum.facade.resource import R, check_callback, log
+from kvorum.proto.rpc_pb2 import WatchResponse
 
 CLEANUP_S_MAX: Final = 2.0
+READ_AHEAD_MAX: Final = 16
+"""The responses that a watch converts before its caller has taken the earlier events."""
 UNARY_METHODS: Final = frozenset(
     {"get", "get_entry", "get_prefix", "leader", "put", "put_if_not_exists", "replace"}
     | {"delete", "delete_prefix", "transaction"}
@@ -313,7 +316,10 @@ class BlockingWatch(Blocking):
     def __init__(self, new_twin: Callable[[], Any]) -> None:
         super().__init__(new_twin)
         self._is_reading_ahead = False
+        self._ahead_count = self._filling_count = 0
         self._waiters: set[queue.SimpleQueue[None]] = set()
+        self._ready: deque[Any] | None = None
+        """The twin's events once they are known to be the caller's, unless this is a child."""
 
     def _poll(self, timeout_s: float | None) -> Any:
         twin = self._twin
@@ -345,8 +351,17 @@ class BlockingWatch(Blocking):
             self._waiters.discard(waiter)
 
     async def _fill(self, twin: Any, timeout_s: float | None) -> None:
-        await twin._fill(timeout_s)
-        if not self._is_reading_ahead:
+        """Wait for events, and then read ahead. The two would take each other's responses."""
+        if self._is_reading_ahead:
+            return
+        self._filling_count += 1
+        try:
+            await twin._fill(timeout_s)
+        finally:
+            self._filling_count -= 1
+        self._ready = twin._events
+        _read_watches.add(self)
+        if not self._filling_count:
             self._is_reading_ahead = True
             _Loop.current().start(self._read_ahead(twin))
 
@@ -355,6 +370,7 @@ class BlockingWatch(Blocking):
         is_behind = False
         try:
             while not is_behind and not twin._is_cancelled:
+                twin._watcher.take = partial(self._take, twin)
                 events = await twin._next_events()
                 is_behind = bool(twin._events)
                 twin._events.extend(events)
@@ -362,12 +378,37 @@ class BlockingWatch(Blocking):
         except WireError:
             pass  # `_fill` raises it again, once the caller has taken the events
         finally:
+            twin._watcher.take = None
             self._is_reading_ahead = False
             self._wake()
+
+    def _take(self, twin: Any, response: WatchResponse) -> bool:
+        """Hand a response straight to the caller, which saves an iteration of the loop."""
+        self._ahead_count = self._ahead_count + 1 if twin._events else 0
+        if self._ahead_count >= READ_AHEAD_MAX:
+            return False
+        try:
+            twin._events.extend(twin._context.codec.events(response.events))
+        except UnicodeError:  # must not end the other watches of the stream
+            return False
+        self._wake()
+        return True
 
     def _wake(self) -> None:
         for waiter in tuple(self._waiters):
             waiter.put(None)
+
+
+_read_watches: weakref.WeakSet[BlockingWatch] = weakref.WeakSet()
+
+
+def _forget_ready_events() -> None:
+    for watch in _read_watches:
+        watch._ready = None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_ready_events)
 
 
 class BlockingCache(Blocking):

@@ -117,6 +117,11 @@ class Watch(BlockingWatch, Generic[T]):
         return self
 
     def __next__(self) -> Event[T]:
+        if self._ready:
+            try:
+                return self._ready.popleft()
+            except IndexError:
+                pass
         if (event := self._poll(None)) is None:
             raise StopIteration
         return event

@@ -51,7 +51,17 @@ with etcd.lock("job") as lock, etcd.lease(60) as lease, etcd.watch("n") as watch
     assert [next(watch).value for _ in children] == ["1", "2", "3"]
     assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0, 0]
     etcd.put("n", "parent", lease=lease, guard=lock)
+    etcd.put("n", "last")
     assert next(watch).value == "parent"
+    while not watch._ready:
+        etcd.get("n")
+    if not (pid := os.fork()):  # the event that has arrived is the parent's
+        try:
+            next(watch)
+        except RuntimeError:
+            os._exit(0)
+        os._exit(1)
+    assert (os.waitpid(pid, 0)[1], next(watch).value) == (0, "last")
 """
 
 GREENLETS = """

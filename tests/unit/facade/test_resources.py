@@ -14,11 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
+from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError, Watch
 from kvorum.client import ClientClosedError
 from kvorum.errors import CompactedError
 from kvorum.facade import blocking
+from kvorum.facade.blocking import READ_AHEAD_MAX
 from kvorum.testing import EtcdCluster
+from tests.cluster import wait_for
+from tests.seeds import seeds
 from tests.servers import free_port
 
 
@@ -214,6 +217,36 @@ def test_a_callback_may_block_fail_and_cancel(etcd: Etcd, caplog: pytest.LogCapt
     watch.wait()
     assert [seen.get() for _ in range(seen.qsize())] == [("1", "x"), ("2", "x")]
     assert "ValueError: mine" in caplog.text
+
+
+def test_threads_that_share_a_watch_get_each_event_once_however_far_they_lag(etcd: Etcd) -> None:
+    def consume(watch: Watch, counts: queue.SimpleQueue[int], seen: list[int]) -> None:
+        while count := counts.get():
+            for _ in range(count):
+                seen.append(next(watch).revision)
+
+    for seed in seeds(5):
+        rng, written = random.Random(seed), []
+        seen: list[list[int]] = [[], [], []]
+        counts: queue.SimpleQueue[int] = queue.SimpleQueue()
+        with ThreadPoolExecutor(3) as pool, etcd.watch("shared") as watch:
+            try:
+                for own in seen:
+                    pool.submit(consume, watch, counts, own)
+                for _ in range(10):
+                    count = rng.choice([1, 2, 3, 3 * READ_AHEAD_MAX])
+                    before = rng.randint(0, min(count, 3))  # the threads that wait first
+                    for _ in range(before):
+                        counts.put(1)
+                    written += [etcd.put("shared", "") for _ in range(count)]
+                    if count > before:
+                        counts.put(count - before)
+                    wait_for(lambda: sum(map(len, seen)) == len(written) or None, 30, "events")  # noqa: B023
+            finally:
+                for _ in seen:
+                    counts.put(0)
+        assert all(own == sorted(own) for own in seen)
+        assert sorted(revision for own in seen for revision in own) == written
 
 
 def test_a_watch_raises_when_its_history_is_gone(etcd: Etcd) -> None:
