@@ -204,6 +204,7 @@ def test_a_second_start_in_the_same_folder_is_refused_and_stops_nobody(tmp_path:
             errors = refusal(second)
         assert errors.startswith(f"Error: the cluster in {tmp_path} is running: m1 is process ")
         assert all(is_healthy(port) for port in ports[:3])
+        assert run_told([errors.split("`")[1]]) == "stopped: m1, m2, m3\n"
 
 
 def test_a_port_in_use_is_told(tmp_path: Path) -> None:
@@ -297,7 +298,7 @@ def test_with_tls_only_who_has_a_certificate_gets_in(tmp_path: Path) -> None:
         exports = [line for line in told.splitlines() if " export ETCDCTL_" in line]
         assert len(exports) == 4
         for command, expected in (
-            ("etcdctl put greeting hello", "OK"),
+            ("\n".join(line for line in told.splitlines() if "  etcdctl " in line), "\nhello\n"),
             (told.partition("curl ")[1] + told.partition("curl ")[2].partition("\n")[0], "true"),
         ):
             assert expected in run_told([*exports, command])

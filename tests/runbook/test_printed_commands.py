@@ -12,17 +12,74 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import ops
-from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
-from kvorum.cli.kvorum.root import ROOT
-from kvorum.cli.shared.cobra import find, flag_set_of, flags_of
-from kvorum.proto.rpc_pb2 import DeleteRangeRequest
+import kvorum as package
+from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, AlarmResponse, DeleteRangeRequest
 from tests.cluster import start_cluster, wait_for
 from tests.robustness.calls import Calls
 from tests.runbook.changing import runs_in, start_as_told
-from tests.runbook.commands import output_of
-from tests.runbook.operating import DEADLINE_S, FAILED, KVORUM, answer_of, kvorum
+from tests.runbook.commands import OURS, output_of
+from tests.runbook.operating import (
+    DEADLINE_S,
+    FAILED,
+    KVORUM,
+    REFUSED,
+    STATE,
+    WRONG_USE,
+    answer_of,
+    kvorum,
+)
+from tests.runbook.test_maintaining import QUOTA_BYTES, fill
 from tests.servers import free_port, server_environment, start_server
+
+NAMES = {"etcd grpc-proxy", "kvorum keys rollback", "kvorum member replace", "kvorum {}"}
+"""Commands that a text names without advising to run them."""
+IN_THEIR_SITUATION = {
+    "etcdctl alarm disarm",
+    "etcdctl downgrade cancel",
+    "etcdctl downgrade enable 1",
+    "etcdctl member promote 1",
+    "kvorum defrag --cluster --auto-disalarm",
+    "kvorum local-cluster --dir=1 stop",  # tests/test_up.py
+    "kvorum member replace OLD",
+    "kvorum member replace OLD --name=NEW --peer-url=URL",
+    "kvorum member remove MEMBER",
+    "kvorum pki show https://HOST:PORT",
+    "kvorum recover-quorum",
+    "kvorum recover-quorum --data-dir=DIR",
+}
+"""Advice that needs more than one healthy member, and has its own test."""
+COMPLETED = {
+    "etcdctl member add NAME --peer-urls=URL": "--learner",
+    "kvorum keys busy": "--seconds=1",
+    "kvorum keys rollback PREFIX": "--to-revision=REVISION",
+    "kvorum member add NAME": "--peer-url=URL --dry-run",
+    "kvorum upgrade run": "--dry-run",
+}
+"""What an operator adds. Without --dry-run, these two wait for a member to be started."""
+
+
+def run(line: str, endpoint: str = "", code: int = 0) -> str:
+    """Run a printed command line, and return all that it prints."""
+    program, *words = shlex.split(line)
+    done = subprocess.run(
+        [*{"kvorum": KVORUM, "etcdctl": OURS}[program], *words],
+        env=server_environment({"ETCDCTL_ENDPOINTS": endpoint} if endpoint else {}) | STATE,
+        capture_output=True,
+        text=True,
+        timeout=DEADLINE_S,
+        check=False,
+    )
+    assert done.returncode == code, (line, done.stdout, done.stderr)
+    return done.stdout + done.stderr
+
+
+def filled(line: str, **values: object) -> str:
+    """Replace the placeholders of a command."""
+    return re.sub(r"\b[A-Z]{3,}\b", lambda found: str(values[found[0]]), line)
+
+
+def quoted(text: str) -> list[str]:
+    return re.findall(r"`((?:kvorum|etcdctl|etcdutl|etcd) [^`\n]+)`", text)
 
 
 def messages(path: Path) -> list[str]:
@@ -41,25 +98,32 @@ def messages(path: Path) -> list[str]:
     return texts
 
 
-def test_every_command_in_advice_exists_and_has_its_required_flags() -> None:
-    folder = Path(ops.__file__).parent
-    paths = [
-        path
-        for part in (".", "backup", "deploy", "doctor", "keys")
-        for path in folder.glob(f"{part}/*.py")
-    ]
-    texts = "\n".join(text for path in paths for text in messages(path))
-    lines = set(re.findall(r"`((?:kvorum|etcdctl) [^`\n]+)`", texts))
-    assert len(lines) > 10
-    for line in lines:
-        program, *words = shlex.split(line)
-        root = ROOT if program == "kvorum" else ETCDCTL
-        found = find(root, words)
-        assert found.unknown is None, line
-        flag_set = flag_set_of(found.command, flags_of(root))
-        flag_set.parse(found.line)
-        if not flag_set.values["help"]:
-            flag_set.check_required()
+@pytest.mark.slow
+def test_every_command_in_a_message_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = Path(package.__file__).parent
+    paths = [path for part in ("ops", "cli/kvorum") for path in (folder / part).rglob("*.py")]
+    lines = {line for path in paths for text in messages(path) for line in quoted(text)}
+    assert lines >= NAMES | IN_THEIR_SITUATION | COMPLETED.keys()
+    monkeypatch.chdir(tmp_path)
+    with start_server() as server, Calls(server.target) as calls:
+        hint = run("kvorum pki init").partition("Next: ")[2].partition("\n")[0]
+        run(filled(hint, NAME="m1", ADDRESS="127.0.0.1"))
+        run("kvorum pki issue client old")
+        Path("store").mkdir()
+        run("kvorum backup --once --store=store", server.target)
+        values = {"STORE": "store", "KEY": "key", "PREFIX": "k", "NAME": "m2", "SIZE": 1}
+        values["URL"] = f"http://127.0.0.1:{free_port()}"
+        files = {"show": "pki/m1.crt", "revoke": "pki/old.crt"}
+        # A new member comes last, because it is never started.
+        ordered = sorted(lines - NAMES - IN_THEIR_SITUATION, key=lambda x: ("-urls=" in x, x))
+        for number, line in enumerate(ordered):
+            revision = calls.put(b"key", b"value").header.revision
+            calls.delete_call(DeleteRangeRequest(key=b"key"), timeout=DEADLINE_S)
+            file = files.get(line.split()[-2], f"file{number}")
+            whole = f"{line} {COMPLETED.get(line, '')}"
+            whole = whole.replace("--endpoints=1", f"--endpoints={server.target}")
+            endpoint = "" if "--endpoints" in whole else server.target
+            run(filled(whole, **values, REVISION=revision, FILE=file), endpoint)
 
 
 @pytest.mark.parametrize("key", ["/user/1", "-it's \x1b[2J\n"])
@@ -83,11 +147,74 @@ def test_undo_of_undelete_leaves_keys_with_the_same_prefix(key: str) -> None:
         assert left == {name + b"0": b"new", name + b"1": b"new"}
 
 
+def cures(endpoint: str, subject: str, *flags: str, code: int = FAILED) -> list[str]:
+    """The commands in the doctor's first cure on a subject."""
+    at = f"--endpoints={endpoint}"
+    findings = answer_of("doctor", at, "--sample-time=0", *flags, code=code)["findings"]
+    return quoted(next(f["cure"] for f in findings if f["subject"] == subject and f["cure"]))
+
+
 def advice(at: str, subject: str, code: int = FAILED) -> list[str]:
-    """The first command in the doctor's first cure on a subject."""
-    findings = answer_of("doctor", at, "--sample-time=0", code=code)["findings"]
-    cure = next(one["cure"] for one in findings if one["subject"] == subject and one["cure"])
-    return [*shlex.split(cure.split("`")[1])[1:], at]
+    """The arguments of the first of `cures`."""
+    return [*shlex.split(cures(at.partition("=")[2], subject, code=code)[0])[1:], at]
+
+
+def test_doctors_advice_ends_nospace() -> None:
+    with (
+        start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server,
+        Calls(server.target) as calls,
+    ):
+        fill(server)
+        top, defrag = cures(server.target, "alarms")
+        assert "big/" in run(top, server.target)
+        calls.delete_call(DeleteRangeRequest(key=b"big/", range_end=b"big0"), timeout=DEADLINE_S)
+        run(defrag, server.target)
+        calls.put(b"big/again")
+
+
+def test_advice_enables_and_cancels_a_downgrade() -> None:
+    with start_cluster(["kvorum"]) as cluster:
+        cluster.wait_version(0, "3.6")
+        endpoint = cluster.endpoints[0]
+        (enable,) = quoted(run("kvorum upgrade check --to=3.5", endpoint, FAILED))
+        run(enable, endpoint)
+        assert cluster.status(0).downgradeInfo.enabled
+        (cancel,) = cures(endpoint, "upgrade", code=0)
+        run(cancel, endpoint)
+        assert not cluster.status(0).downgradeInfo.enabled
+
+
+@pytest.mark.slow
+def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) -> None:
+    with start_cluster() as cluster, runs_in(tmp_path) as begin:
+        endpoint = cluster.endpoints[0]
+        at = f"--endpoints={endpoint}"
+        (other,) = quoted(run("kvorum recover-quorum", endpoint, REFUSED))
+        run(filled(other, OLD="m3", NEW="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
+        member_id = cluster.status(2).header.member_id
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
+        with Calls(cluster.targets[0]) as calls:
+            calls._unary("Maintenance/Alarm", AlarmRequest, AlarmResponse)(alarm, DEADLINE_S)
+            replace, disarm = cures(endpoint, "alarms")
+            cluster.stop(2)
+            shutil.rmtree(cluster.members[2].data_dir)
+            replacing = begin(*shlex.split(replace)[1:], at)
+            third = start_as_told(cluster, "kvorum", replacing.command_of("m3"))
+            assert replacing.process.wait(DEADLINE_S) == FAILED
+            assert replacing.text.endswith(" has an active CORRUPT alarm\n")
+            run(disarm, endpoint)
+            calls.put(b"key")
+
+        cluster.kill(1)
+        cluster.kill(third)
+        quick = "--command-timeout=2s"  # requests that need quorum time out
+        (recover,) = cures(endpoint, "quorum", quick)
+        offline, add = re.findall(r": (kvorum .*)", run(f"{recover} {quick}", endpoint))
+        cluster.stop(0)
+        run(filled(offline, DIR=cluster.members[0].data_dir))
+        cluster.start(0)
+        assert run("etcdctl get key", endpoint) == "key\n\n"
+        run(filled(add, NAME="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
 
 
 @pytest.mark.slow
@@ -98,9 +225,9 @@ def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) ->
         cluster.kill(2)
         shutil.rmtree(cluster.members[2].data_dir)
         cluster.wait_leader()
-        run = begin(*advice(at, "members"))
-        start = run.command_of("m3")
-        run.kill()
+        started = begin(*advice(at, "members"))
+        start = started.command_of("m3")
+        started.kill()
         assert quota in start
 
         # The learner was never started.
@@ -115,9 +242,9 @@ def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) ->
             "there is no member m33"
             in kvorum("member", "replace", "m33", *flags, "--dry-run").stderr
         )
-        run = begin("member", "replace", "m3", *flags)
-        start = run.command_of("m4")
-        run.kill()
+        started = begin("member", "replace", "m3", *flags)
+        start = started.command_of("m4")
+        started.kill()
         start_as_told(cluster, "kvorum", start)  # the version is the printed one
         assert (
             wait_for(lambda: version_of(at), DEADLINE_S, "m4 answers") == cluster.status(0).version
@@ -145,3 +272,6 @@ def test_doctors_advice_renews_an_expiring_peer_certificate(
         before = (tmp_path / "pki" / "m1.crt").read_bytes()
         answer_of(*advice(f"--endpoints={server.target}", "certificates")[:-1])
         assert (tmp_path / "pki" / "m1.crt").read_bytes() != before
+        _, show = quoted(run("kvorum pki show", code=WRONG_USE))
+        show = filled(show, HOST="127.0.0.1", PORT=server.peer_port)
+        assert "m1" in run(f"{show} --cacert=pki/ca.crt")

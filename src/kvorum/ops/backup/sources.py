@@ -40,7 +40,7 @@ def choose_members(view: ClusterView) -> list[MemberView]:
     Raises:
         OperationError: no member qualifies.
     """
-    view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save`")
+    view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save FILE`")
     statuses = [member.status for member in view.members if member.status is not None]
     if not statuses:
         raise OperationError("no member is reachable; check --endpoints")
@@ -64,7 +64,7 @@ def choose_members(view: ClusterView) -> list[MemberView]:
     if not usable:
         raise OperationError(
             "every reachable member has a CORRUPT alarm, so nothing was backed up; `etcdctl "
-            "snapshot save` copies a member as it is"
+            "snapshot save FILE` copies a member as it is"
         )
     return sorted(usable, key=rank, reverse=True)
 

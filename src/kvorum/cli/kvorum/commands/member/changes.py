@@ -204,7 +204,9 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
         steps = plan(view)
         view.require_version("kvorum member")
         if any(isinstance(step.target, NewMember) for step in steps):
-            view.require_version("adding a learner", LEARNER.since, "use `etcdctl member add`")
+            view.require_version(
+                "adding a learner", LEARNER.since, "use `etcdctl member add NAME --peer-urls=URL`"
+            )
         texts = [step.text for step in steps]
         if operation.dry_run:
             preview = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
