@@ -10,6 +10,7 @@ from __future__ import annotations
 import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a non-blocking one
 import os
 import select
+import sys
 from time import monotonic
 
 from kvorum.client.calls.call_state import NOT_UNARY, CallState, framed
@@ -183,7 +184,8 @@ class BlockingConnection:
 
     def _select(self, end_s: float, *, is_writing: bool) -> None:
         sock, wait_s = self._sock, max(0.0, min(end_s - monotonic(), _WAIT_S_MAX))
-        if hasattr(select, "poll"):  # not epoll or kqueue, whose state a forked child would share
+        # Not epoll or kqueue, whose state a forked child would share.
+        if sys.platform != "win32" and hasattr(select, "poll"):  # eventlet removes it
             poll = select.poll()
             poll.register(sock, select.POLLIN | (select.POLLOUT if is_writing else 0))
             poll.poll(wait_s * 1000)
