@@ -24,7 +24,17 @@ SERVER_PACKAGES = {
     "wsproto": "wsproto",
 }
 """The module of each package that is installed on Linux alone."""
-CLIENT_PARTS = {"aliases", "client", "errors", "facade", "golang", "http2", "option", "proto"}
+CLIENT_PARTS = {
+    "aliases",
+    "client",
+    "errors",
+    "facade",
+    "golang",
+    "http2",
+    "option",
+    "proto",
+    "static",
+}
 
 ELSEWHERE = f"""
 import asyncio, ctypes, sys, urllib.request, uuid  # these choose their parts by the real platform
