@@ -108,7 +108,7 @@ class HistoryWindow:
                 if wants_prev and wants_prev(event.key):
                     frame = self._frames_with_prev[position] = frame_with_prev(self._history, event)
                     size += len(frame) - len(event.kv)
-                    if size > 2 * limits.window_bytes_max:  # deletes are small, their values not
+                    if size > limits.window_bytes_max:  # deletes are small, their values not
                         return revision - 1
             self._events += events
             size += sum(len(event.kv) for event in events)
@@ -240,5 +240,5 @@ class LargeRevision:
                     else:
                         frames.append(event.frame())
                 if with_prev:
-                    work += PREV_KV_WORK + (len(with_prev) >> 10)
+                    work += PREV_KV_WORK + 3 * (len(with_prev) >> 10)  # copied three times
             yield True
