@@ -4,6 +4,9 @@ The keys have values of 128 bytes, under 20 prefixes with 50 longer ones each. A
 puts a second on a fixed schedule, so a stall counts for every put that it delays. Its p99 is taken
 alone, while a user browses (a click a second, starting at the first level in each round), and while
 a search or the Space view reads all keys. These alternate, and the rounds are pooled.
+
+The console has learned where keys are dense by then. What that costs, once, shows as the slowest
+put while the first level is opened.
 """
 
 from __future__ import annotations
@@ -95,20 +98,24 @@ async def measure(target: str, console: Console, keys: int, rounds: int) -> dict
     latencies: dict[Callable[[Console], None], list[float]] = {
         work: [] for work in (idle, browse, search, space)
     }
+    first_level = []
+
+    def open_tree(_: Console) -> None:
+        begun_s = time.monotonic()
+        assert len(console.call("children")["children"]) == PREFIXES_COUNT
+        first_level.append(time.monotonic() - begun_s)
+
     async with Client([target]) as client:
         await fill(client, keys)
         os.sync()
-        first_level = []
-        for _ in range(5):
-            begun_s = time.monotonic()
-            assert len(console.call("children")["children"]) == PREFIXES_COUNT
-            first_level.append(time.monotonic() - begun_s)
+        opening = [max(await put_latencies(client, console, open_tree)) for _ in range(5)]
         for _ in range(rounds):
             for work, found in latencies.items():
                 found.extend(await put_latencies(client, console, work))
     p99_s = {work: statistics.quantiles(found, n=100)[98] for work, found in latencies.items()}
     return {
         "first level of the tree, slowest of 5": f"{max(first_level):.2f} s",
+        "slowest put meanwhile": f"{1000 * max(opening):.0f} ms",
         "largest response": f"{console.largest_bytes / 1000:.0f} kB",
         **{
             f"{work.__name__}, all keys": f"{len(latencies[work]) / PUTS_PER_S / rounds:.1f} s"

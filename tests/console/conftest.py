@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 from kvorum import Etcd
-from kvorum.client import Client, TlsOptions
+from kvorum.client import Client, TlsOptions, op_put
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from tests.certificates import Certificates
@@ -45,6 +45,12 @@ class Site:
     flags: list[str]
     """The endpoint and its CA."""
     gap: int
+
+
+def put_many(site: Site, keys: list[bytes]) -> None:
+    for at in range(0, len(keys), 100):
+        puts = [op_put(key, b"v") for key in keys[at : at + 100]]
+        site.etcd.call(lambda client: client.kv.txn().then(*puts).commit())  # noqa: B023
 
 
 async def _enable_rbac(client: Client) -> None:

@@ -11,11 +11,12 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.client import op_put
 from kvorum.console.app import READS, REQUEST_BYTES_MAX, WRITES
 from kvorum.console.values import indented
+from kvorum.ops.keys.browse import WINDOW_KEYS, prefix_below
 from kvorum.ops.keys.kubernetes_schema import MAGIC
-from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site
+from kvorum.ops.keys.names import parse_key
+from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site, put_many
 from tests.console.running import start_console
 from tests.runbook.operating import kvorum
 from tests.seeds import seeds
@@ -23,12 +24,6 @@ from tests.servers import start_server
 from tests.stock import require_stock
 
 MB = 1_000_000
-
-
-def put_many(site: Site, keys: list[bytes]) -> None:
-    for at in range(0, len(keys), 100):
-        puts = [op_put(key, b"v") for key in keys[at : at + 100]]
-        site.etcd.call(lambda client: client.kv.txn().then(*puts).commit())  # noqa: B023
 
 
 def test_every_call_needs_the_token(site: Site) -> None:
@@ -141,6 +136,39 @@ def test_listing_and_search_continue_after_their_limits(site: Site) -> None:
         assert (len(rows), len(set(map(str, rows))), pages > 1) == (260, 260, True)
     assert site.root.largest_bytes < MB
     site.etcd.delete_prefix("/paged/")
+
+
+def test_tree_search_and_space_equal_the_model_as_keys_change(site: Site) -> None:
+    """One cluster of keys is larger than a window, and alice may read only some of them."""
+    prefix, before = b"/team/", set(site.etcd.get_prefix("/team/"))
+    for seed in seeds(2):
+        random = Random(seed)
+        stems = [prefix + name + random.randbytes(3) for name in (b"a/", b"a/\xff/", b"", b"b/")]
+        added = [
+            stem + bytes(random.choices(b"\0/09az\xff", k=12))
+            for stem in stems
+            for _ in range(WINDOW_KEYS + 500 if stem == stems[1] else 20)
+        ]
+        put_many(site, sorted(set(added)))
+        keys = before | set(added)
+        for console, allowed in ((site.root, prefix), (site.alice, b"/team/a/")):
+            seen = sorted(key for key in keys if key.startswith(allowed))
+            for parent in (prefix, b"/team/a/"):
+                under = [key for key in seen if key.startswith(parent)]
+                paths = [
+                    key if (up := prefix_below(parent, key)) == parent else up for key in under
+                ]
+                rows = console.call("children", prefix=parent.decode())["children"]
+                assert [parse_key(row["path"]) for row in rows] == list(dict.fromkeys(paths))
+            lines = console.post("search", prefix="/team/", text="09a").lines
+            while (start := lines[-1]["next"]) is not None:
+                lines += console.post("search", prefix="/team/", text="09a", start=start).lines
+            found = [parse_key(key) for line in lines for key in line["matches"]]
+            assert found == [key for key in seen if b"09a" in key]
+            rows = console.call("usage", prefix="/team/", depth=1)["prefixes"]
+            assert sum(row["keys"] for row in rows) == len(seen)
+        for stem in stems:
+            site.etcd.delete_prefix(stem)
 
 
 def test_tail_resumes_after_its_size_limit_without_losing_events(site: Site) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from kvorum import Etcd
 from tests.cluster import start_cluster
-from tests.console.conftest import MARKUP, PASSWORD, SECRET_KEY, Site
+from tests.console.conftest import MARKUP, PASSWORD, SECRET_KEY, Site, put_many
 from tests.console.running import CHROMIUM_FLAGS, Console, start_console
 
 playwright = pytest.importorskip("playwright.sync_api", reason="run `make interop`")
@@ -135,6 +135,32 @@ def test_keys_opens_by_keyboard_and_shows_formats(
     tab.sees(".value", PASSWORD)
     tab.open(site.root, "keys", key="/compacted", revision=site.gap)
     tab.sees(".alert", "Compacted")
+
+
+def test_link_selects_a_key_beyond_the_first_page_and_the_tree_is_one_tab_stop(
+    site: Site, tab: Tab
+) -> None:
+    put_many(site, [b"/far/%03d/k" % n for n in range(130)])
+    put_many(site, [b"/far/120/\xff%03d" % n for n in range(110)])
+    tab.open(site.root, "keys", key='"/far/120/\\xff105"')
+    tab.page.reload()
+    tab.lists(".tree [aria-current]", ['"\\xff105"'])
+    tab.open(site.root, "keys", key="/far/110/k")
+    tab.sees(".tree li:has([aria-current]) > a", "110/")
+    tab.page.get_by_role("link", name="Leases").focus()
+    tab.page.keyboard.press("Tab")
+    tab.lists(".tree :focus", ["k"])
+    tab.page.keyboard.press("ArrowUp")
+    tab.page.keyboard.press("Tab")
+    expect(tab.page.locator(".pane :focus")).to_have_count(1)
+    tab.page.keyboard.press("Shift+Tab")
+    tab.lists(".tree :focus", ["110/"])
+    tab.page.keyboard.press("ArrowUp")
+    tab.page.keyboard.press("Enter")
+    tab.lists(".tree :focus", ["000/"])
+    tab.click("Show more")
+    tab.lists(".tree :focus", ["100/"])
+    site.etcd.delete_prefix("/far/")
 
 
 def test_markup_and_binary_keys_stay_text(site: Site, tab: Tab) -> None:

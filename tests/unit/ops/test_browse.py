@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from contextlib import aclosing
 from itertools import pairwise, product
 from random import Random
 from types import SimpleNamespace
@@ -10,39 +13,62 @@ from typing import Any
 
 import pytest
 
+from kvorum.client.txn import Txn
 from kvorum.console.values import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
 from kvorum.ops.doctor.http_probes import HttpProbe
-from kvorum.ops.keys import browse, reader
-from kvorum.ops.keys.browse import Child, intersect, list_children, prefix_below
+from kvorum.ops.keys import browse, pager, reader
+from kvorum.ops.keys.browse import Browser, Child, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
-from kvorum.ops.keys.reader import Range, is_in_range, read
+from kvorum.ops.keys.pager import Range, is_in_range
+from kvorum.ops.keys.reader import read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_range
-from kvorum.proto.rpc_pb2 import RangeResponse
+from kvorum.proto.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
 from tests.seeds import seeds
 
 ALPHABET = b"\x00/0a\xff"
 
 
 class Keyspace:
-    """A client of sorted keys, which counts the keys that stock etcd would walk over."""
+    """A client of sorted keys, which records how many stock etcd would walk over in each range."""
 
-    def __init__(self, keys: list[bytes]) -> None:
-        self.keys, self.walked, self.requests = sorted(set(keys)), 0, 0
+    def __init__(self, keys: Iterable[bytes]) -> None:
+        self.keys, self.requests = sorted(set(keys)), 0
+        self.walks: list[int] = []
+        self.granted = [prefix_range(b"")]
+        self.lags: Callable[[], bool] = lambda: False
         self.client: Any = SimpleNamespace(kv=self)
 
-    async def get(self, key: bytes, end: bytes, *, limit: int, **_: object) -> RangeResponse:
+    async def get(
+        self, key: bytes, end: bytes, *, limit: int, serializable: bool = False, **_: object
+    ) -> RangeResponse:
+        self.requests += 1
+        if serializable and self.lags():
+            return RangeResponse(header={"revision": 1})
+        return self._range(key, end, limit)
+
+    def txn(self) -> Txn:
+        async def commit(request: TxnRequest, **_: object) -> TxnResponse:
+            self.requests += 1
+            gets = [one.request_range for one in request.success]
+            pages = [self._range(one.key, one.range_end, one.limit) for one in gets]
+            return TxnResponse(responses=[{"response_range": page} for page in pages])
+
+        return Txn(commit)  # type: ignore[arg-type]
+
+    def _range(self, key: bytes, end: bytes, limit: int) -> RangeResponse:
+        assert intersect(self.granted, (key, end)) == [(key, end)]
         first = bisect_left(self.keys, key)
-        last = (
-            len(self.keys)
-            if end == EVERYTHING_AFTER
-            else bisect_left(self.keys, end or key + b"\0")
-        )
-        assert first <= last
-        self.walked, self.requests = self.walked + last - first, self.requests + 1
+        last = len(self.keys) if end == EVERYTHING_AFTER else bisect_left(self.keys, end)
+        self.walks.append(count := last - first)
         kvs = [KeyValue(key=one) for one in self.keys[first : min(last, first + limit)]]
-        return RangeResponse(kvs=kvs, count=last - first, more=last - first > limit)
+        return RangeResponse(header={"revision": 2}, kvs=kvs, count=count, more=count > limit)
+
+
+@pytest.fixture(autouse=True)
+def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(browse, "PAUSE_FACTOR", 0)
 
 
 def random_key(random: Random, longest: int = 6) -> bytes:
@@ -55,46 +81,131 @@ def random_range(random: Random) -> Range:
     return key, random.choice(ends)
 
 
-async def test_windowed_reads_and_listings_equal_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("WINDOW_KEYS", "PAGE_KEYS_FIRST", "PAGE_KEYS_MAX"):
-        monkeypatch.setattr(reader, name, 3)
-    monkeypatch.setattr(browse, "PROBE_KEYS", 2)
-    for seed in seeds(200):
+def skewed_keys(random: Random) -> list[bytes]:
+    """Scattered keys, and clusters of them under stems of any length."""
+    stems = [b"", *(random_key(random, random.choice([2, 5, 40])) for _ in range(3))]
+    return [stem + random_key(random) for stem in stems for _ in range(random.randrange(40))]
+
+
+async def test_reads_equal_the_model_whatever_was_learned_before(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(reader, "PAGE_KEYS_MAX", 3)
+    monkeypatch.setattr(browse, "SURVEY_BYTES", b"0ab")
+    for seed in seeds(25):
         random = Random(seed)
-        space = Keyspace([random_key(random) for _ in range(random.randrange(150))])
-        prefix = random_key(random, 2)[1:]
-        granted = [random_range(random) for _ in range(random.randint(1, 4))]
-        ranges = intersect(granted, prefix_range(prefix))
-        assert all(
-            one[1] != EVERYTHING_AFTER and one[1] < other[0] for one, other in pairwise(ranges)
-        )
-        keys = [
-            key
-            for key in space.keys
-            if key.startswith(prefix) and any(is_in_range(key, one) for one in granted)
-        ]
-        assert [kv.key for one in ranges async for kv in read(space.client, one)] == keys
-        children = [
-            Child(key, False)
-            if (below := prefix_below(prefix, key)) == prefix
-            else Child(below, True)
-            for key in keys
-        ]
-        listed = [child async for child in list_children(space.client, prefix, ranges)]
-        assert listed == list(dict.fromkeys(children))
+        for name in ("SPANS_MAX", "SPAN_KEY_BYTES_MAX", "EMPTY_WINDOWS"):
+            monkeypatch.setattr(pager, name, random.choice([2, 5, 30]))
+        for name in ("PROBE_KEYS", "SCAN_KEYS", "SURVEY_OPS"):
+            monkeypatch.setattr(browse, name, random.choice([1, 2, 7]))
+        for module in (browse, reader):
+            monkeypatch.setattr(module, "WINDOW_KEYS", random.choice([2, 9, 40]))
+        space = Keyspace([])
+        space.lags = lambda: random.random() < 0.1  # noqa: B023
+        browser = Browser(space.client)
+        for _ in range(4):
+            kept = random.sample(space.keys, len(space.keys) // 2)
+            space.keys = sorted({*kept, *skewed_keys(random)})
+            limited = [random_range(random) for _ in range(random.randint(1, 4))]
+            space.granted = random.choice([limited, [prefix_range(b"")]])
+            await check_against_model(space, browser, random_key(random, 3)[1:])
 
 
-async def test_large_range_is_walked_a_few_times_not_once_per_request() -> None:
+async def check_against_model(space: Keyspace, browser: Browser, prefix: bytes) -> None:
+    ranges = intersect(space.granted, prefix_range(prefix))
+    assert all(one[1] != EVERYTHING_AFTER and one[1] < other[0] for one, other in pairwise(ranges))
+    keys = [
+        key
+        for key in space.keys
+        if key.startswith(prefix) and any(is_in_range(key, one) for one in space.granted)
+    ]
+    children = [
+        Child(key, False) if (below := prefix_below(prefix, key)) == prefix else Child(below, True)
+        for key in keys
+    ]
+
+    async def scan() -> list[bytes]:
+        return [kv.key async for kv in browser.scan(ranges)]
+
+    assert [one async for one in browser.children(prefix, ranges)] == list(dict.fromkeys(children))
+    assert tuple(await asyncio.gather(scan(), browser.count(ranges))) == (keys, len(keys))
+    assert [kv.key for one in ranges async for kv in read(space.client, one)] == keys
+
+
+def large_keyspace(shape: str) -> list[bytes]:
     random = Random(1)
-    names = [bytes(random.choices(range(97, 123), k=8)) for _ in range(100)]
-    space = Keyspace([b"/%b/%04d" % pair for pair in product(names, range(1000))])
-    everything = prefix_range(b"")
-    assert len([one async for one in list_children(space.client, b"", [everything])]) == 100
-    assert space.walked < 10 * len(space.keys)  # 50 times without windows
-    assert space.requests < 500
-    space.walked = 0
-    assert sum([1 async for _ in read(space.client, everything)]) == len(space.keys)
-    assert space.walked < 5 * len(space.keys)
+    names = [bytes(random.choices(range(97, 123), k=random.randint(3, 12))) for _ in range(20)]
+    return {
+        "nested": lambda: [b"/%b/%b/%04d" % one for one in product(names, names, range(25))],
+        "flat": lambda: [b"user:%d" % n for n in range(10_000)],
+        "binary": lambda: [random.randbytes(16) for _ in range(10_000)],
+        "skewed": lambda: [
+            b"/registry/%b/%b/%b-%b" % (kind, space, kind, random.randbytes(8).hex().encode())
+            for (one, kind), (other, space) in product(enumerate(names, 1), repeat=2)
+            for _ in range(1800 // one**2 // other)
+        ],
+    }[shape]()
+
+
+@pytest.mark.parametrize("shape", ["nested", "flat", "binary", "skewed"])
+async def test_many_keys_are_walked_at_once_only_until_their_shape_is_known(
+    shape: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(browse, "WINDOW_KEYS", most := 400)
+    monkeypatch.setattr(reader, "WINDOW_KEYS", most)
+    space, everything = Keyspace(large_keyspace(shape)), [prefix_range(b"")]
+    browser, total = Browser(space.client), len(space.keys)
+
+    async def open_two_levels() -> None:
+        prefix = b""
+        for _ in range(2):
+            async with aclosing(browser.children(prefix, [prefix_range(prefix)])) as listing:
+                page = [child for _ in range(100) if (child := await anext(listing, None))]
+            prefix = page[0].path
+
+    async def search() -> None:
+        assert await browser.count(everything) == total
+        assert sum([1 async for _ in browser.scan(everything)]) == total
+
+    async def read_all() -> None:
+        assert sum([1 async for _ in read(space.client, everything[0])]) == total
+
+    for work, walks, requests in (
+        (open_two_levels, 3, 300),
+        (open_two_levels, 0, 100),
+        (search, 3, 2000),
+        (search, 0, 500),
+        (read_all, 4, 2000),
+    ):
+        space.walks, space.requests = [], 0
+        await work()
+        assert sum(walk for walk in space.walks if walk > most) <= walks * total, work
+        assert space.requests < requests, work
+
+
+async def test_scans_take_turns_and_pause_in_proportion_to_the_work(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    space, pauses = Keyspace(b"%d" % n for n in range(2000)), []
+    sleep, browser = asyncio.sleep, Browser(space.client)
+
+    async def pause(seconds: float) -> None:
+        requests = space.requests
+        await sleep(0)
+        assert space.requests == requests
+        pauses.append(seconds)
+
+    async def scan() -> None:
+        async for _ in browser.scan([prefix_range(b"")]):
+            pass
+
+    await scan()
+    monkeypatch.setattr(browse, "PAUSE_FACTOR", 3)
+    monkeypatch.setattr(browse, "monotonic", lambda: sum(space.walks) / 1e6)
+    monkeypatch.setattr(asyncio, "sleep", pause)
+    space.walks = []
+    await asyncio.gather(scan(), scan())
+    assert 2 < sum(pauses) / browse.monotonic() <= 3  # type: ignore[attr-defined]
 
 
 def test_formatted_key_parses_back() -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -11,9 +13,9 @@ from kvorum.client import Client, TlsOptions
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.store import Store
 from kvorum.ops.doctor.activity import Activity
-from kvorum.ops.keys.browse import REVISION_MAX, intersect, readable_ranges
+from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
 from kvorum.ops.keys.names import parse_key
-from kvorum.ops.keys.reader import Range
+from kvorum.ops.keys.pager import Range
 from kvorum.proto.ranges import from_key_range, prefix_range
 
 Document = dict[str, Any]
@@ -30,6 +32,7 @@ class Console:
     """The cluster that the console shows, and what it may do there."""
 
     client: Client
+    browser: Browser
     tls: TlsOptions | None
     user: str
     """The etcd user that the client acts as; empty if there is none."""
@@ -79,6 +82,16 @@ class Call:
         keys = prefix_range(self.key("prefix"))
         readable = await readable_ranges(self.client, self.console.user, keys)
         return intersect(readable, from_key_range(self.key("start")))
+
+    @contextmanager
+    def counting(self, ranges: list[Range]) -> Iterator[Callable[[], int | None]]:
+        """Count keys in the background. The function returns their number, once it is known."""
+        task = asyncio.create_task(self.console.browser.count(ranges))
+        try:
+            yield lambda: task.result() if task.done() else None
+        finally:
+            if not task.cancel():
+                task.exception()
 
 
 def _checked_number(name: str, value: object, least: int) -> int:

@@ -13,7 +13,8 @@ from kvorum.ops.keys.edit import delete_unless_changed, put_unless_changed, rest
 from kvorum.ops.keys.history import read_history
 from kvorum.ops.keys.kubernetes_schema import as_text
 from kvorum.ops.keys.names import format_key
-from kvorum.ops.keys.reader import FIRST_REVISION, Range
+from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.reader import FIRST_REVISION
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 

@@ -11,7 +11,6 @@ from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, 
 from kvorum.console.values import is_hidden
 from kvorum.errors import ConfigError, PermissionDeniedError
 from kvorum.golang.quote import quote
-from kvorum.ops.keys.browse import count_keys, list_children, read_ranges
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import format_key
 from kvorum.proto.kv_pb2 import Event, KeyValue
@@ -30,7 +29,7 @@ async def children(call: Call) -> Documents:
     prefix, size = call.key("prefix"), 0
     rows: list[Document] = []
     following = None
-    async with aclosing(list_children(call.client, prefix, await call.ranges())) as listing:
+    async with aclosing(call.console.browser.children(prefix, await call.ranges())) as listing:
         async for child in listing:
             if len(rows) == CHILDREN_MAX or size > RESPONSE_BYTES:
                 following = format_key(child.path)
@@ -47,22 +46,24 @@ async def search(call: Call) -> Documents:
     """Report progress and the keys under `prefix` that contain `text`, also in `values`."""
     text, in_values = call.text("text").encode(errors="replace"), call.flag("values")
     ranges = await call.ranges()
-    total, scanned, count, size = await count_keys(call.client, ranges), 0, 0, 0
+    scanned, count, size = 0, 0, 0
     matches: list[str] = []
     following, due_s = None, 0.0
-    async with aclosing(read_ranges(call.client, ranges, keys_only=not in_values)) as kvs:
-        async for kv in kvs:
-            if count == MATCHES_MAX or size > RESPONSE_BYTES:
-                following = format_key(kv.key)
-                break
-            scanned += 1
-            if text in kv.key or (text in kv.value and not is_hidden(kv)):
-                matches.append(format_key(kv.key))
-                count, size = count + 1, size + json_size(matches[-1])
-            if monotonic() >= due_s:
-                yield {"matches": matches, "scanned": scanned, "total": total}
-                matches, due_s = [], monotonic() + PROGRESS_S
-    yield {"matches": matches, "scanned": scanned, "total": total, "next": following}
+    with call.counting(ranges) as total:
+        async with aclosing(call.console.browser.scan(ranges, keys_only=not in_values)) as kvs:
+            async for kv in kvs:
+                if count == MATCHES_MAX or size > RESPONSE_BYTES:
+                    following = format_key(kv.key)
+                    break
+                scanned += 1
+                if text in kv.key or (in_values and text in kv.value and not is_hidden(kv)):
+                    matches.append(format_key(kv.key))
+                    count, size = count + 1, size + json_size(matches[-1])
+                if monotonic() >= due_s:
+                    yield {"matches": matches, "scanned": scanned, "total": total()}
+                    matches, due_s = [], monotonic() + PROGRESS_S
+        last = {"scanned": scanned, "total": total() if following else scanned, "next": following}
+    yield {"matches": matches, **last}
 
 
 async def tail(call: Call) -> Documents:

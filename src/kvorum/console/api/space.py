@@ -8,7 +8,7 @@ from dataclasses import asdict
 from functools import partial
 
 from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
-from kvorum.ops.keys.browse import count_keys, prefix_below
+from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.kubernetes import object_prefix
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.sizes import Usage, add_usage, largest_first, usage_by_prefix
@@ -25,7 +25,7 @@ async def usage(call: Call) -> Documents:
     by_object = call.text("by", ("prefix", "kubernetes")) == "kubernetes"
     grouping: Grouping = object_prefix if by_object else partial(prefix_below, call.key("prefix"))
     ranges = await call.ranges()
-    total, scanned = await count_keys(call.client, ranges), 0
+    scanned = 0
     usages: dict[bytes, Usage] = {}
     groups: dict[bytes, bytes] = {}
 
@@ -39,15 +39,17 @@ async def usage(call: Call) -> Documents:
 
     async def scan() -> None:
         for keys in ranges:
-            found = await usage_by_prefix(call.client, keys, prefix_of, history=history)
+            kvs = call.console.browser.scan([keys])
+            found = await usage_by_prefix(call.client, keys, prefix_of, history=history, kvs=kvs)
             for prefix, more in found.items():
                 add_usage(usages.setdefault(prefix, Usage()), more)
 
     scanning = asyncio.create_task(scan())
     try:
-        while not scanning.done():
-            yield {"scanned": min(scanned, total), "total": total}
-            await asyncio.wait([scanning], timeout=PROGRESS_S)
+        with call.counting(ranges) as total:
+            while not scanning.done():
+                yield {"scanned": min(scanned, total() or scanned), "total": total()}
+                await asyncio.wait([scanning], timeout=PROGRESS_S)
         scanning.result()
     finally:
         scanning.cancel()

@@ -6,10 +6,12 @@ import { keyPane } from "./key.js";
 import { leasesPane, prefixPane } from "./prefix.js";
 import { button, empty, failure, fill, h, href, loaded } from "./ui.js";
 
-const tree = h("nav.tree", { "aria-label": "Keys", onkeydown });
+const tree = h("nav.tree", { "aria-label": "Keys", onkeydown, onfocusin: placeTabStop });
 const pane = h("section.card.pane");
 const opened = new Set();
 let params = {};
+/** For each prefix above the chosen key or prefix, its child on the way there. */
+let trail = new Map();
 
 export function keys(main, given, signal) {
   params = given;
@@ -37,6 +39,7 @@ export function keys(main, given, signal) {
 }
 
 addEventListener("keys-written", reloadTree);
+new MutationObserver(placeTabStop).observe(tree, { childList: true, subtree: true });
 
 function reloadTree() {
   fill(tree, level(""));
@@ -47,50 +50,65 @@ async function reveal(signal) {
   const key = params.key ?? params.prefix;
   const { parents = [] } = key ? await call("parents", { key }, signal).catch(() => ({})) : {};
   for (const parent of parents) if (parent !== params.prefix) opened.add(parent);
-  for (const link of tree.querySelectorAll("a")) link.update();
+  if (signal.aborted) return;
+  const paths = key ? [...new Set(["", ...parents, key])] : [];
+  trail = new Map(paths.slice(1).map((path, index) => [paths[index], path]));
+  for (const node of tree.querySelectorAll("a, ul")) node.update();
+  placeTabStop();
 }
 
+/** List the children of a prefix: from the first, or from one on the trail that is not shown. */
 function level(prefix) {
-  return loaded(async () => {
-    const list = h("ul");
-    const append = async (start) => {
-      const { children, next } = await call("children", { prefix, start });
-      list.append(...children.map(item));
-      if (next) list.append(more(() => append(next)));
+  const list = h("ul");
+  const read = (start) => call("children", { prefix, start });
+  const find = (path) => [...list.children].find((row) => row.path === path);
+  const append = ({ children, next }) => {
+    list.append(...children.map(item));
+    if (next) list.append(pageButton("Show more", next));
+  };
+  const restart = (page, start) => {
+    list.isPartial = Boolean(start || page.next);
+    fill(list, start && pageButton("Show from the first", ""));
+    append(page);
+  };
+  const pageButton = (text, start) => {
+    const row = h(
+      "li",
+      button(text, () => (row.loading ??= turn()), "quiet"),
+    );
+    const turn = async () => {
+      try {
+        const page = await read(start);
+        if (!row.parentNode) return;
+        row.remove();
+        (start ? append : restart)(page);
+        find(page.children[0]?.path)?.firstChild.focus();
+      } catch (error) {
+        fill(
+          row,
+          failure(error, () => row.replaceWith(pageButton(text, start))),
+        );
+      }
     };
-    await append("");
+    return row;
+  };
+  list.update = async () => {
+    const wanted = trail.get(prefix);
+    if (!wanted || !list.isPartial || find(wanted)) return;
+    const page = await read(wanted).catch(() => null);
+    if (wanted === trail.get(prefix) && page?.children[0]?.path === wanted) restart(page, wanted);
+  };
+  return loaded(async () => {
+    restart(await read(""));
+    list.update();
     return list.children.length ? list : empty("No keys.");
   });
-}
-
-function more(append) {
-  const row = h(
-    "li",
-    button(
-      "Show more",
-      async ({ target }) => {
-        target.disabled = true;
-        try {
-          await append();
-          row.nextElementSibling?.querySelector("a").focus();
-          row.remove();
-        } catch (error) {
-          fill(
-            row,
-            failure(error, () => row.replaceWith(more(append))),
-          );
-        }
-      },
-      "quiet",
-    ),
-  );
-  return row;
 }
 
 function item({ path, name, is_prefix }) {
   const kind = is_prefix ? "prefix" : "key";
   const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
-  const row = h("li", link);
+  const row = Object.assign(h("li", link), { path });
   link.update = () => {
     const isChosen = params[kind] === path;
     if (isChosen && !link.ariaCurrent)
@@ -110,6 +128,16 @@ function item({ path, name, is_prefix }) {
   }
   link.update();
   return row;
+}
+
+/** The tree is one tab stop: the focused row, or else the chosen one, or else the first. */
+function placeTabStop() {
+  const stops = [...tree.querySelectorAll("a, button")];
+  const stop =
+    stops.find((one) => one === document.activeElement) ??
+    tree.querySelector("[aria-current]") ??
+    stops[0];
+  for (const one of stops) one.tabIndex = one === stop ? 0 : -1;
 }
 
 function onkeydown(event) {

@@ -179,7 +179,7 @@ export function loaded(work) {
 export function scan(signal, work) {
   const cancelled = new AbortController();
   const bar = h("progress", { "aria-label": "Progress" });
-  const text = h("span", "Counting keys…");
+  const text = h("span", "Reading keys…");
   const element = h(
     "div.progress",
     { role: "status" },
@@ -189,8 +189,10 @@ export function scan(signal, work) {
   );
   let done = "0 keys";
   const report = ({ scanned, total }) => {
-    Object.assign(bar, { max: total || 1, value: scanned });
-    text.textContent = done = `${number(scanned)} of ${plural(total, "key")}`;
+    done =
+      total === null ? plural(scanned, "key") : `${number(scanned)} of ${plural(total, "key")}`;
+    if (total !== null) Object.assign(bar, { max: total || 1, value: scanned });
+    text.textContent = done;
   };
   work(AbortSignal.any([signal, cancelled.signal]), report).then(
     (result) => fill(element, result),

@@ -2,21 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
+from time import monotonic
 
-from kvorum.client import Client
-from kvorum.errors import FutureRevisionError, PermissionDeniedError
-from kvorum.ops.keys.reader import Pager, Range, is_in_range, read
+from kvorum.client import Client, op_get
+from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOpsError
+from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
 from kvorum.ops.keys.sizes import key_prefix
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
+from kvorum.proto.rpc_pb2 import RangeResponse
 
 SEPARATOR = b"/"
+WINDOW_KEYS = 4_000
+"""Stock etcd walks over this many in about a millisecond."""
 PROBE_KEYS = 32
 """The page size of a listing. All but the first may be under one prefix, and then are wasted."""
+SCAN_KEYS = 250
+SCAN_BYTES = 128 * 1024
+"""The size of a scan's pages: a write may have to wait for one."""
+PAUSE_FACTOR = 3
+"""After each request, scans pause for this multiple of the time that the member worked on it."""
+PAUSE_S_MAX = 0.02
+SURVEY_BYTES = range(ord("0"), ord("z") + 2)
+SURVEY_OPS = 16
+SURVEY_PREFIX_BYTES_MAX = 1000
 REVISION_MAX = 2**63 - 1
 
 
@@ -49,18 +65,14 @@ def intersect(ranges: Iterable[Range], keys: Range) -> list[Range]:
     """Return the parts of `ranges` within `keys`, disjoint and in order."""
     merged: list[Range] = []
     for first, end in sorted((first, end or first + b"\0") for first, end in ranges):
-        part = max(first, keys[0]), min(end, keys[1] or keys[0] + b"\0", key=_end_order)
+        part = max(first, keys[0]), min(end, keys[1] or keys[0] + b"\0", key=end_order)
         if not is_in_range(part[0], part):
             continue
-        if merged and _end_order(merged[-1][1]) >= (False, part[0]):
-            merged[-1] = merged[-1][0], max(merged[-1][1], part[1], key=_end_order)
+        if merged and end_order(merged[-1][1]) >= (False, part[0]):
+            merged[-1] = merged[-1][0], max(merged[-1][1], part[1], key=end_order)
         else:
             merged.append(part)
     return merged
-
-
-def _end_order(end: bytes) -> tuple[bool, bytes]:
-    return end == EVERYTHING_AFTER, end
 
 
 def prefix_below(prefix: bytes, key: bytes, depth: int = 1) -> bytes:
@@ -81,32 +93,94 @@ class Child:
         return prefix_end(self.path) if self.is_prefix else self.path + b"\0"
 
 
-async def list_children(
-    client: Client, prefix: bytes, ranges: Sequence[Range]
-) -> AsyncGenerator[Child, None]:
-    """Yield the children of a prefix within `ranges`, in order, skipping the keys under each."""
-    start = b""
-    for keys in ranges:
-        pager = Pager(client, keys, keys_only=True)
-        pager.skip_to(start)
-        while page := await pager.next_page(PROBE_KEYS):
-            for kv in page.kvs:
-                if kv.key >= start:
-                    below = prefix_below(prefix, kv.key)
-                    child = Child(kv.key, False) if below == prefix else Child(below, True)
-                    start = child.end
-                    yield child
+class Browser:
+    """Reads for a person, so that the cluster's other clients hardly notice.
+
+    It remembers where keys are dense, but never the keys: every result is read from the cluster.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client, self._shape = client, Shape(WINDOW_KEYS)
+        self._turn = asyncio.Lock()
+        self._round_trip_s = PAUSE_S_MAX
+
+    async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child, None]:
+        """Yield the children of a prefix within `ranges` in order, skipping the keys under each."""
+        start, get = b"", self._getter(keys_only=True)
+        for keys in ranges:
+            pager = await self._pager(get, keys)
             pager.skip_to(start)
+            while page := await pager.next_page(PROBE_KEYS):
+                for kv in page.kvs:
+                    if kv.key >= start:
+                        below = prefix_below(prefix, kv.key)
+                        child = Child(kv.key, False) if below == prefix else Child(below, True)
+                        start = child.end
+                        yield child
+                pager.skip_to(start)
 
+    async def count(self, ranges: Sequence[Range]) -> int:
+        get = partial(self._paced, self._getter(keys_only=True))
+        return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
 
-async def count_keys(client: Client, ranges: Sequence[Range]) -> int:
-    return sum([(await client.kv.get(*keys, count_only=True)).count for keys in ranges])
+    async def scan(
+        self, ranges: Sequence[Range], *, keys_only: bool = False
+    ) -> AsyncGenerator[KeyValue, None]:
+        """Yield the keys of `ranges` in order, each page at the then current revision."""
+        get = partial(self._paced, self._getter(keys_only=keys_only))
+        for keys in ranges:
+            async for page in (await self._pager(get, keys)).pages(SCAN_KEYS, SCAN_BYTES):
+                for kv in page.kvs:
+                    yield kv
 
+    def _getter(self, *, keys_only: bool) -> Get:
+        """Return a `get` that is never older than its first call, with only that through Raft."""
+        revision = 0
 
-async def read_ranges(
-    client: Client, ranges: Sequence[Range], *, keys_only: bool
-) -> AsyncGenerator[KeyValue, None]:
-    """Yield the keys of several ranges, in order."""
-    for keys in ranges:
-        async for kv in read(client, keys, keys_only=keys_only):
-            yield kv
+        async def get(key: bytes, end: bytes, limit: int) -> RangeResponse:
+            nonlocal revision
+            read = partial(self._client.kv.get, key, end, limit=limit, keys_only=keys_only)
+            if revision and (page := await read(serializable=True)).header.revision >= revision:
+                return page
+            page = await read()
+            revision = revision or page.header.revision
+            return page
+
+        return get
+
+    async def _paced(self, get: Get, key: bytes, end: bytes, limit: int) -> RangeResponse:
+        """All scans take turns, so several cost the cluster no more than one."""
+        async with self._turn:
+            begun_s = monotonic()
+            page = await get(key, end, limit)
+            took_s = monotonic() - begun_s
+            self._round_trip_s = min(self._round_trip_s, took_s)
+            if page.kvs:
+                await asyncio.sleep(min(PAUSE_FACTOR * (took_s - self._round_trip_s), PAUSE_S_MAX))
+            return page
+
+    async def _pager(self, get: Get, keys: Range) -> Pager:
+        if not self._shape.locate(keys[0])[0]:
+            await self._survey(keys)
+        return Pager(get, keys, self._shape)
+
+    async def _survey(self, keys: Range) -> None:
+        """Learn the shape of a prefix in slices, one for each digit or letter that may follow it.
+
+        Stock etcd takes the lock of its index anew for each range of a transaction.
+        """
+        if keys == (EVERYTHING_AFTER, EVERYTHING_AFTER):
+            stems = [SEPARATOR, b""]
+        elif keys[1] == prefix_end(keys[0]) and len(keys[0]) <= SURVEY_PREFIX_BYTES_MAX:
+            stems = [keys[0]]
+        else:
+            return
+        cuts = [stem + bytes([byte]) for stem in stems for byte in SURVEY_BYTES]
+        slices = list(pairwise([keys[0], *cuts, keys[1]]))
+        with suppress(TooManyOpsError):
+            for at in range(0, len(slices), SURVEY_OPS):
+                some = slices[at : at + SURVEY_OPS]
+                gets = [op_get(*one, limit=PROBE_KEYS, keys_only=True) for one in some]
+                done = await self._client.kv.txn().then(*gets).commit()
+                for one, response in zip(some, done.responses, strict=True):
+                    self._shape.learn(*one, response.response_range)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from kvorum.client import Client, compare_mod, op_delete
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.keys.reader import Range
+from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.rollback import apply_plan, plan_rollback, require_range_guards
 from kvorum.proto.rpc_pb2 import PutRequest, RequestOp
 

@@ -13,16 +13,13 @@ from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError
+from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
-from kvorum.proto.rpc_pb2 import RangeResponse
 
-PAGE_KEYS_FIRST = 50
 PAGE_KEYS_MAX = 5_000
 PAGE_BYTES = 1024 * 1024
-"""The target size of a page. Value sizes are known only after the first page."""
-WINDOW_KEYS = 10_000
-"""A range with more keys is read in windows; see `Pager`."""
+WINDOW_KEYS = 4 * PAGE_KEYS_MAX
 PROGRESS_S = 0.5
 """The interval between watch progress requests."""
 SILENCE_S_MAX = 60.0
@@ -31,59 +28,6 @@ FIRST_REVISION = 1
 """The revision of a store that has never been written to."""
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
-
-Range = tuple[bytes, bytes]
-"""A key and its `range_end`; see `kvorum.proto.ranges`."""
-
-
-class Pager:
-    """Reads a range in pages.
-
-    Whatever the limit, stock etcd counts all keys of a requested range, and blocks writes while it
-    does. So in a large range each request covers only a window: with keys read as fractions in
-    base 256, twice the distance that the previous request advanced, and more after empty windows.
-
-    Attributes:
-        count: the number of keys in the range, once a page has been requested.
-    """
-
-    def __init__(
-        self, client: Client, keys: Range, revision: int = 0, *, keys_only: bool = False
-    ) -> None:
-        self._get = partial(client.kv.get, revision=revision, keys_only=keys_only)
-        self._keys = keys
-        self._next: bytes | None = keys[0]
-        self._previous = b""
-        self.count = 0
-
-    def skip_to(self, key: bytes) -> None:
-        """Omit the keys before `key` from later pages."""
-        if self._next is not None:
-            self._next = max(self._next, key)
-
-    async def next_page(self, limit: int) -> RangeResponse | None:
-        """Return the next page, which has at least one key; None after the last."""
-        growth = 1
-        while (key := self._next) is not None and is_in_range(key, self._keys):
-            growth *= 2
-            end = _extrapolate(self._previous, key, growth) if self.count > WINDOW_KEYS else b""
-            is_last = not (end and is_in_range(end, self._keys))
-            page = await self._get(key, self._keys[1] if is_last else end, limit=limit)
-            self._next = page.kvs[-1].key + b"\0" if page.more else None if is_last else end
-            self._previous = key
-            if page.kvs:
-                if not self.count:
-                    self._previous, self.count = page.kvs[0].key, page.count
-                return page
-        return None
-
-
-def _extrapolate(before: bytes, key: bytes, factor: int) -> bytes:
-    """Return the key `factor` times as far after `key` as `before` is before it; empty if none."""
-    size = max(len(before), len(key))
-    first, second = (int.from_bytes(one.ljust(size, b"\0")) for one in (before, key))
-    end = second + factor * max(1, second - first)
-    return end.to_bytes(size) if end < 256**size else b""
 
 
 async def read(
@@ -96,12 +40,10 @@ async def read(
     Raises:
         CompactedError: the revision has been compacted, possibly since the last page.
     """
-    pager, count = Pager(client, keys, revision, keys_only=keys_only), PAGE_KEYS_FIRST
-    while page := await pager.next_page(count):
+    get = partial(client.kv.get, revision=revision, keys_only=keys_only)
+    async for page in Pager(get, keys, Shape(WINDOW_KEYS)).pages(PAGE_KEYS_MAX, PAGE_BYTES):
         for kv in page.kvs:
             yield kv
-        size = max(1, page.ByteSize() // len(page.kvs))
-        count = max(1, min(PAGE_BYTES // size, 4 * count, PAGE_KEYS_MAX))
 
 
 async def oldest_revision(client: Client, keys: Range) -> int:
@@ -174,13 +116,6 @@ async def changes(
             )
             if reached >= until:
                 return
-
-
-def is_in_range(key: bytes, keys: Range) -> bool:
-    first, end = keys
-    if not end:
-        return key == first
-    return key >= first and (end == EVERYTHING_AFTER or key < end)
 
 
 async def _supports_progress(client: Client) -> bool:

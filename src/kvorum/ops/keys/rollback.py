@@ -20,14 +20,8 @@ from kvorum.errors import (
 from kvorum.golang.quote import quote
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.keys.reader import (
-    Difference,
-    Range,
-    changes,
-    differences,
-    is_in_range,
-    oldest_revision,
-)
+from kvorum.ops.keys.pager import Range, is_in_range
+from kvorum.ops.keys.reader import Difference, changes, differences, oldest_revision
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version

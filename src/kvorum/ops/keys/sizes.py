@@ -6,12 +6,14 @@ without a separator has none.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterable, Callable, Iterable
 from dataclasses import dataclass, field
 
 from kvorum.client import Client
 from kvorum.errors import ConfigError
-from kvorum.ops.keys.reader import Range, changes, oldest_revision, read
+from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.reader import changes, oldest_revision, read
+from kvorum.proto.kv_pb2 import KeyValue
 
 PREFIXES_MAX = 100_000
 
@@ -43,7 +45,12 @@ def key_prefix(key: bytes, separator: bytes, depth: int) -> bytes:
 
 
 async def usage_by_prefix(
-    client: Client, keys: Range, key_prefix: Callable[[bytes], bytes], *, history: bool
+    client: Client,
+    keys: Range,
+    key_prefix: Callable[[bytes], bytes],
+    *,
+    history: bool,
+    kvs: AsyncIterable[KeyValue] | None = None,
 ) -> dict[bytes, Usage]:
     """Return the usage of each prefix in a range.
 
@@ -52,6 +59,7 @@ async def usage_by_prefix(
         keys: the range.
         key_prefix: maps a key to the prefix that it counts towards.
         history: include old revisions.
+        kvs: the keys of the range, if the caller reads them.
 
     Raises:
         ConfigError: there are more than `PREFIXES_MAX` prefixes.
@@ -70,12 +78,12 @@ async def usage_by_prefix(
             usage = result[prefix] = Usage()
         return usage
 
-    async for kv in read(client, keys):
+    async for kv in kvs or read(client, keys):
         usage = usage_of(kv.key)
         usage.keys += 1
         usage.bytes += len(kv.key) + len(kv.value)
     if history:
-        now = (await client.kv.get(*keys, count_only=True)).header.revision
+        now = (await client.kv.get(keys[0], count_only=True)).header.revision
         async for event in changes(client, keys, await oldest_revision(client, keys), now):
             usage = usage_of(event.kv.key)
             usage.revisions += 1

@@ -12,6 +12,7 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.errors import install_hint
 from kvorum.ops.backup.store import open_store
+from kvorum.ops.keys.browse import Browser
 from kvorum.tls.pem import read_chain
 
 LISTEN = "127.0.0.1:2391"
@@ -53,6 +54,7 @@ async def _console(operation: Operation) -> None:
         user = read_chain(tls.cert_file, any_label=True)[0].common_name
     shown = Console(
         client=operation.client,
+        browser=Browser(operation.client),
         tls=tls,
         user=user,
         allow_writes=call.get_bool("allow-writes"),

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from kvorum.cli.shared.cobra import Context
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote, to_bytes
-from kvorum.ops.keys.reader import Range
+from kvorum.ops.keys.pager import Range
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
