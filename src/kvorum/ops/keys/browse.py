@@ -29,7 +29,7 @@ SCAN_BYTES = 128 * 1024
 """The size of a scan's pages: a write may have to wait for one."""
 PAUSE_FACTOR = 3
 """After each request, scans pause for this multiple of the time that the member worked on it."""
-PAUSE_S_MAX = 0.02
+PAUSE_S_MAX = 0.01
 SURVEY_BYTES = range(ord("0"), ord("z") + 2)
 SURVEY_OPS = 16
 SURVEY_PREFIX_BYTES_MAX = 1000
