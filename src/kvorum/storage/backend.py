@@ -238,6 +238,11 @@ class Backend:
             self._raise_refusal()
             rows, done = self._environment.chunk(bucket, start, end, chunk_rows)
             stop = end if done else rows[-1][0] + b"\0"
+            for batch in (self._sealed, self._pending):  # they may have far more rows than the file
+                keys = batch.keys_between(bucket.index, start, stop, chunk_rows + 1)
+                if len(keys) > chunk_rows:
+                    stop, done = keys[-1], False
+                    rows = [row for row in rows if row[0] < stop]
             rows = self._overlaid(bucket.index, start, stop, rows)
             if rows:
                 yield rows
@@ -250,7 +255,7 @@ class Backend:
         """Overlay both batches on the file's `rows` in `[start, stop)`."""
         merged: dict[bytes, bytes] | None = None
         for batch in (self._sealed, self._pending):
-            keys = batch.keys_between(index, start, stop)
+            keys = batch.keys_between(index, start, stop, len(batch.rows[index]))
             if not keys:
                 continue
             if merged is None:

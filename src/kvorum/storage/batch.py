@@ -28,8 +28,8 @@ class Batch:
         """Return the number of changed rows."""
         return sum(map(len, self.rows))
 
-    def keys_between(self, index: int, start: bytes, stop: bytes | None) -> list[bytes]:
-        """Return the changed keys of bucket `index` in `[start, stop)`, sorted.
+    def keys_between(self, index: int, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+        """Return the first `limit` changed keys of bucket `index` in `[start, stop)`, sorted.
 
         Cost: O(log n) if no key was added since the last call, else one sort of nearly sorted keys
         (0.2 ms for 10,000).
@@ -42,7 +42,7 @@ class Batch:
             keys = self._sorted_keys[index] = sorted(rows)
         low = bisect_left(keys, start)
         high = len(keys) if stop is None else bisect_left(keys, stop, low)
-        return keys[low:high]
+        return keys[low : min(high, low + limit)]
 
 
 EMPTY: Final = Batch()

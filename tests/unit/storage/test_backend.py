@@ -149,6 +149,18 @@ def test_a_scan_reads_every_row_once_in_chunks(path: Path) -> None:
         assert len(chunks) == 5
 
 
+def test_scan_of_uncommitted_rows_is_chunked_too(backend: Backend) -> None:
+    rows = [(revision_key(2, n), b"v") for n in range(1000)]
+    for key, value in rows[::50]:
+        backend.put(KEY, key, value)
+    backend.commit()
+    for key, value in rows:
+        backend.put(KEY, key, value)
+    chunks = list(backend.scan(KEY, chunk_rows=100))
+    assert [row for chunk in chunks for row in chunk] == rows
+    assert max(map(len, chunks)) == 100
+
+
 def test_a_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
     value = b"v" * (1 << 20)
     for n in range(100):
