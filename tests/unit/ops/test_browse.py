@@ -18,7 +18,7 @@ from kvorum.console.values import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
 from kvorum.ops.doctor.http_probes import HttpProbe
 from kvorum.ops.keys import browse, pager, reader
-from kvorum.ops.keys.browse import Browser, Child, intersect, prefix_below
+from kvorum.ops.keys.browse import Browser, Child, Pace, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import read
@@ -38,7 +38,10 @@ class Keyspace:
         self.walks: list[int] = []
         self.granted = [prefix_range(b"")]
         self.lags: Callable[[], bool] = lambda: False
-        self.client: Any = SimpleNamespace(kv=self)
+        self.client: Any = SimpleNamespace(kv=self, maintenance=self)
+
+    async def busiest(self, *_: object, **__: object) -> None:
+        """By answering this it passes for Kvorum."""
 
     async def get(
         self, key: bytes, end: bytes, *, limit: int, serializable: bool = False, **_: object
@@ -68,7 +71,7 @@ class Keyspace:
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(browse, "PAUSE_FACTOR", 0)
+    monkeypatch.setattr(browse, "KVORUM_PACE", Pace(250, 0))
 
 
 def random_key(random: Random, longest: int = 6) -> bytes:
@@ -96,10 +99,11 @@ async def test_reads_equal_the_model_whatever_was_learned_before(
         random = Random(seed)
         for name in ("SPANS_MAX", "SPAN_KEY_BYTES_MAX", "EMPTY_WINDOWS"):
             monkeypatch.setattr(pager, name, random.choice([2, 5, 30]))
-        for name in ("PROBE_KEYS", "SCAN_KEYS", "SURVEY_OPS"):
+        for name in ("PROBE_KEYS", "SURVEY_OPS"):
             monkeypatch.setattr(browse, name, random.choice([1, 2, 7]))
         for module in (browse, reader):
             monkeypatch.setattr(module, "WINDOW_KEYS", random.choice([2, 9, 40]))
+        monkeypatch.setattr(browse, "KVORUM_PACE", Pace(random.choice([1, 2, 7]), 0))
         space = Keyspace([])
         space.lags = lambda: random.random() < 0.1  # noqa: B023
         browser = Browser(space.client)
@@ -200,7 +204,7 @@ async def test_scans_take_turns_and_pause_in_proportion_to_the_work(
             pass
 
     await scan()
-    monkeypatch.setattr(browse, "PAUSE_FACTOR", 3)
+    monkeypatch.setattr(browse, "KVORUM_PACE", Pace(250, 3))
     monkeypatch.setattr(browse, "monotonic", lambda: sum(space.walks) / 1e6)
     monkeypatch.setattr(asyncio, "sleep", pause)
     space.walks = []

@@ -12,6 +12,7 @@ from time import monotonic
 
 from kvorum.client import Client, op_get
 from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOpsError
+from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
 from kvorum.ops.keys.sizes import key_prefix
 from kvorum.proto.auth_pb2 import Permission
@@ -24,11 +25,7 @@ WINDOW_KEYS = 4_000
 """Stock etcd walks over this many in about a millisecond."""
 PROBE_KEYS = 32
 """The page size of a listing. All but the first may be under one prefix, and then are wasted."""
-SCAN_KEYS = 250
 SCAN_BYTES = 128 * 1024
-"""The size of a scan's pages: a write may have to wait for one."""
-PAUSE_FACTOR = 3
-"""After each request, scans pause for this multiple of the time that the member worked on it."""
 PAUSE_S_MAX = 0.01
 SURVEY_BYTES = range(ord("0"), ord("z") + 2)
 SURVEY_OPS = 16
@@ -93,6 +90,20 @@ class Child:
         return prefix_end(self.path) if self.is_prefix else self.path + b"\0"
 
 
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """The page size of a scan, and its pauses as a multiple of the member's work on a page."""
+
+    keys: int
+    pause: float
+
+
+STOCK_PACE = Pace(600, 3)
+"""Writes wait while stock etcd counts a window, but not while it reads a page: so few requests."""
+KVORUM_PACE = Pace(100, 1)
+"""Writes wait while Kvorum reads a page, and counting is free: so small requests."""
+
+
 class Browser:
     """Reads for a person, so that the cluster's other clients hardly notice.
 
@@ -120,16 +131,17 @@ class Browser:
                 pager.skip_to(start)
 
     async def count(self, ranges: Sequence[Range]) -> int:
-        get = partial(self._paced, self._getter(keys_only=True))
+        get = partial(self._paced, await self._pace(), self._getter(keys_only=True))
         return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
 
     async def scan(
         self, ranges: Sequence[Range], *, keys_only: bool = False
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
-        get = partial(self._paced, self._getter(keys_only=keys_only))
+        pace = await self._pace()
+        get = partial(self._paced, pace, self._getter(keys_only=keys_only))
         for keys in ranges:
-            async for page in (await self._pager(get, keys)).pages(SCAN_KEYS, SCAN_BYTES):
+            async for page in (await self._pager(get, keys)).pages(pace.keys, SCAN_BYTES):
                 for kv in page.kvs:
                     yield kv
 
@@ -148,7 +160,12 @@ class Browser:
 
         return get
 
-    async def _paced(self, get: Get, key: bytes, end: bytes, limit: int) -> RangeResponse:
+    async def _pace(self) -> Pace:
+        return STOCK_PACE if await implementation_of(self._client) == STOCK else KVORUM_PACE
+
+    async def _paced(
+        self, pace: Pace, get: Get, key: bytes, end: bytes, limit: int
+    ) -> RangeResponse:
         """All scans take turns, so several cost the cluster no more than one."""
         async with self._turn:
             begun_s = monotonic()
@@ -156,7 +173,7 @@ class Browser:
             took_s = monotonic() - begun_s
             self._round_trip_s = min(self._round_trip_s, took_s)
             if page.kvs:
-                await asyncio.sleep(min(PAUSE_FACTOR * (took_s - self._round_trip_s), PAUSE_S_MAX))
+                await asyncio.sleep(min(pace.pause * (took_s - self._round_trip_s), PAUSE_S_MAX))
             return page
 
     async def _pager(self, get: Get, keys: Range) -> Pager:
