@@ -102,7 +102,8 @@ async def measure(target: str, console: Console, keys: int, rounds: int) -> dict
 
     def open_tree(_: Console) -> None:
         begun_s = time.monotonic()
-        assert len(console.call("children")["children"]) == PREFIXES_COUNT
+        children = console.call("children")["children"]
+        assert sum(child["is_prefix"] for child in children) == PREFIXES_COUNT
         first_level.append(time.monotonic() - begun_s)
 
     async with Client([target]) as client:
