@@ -24,6 +24,7 @@ class Auditing:
         one_of = config.audit_log_reads
         self.log = AuditLog(
             self._file.write,
+            self._file.write_later,
             reads=1 / one_of if one_of else 0.0,
             prefixes=[prefix.encode() for prefix in config.audit_log_prefixes],
         )

@@ -27,7 +27,6 @@ from kvorum.rpc.metrics.requests import (
     INSPECTED_PARTS_MAX,
     READS,
     Touch,
-    changes_keys,
     has_more_parts,
     loggable_fields,
     text_of,
@@ -54,15 +53,22 @@ class AuditLog:
 
     Args:
         write: takes a line.
+        write_later: takes a function that returns a line or "", and runs it off the event loop.
         reads: sampling rate of read-only calls; 0.01 is one in a hundred.
         prefixes: record only keys with one of these prefixes; empty means all. Calls without keys
             are always recorded.
     """
 
     def __init__(
-        self, write: Callable[[str], None], *, reads: float, prefixes: Sequence[bytes]
+        self,
+        write: Callable[[str], None],
+        write_later: Callable[[Callable[[], str]], None],
+        *,
+        reads: float,
+        prefixes: Sequence[bytes],
     ) -> None:
         self._write = write
+        self._write_later = write_later
         self._reads = reads
         self._prefixes = prefixes
         self.user_of: Callable[[Client], bytes] = _nobody
@@ -77,22 +83,24 @@ class AuditLog:
         if method in READS and not self._takes_read(call):
             return
         request = call.request()
-        is_refused = call.status in _AUTH_ERRORS
-        touches = list(touched(request, INSPECTED_PARTS_MAX if is_refused else None))
-        if method == TXN and not changes_keys(touches) and not self._takes_read(call):
-            return
         if method == ALARM and request.action == AlarmRequest.GET and not self._takes_read(call):
             return
-        is_cut = is_refused and method == TXN and has_more_parts(request, INSPECTED_PARTS_MAX)
-        if touches and not is_cut and not self._is_watched(touches):
-            return
-        self._write(self._line(method, request, touches, call))
+        is_long = (
+            method == TXN
+            and len(call.message) > INSPECTED_PARTS_MAX
+            and has_more_parts(request, INSPECTED_PARTS_MAX)
+        )
+        head = self._head(method, call)
+        if is_long and call.status not in _AUTH_ERRORS:
+            self._write_later(partial(self._line, head, method, request, call, is_cut=False))
+        elif line := self._line(head, method, request, call, is_cut=is_long):
+            self._write(line)
 
     def streaming(self, method: StreamMethod, path: str, client: Client) -> StreamMethod:
         return partial(AuditedStream, method, self, path, client)
 
-    def _line(self, method: str, request: Any, touches: Sequence[Touch], call: EndedCall) -> str:
-        """Format a record by hand, in half the time of a JSON encoder: every put waits for it."""
+    def _head(self, method: str, call: EndedCall) -> str:
+        """Start a record. By hand takes half the time of a JSON encoder: every put waits for it."""
         client = call.client
         line = f'{{"ts":"{datetime.now(UTC).isoformat(timespec="microseconds")}",'
         user = client.user or self.user_of(client)
@@ -101,14 +109,28 @@ class AuditLog:
                 line += f'"{name}":{_quoted(value.decode(errors="replace"))},'
         line += f'"remote":"{client.remote}","method":"{method}","code":"{_NAMES[call.status]}",'
         revision = _revision(call.response)
-        if revision:
-            line += f'"revision":{revision},'
-        if touches:
-            listed = _listed(touches, call.status)
-            line += f'"keys":[{",".join(map(_shown, listed))}],'
-            if len(touches) > len(listed):
-                line += f'"more_keys":{len(touches) - len(listed)},'
-        if not (touches and method.startswith(KEYS)):
+        return f'{line}"revision":{revision},' if revision else line
+
+    def _line(self, line: str, method: str, request: Any, call: EndedCall, *, is_cut: bool) -> str:
+        """Complete a record, or return "" if it is filtered out. Runs on any thread."""
+        lists_writes = call.status not in _AUTH_ERRORS
+        listed: list[str] = []
+        count, writes, is_watched = 0, False, is_cut or not self._prefixes
+        for touch in touched(request, INSPECTED_PARTS_MAX if is_cut else None):
+            writes = writes or touch.is_write
+            is_watched = is_watched or any(map(touch.overlaps, self._prefixes))
+            if count < TOUCHES_MAX or (lists_writes and touch.is_write):
+                listed.append(_shown(touch))
+            count += 1
+        if (count and not is_watched) or (
+            method == TXN and not writes and not self._takes_read(call)
+        ):
+            return ""
+        if count:
+            line += f'"keys":[{",".join(listed)}],'
+            if count > len(listed):
+                line += f'"more_keys":{count - len(listed)},'
+        if not (count and method.startswith(KEYS)):
             fields = loggable_fields(request)
             if fields:
                 line += f'"request":{json.dumps(fields, ensure_ascii=False)},'
@@ -116,11 +138,6 @@ class AuditLog:
 
     def _takes_read(self, call: EndedCall) -> bool:
         return call.status in _AUTH_ERRORS or random.random() < self._reads
-
-    def _is_watched(self, touches: Sequence[Touch]) -> bool:
-        return not self._prefixes or any(
-            touch.overlaps(prefix) for prefix in self._prefixes for touch in touches
-        )
 
 
 def _nobody(_: Client) -> bytes:
@@ -131,12 +148,6 @@ def _nobody(_: Client) -> bytes:
 def _method(path: str) -> str:
     """Shorten `/etcdserverpb.KV/Put` to `KV/Put`."""
     return path.rpartition(".")[2]
-
-
-def _listed(touches: Sequence[Touch], status: int) -> Sequence[Touch]:
-    if len(touches) <= TOUCHES_MAX or status in _AUTH_ERRORS:
-        return touches[:TOUCHES_MAX]
-    return [touch for at, touch in enumerate(touches) if at < TOUCHES_MAX or touch.is_write]
 
 
 def _shown(touch: Touch) -> str:

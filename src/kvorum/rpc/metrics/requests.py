@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -125,10 +125,6 @@ def touched(request: Any, parts_max: int | None = None) -> Iterator[Touch]:
 
 def has_more_parts(txn: Any, parts_max: int) -> bool:
     return any(islice(txn_parts(txn), parts_max, parts_max + 1))
-
-
-def changes_keys(touches: Iterable[Touch]) -> bool:
-    return any(touch.is_write for touch in touches)
 
 
 def loggable_fields(request: Any) -> dict[str, object]:

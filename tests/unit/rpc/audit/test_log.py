@@ -31,8 +31,12 @@ class Lines:
 
     def __init__(self, *, reads: float = 0.0, prefixes: tuple[bytes, ...] = ()) -> None:
         self.lines: list[dict[str, Any]] = []
+        self.unmade: list[Any] = []
         self.log = AuditLog(
-            lambda line: self.lines.append(json.loads(line)), reads=reads, prefixes=prefixes
+            lambda line: self.lines.append(json.loads(line)),
+            self.unmade.append,
+            reads=reads,
+            prefixes=prefixes,
         )
 
     def report(self, path: str, request: Any, status: int = Code.OK) -> None:
@@ -140,6 +144,19 @@ def test_rejected_txn_is_logged_after_a_bounded_walk(monkeypatch: pytest.MonkeyP
     told.report(TXN, request, Code.INVALID_ARGUMENT)
     assert len(told.lines) == 1
     assert visits.call_count == requests.INSPECTED_PARTS_MAX
+
+
+@pytest.mark.parametrize("status", [Code.OK, Code.CANCELLED, Code.UNAVAILABLE])
+def test_long_txn_is_walked_later_and_whole(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    told, visits = Lines(), Mock(wraps=requests.touched)
+    monkeypatch.setattr(requests, "touched", visits)
+    gets = [{"request_range": {"key": b"/a"}}] * 2 * requests.INSPECTED_PARTS_MAX
+    told.report(TXN, TxnRequest(success=gets), status)
+    told.report(TXN, TxnRequest(success=[*gets, {"request_put": {"key": b"/b"}}]), status)
+    assert (told.lines, visits.call_count) == ([], 0)
+    unsampled, line = (make() for make in told.unmade)
+    assert unsampled == ""
+    assert json.loads(line)["keys"] == [{"range": "/a"}] * TOUCHES_MAX + [{"put": "/b"}]
 
 
 def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:

@@ -23,7 +23,6 @@ from kvorum.rpc.metrics.requests import (
     KEY_BYTES_MAX,
     READS,
     Touch,
-    changes_keys,
     loggable_fields,
     text_of,
     touched,
@@ -48,8 +47,8 @@ def test_all_keys_of_a_nested_transaction_are_told() -> None:
     )
     found = list(touched(request))
     assert found == [Touch("compare", b"a"), Touch("range", b"b", b"c"), Touch("put", b"d")]
-    assert changes_keys(found)
-    assert not changes_keys(found[:2])
+    assert any(touch.is_write for touch in found)
+    assert not any(touch.is_write for touch in found[:2])
 
 
 def test_a_watch_tells_its_keys() -> None:
