@@ -8,7 +8,7 @@ Source: etcd api/mvccpb/kv.proto (Event), api/etcdserverpb/rpc.proto (WatchRespo
 
 from __future__ import annotations
 
-from kvorum.proto.wire import varint
+from kvorum.proto.wire import LAST, varint
 
 
 class Event:
@@ -41,7 +41,13 @@ class Event:
         """Return the event encoded as field 11 of `WatchResponse`. Cached."""
         frame = self._frame
         if frame is None:
-            frame = self._frame = self.frame_with_prev(None)
+            kv = self.kv
+            if self.is_delete or len(kv) > 0x3F00:
+                frame = self.frame_with_prev(None)
+            else:  # the same, with `varint` inlined
+                size = LAST[len(kv)]
+                frame = b"".join((b"\x5a", LAST[1 + len(size) + len(kv)], b"\x12", size, kv))
+            self._frame = frame
         return frame
 
     def frame_with_prev(self, prev_kv: bytes | None) -> bytes:

@@ -129,6 +129,9 @@ class WatchHub:
             return
         if self._progress_requests:
             self._wake()
+        if len(events) == 1:
+            self._notify_one(revision, events[0])
+            return
         frames_by_group: dict[WatchGroup, list[bytes]] = {}
         for event in events:
             with_prev = None
@@ -257,6 +260,18 @@ class WatchHub:
         self._send_requested_progress(stream)
 
     # Live events.
+
+    def _notify_one(self, revision: int, event: Event) -> None:
+        """Send a revision of one event, as most are, without grouping its frames."""
+        header = with_prev = b""
+        for group in tuple(self.index.matching(event.key)):  # a sink may close its stream
+            if group.synced and (not group.flags & ~FRAGMENT or group.wants(event)):
+                header = header or self._header(revision)
+                if group.flags & PREV_KV:
+                    frame = with_prev = with_prev or frame_with_prev(self._history, event)
+                else:
+                    frame = event.frame()
+                self._deliver(group, revision, header, [frame])
 
     def _deliver(
         self, group: WatchGroup, revision: int, header: bytes, frames: list[bytes]

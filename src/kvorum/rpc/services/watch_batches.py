@@ -14,7 +14,7 @@ from typing import Final
 
 from kvorum.rpc.grpc.routing import Call
 
-INTERVAL_S: Final = 0.05
+INTERVAL_S: Final = 0.1
 BATCH_BYTES_MAX: Final = 64 << 10
 
 
