@@ -217,6 +217,20 @@ async def test_once_removes_nothing_from_the_store_of_a_service(tmp_path):
     assert keys_in(restore(tmp_path)) == {b"key": b"value"}
 
 
+async def test_damaged_segment_names_the_nearest_point_that_restores(tmp_path):
+    store, snapshot = tmp_path / "store", tmp_path / "snapshot.db"
+    store.mkdir()
+    async with serving(DirectoryStore(store)) as (client, figures):
+        await stored(client, figures)
+        revision = await stored(client, figures, b"later")
+    (backup,) = backups_of(str(store))
+    (segment,) = [one for one in backup.segments if one.first <= revision <= one.last]
+    (store / backup.directory / segment.name).write_bytes(b"damaged")
+    command = ["restore", f"--store={store}", f"--save-snapshot={snapshot}"]
+    answer_of(*command, *kvorum(*command).stderr.split("the nearest point is ")[1].split())
+    assert keys_in(snapshot) == {b"key": b"value"}
+
+
 def test_damaged_backup_is_reported_passed_over_and_never_copied(tmp_path):
     store, second = tmp_path / "store", tmp_path / "second"
     store.mkdir(), second.mkdir()

@@ -116,6 +116,15 @@ def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
         assert chosen(replace(goal, lineage="one"), FIRST, SECOND, other) == "second"
 
 
+def test_nearest_points_include_those_of_earlier_lineages() -> None:
+    later = backup("later", 450, 4000, 460, 4100, lineage="two")
+    with pytest.raises(ConfigError, match=f"Nearest: --to-time={format_time(3000)} or "):
+        chosen(RestoreTarget(time_ms=3001), FIRST, SECOND, later)
+    assert chosen(RestoreTarget(time_ms=3000), FIRST, SECOND, later) == "second"
+    with pytest.raises(ConfigError, match="=400 or --lineage=one --to-revision=250\n"):
+        chosen(RestoreTarget(revision=250), FIRST, SECOND, later)
+
+
 def test_older_state_is_not_passed_off_as_the_newest() -> None:
     behind_gap = replace(SECOND.segments[0], first=310, last=320)
     with pytest.raises(OperationError, match=r"gap after revision 300.*--to-revision=300"):

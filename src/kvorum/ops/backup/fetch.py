@@ -80,7 +80,13 @@ def fetch_segments(
     """
     path.write_bytes(b"")
     for segment in segments:
-        _fetch(store, f"{backup.directory}/{segment.name}", segment.sha256, unpacker, path, "ab")
+        name = f"{backup.directory}/{segment.name}"
+        try:
+            _fetch(store, name, segment.sha256, unpacker, path, "ab")
+        except CorruptionError as error:
+            intact = max(segment.first - 1, backup.revision)
+            advice = f"the nearest point is --backup={backup.directory} --to-revision={intact}"
+            raise CorruptionError(error.path, error.offset, error.reason, advice) from error
     if segments:
         reached = last_contiguous(path, max(segments[0].first - 1, backup.revision))
         if reached < (segments[-1].last if until is None else until):

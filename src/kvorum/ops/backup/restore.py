@@ -51,15 +51,9 @@ def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
     if target.revision is not None:
         found = _covering_revision(lineage, target.revision)
     elif target.time_ms is not None:
-        # A cluster has one history at a time, so the time says which lineage is meant.
-        is_named = target.backup or target.lineage
-        same = [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
+        same = _searched_by_time(lineages, lineage, target)
         covering = (_covering_time(lineage, target.time_ms) for lineage in reversed(same))
-        found = (
-            _covering_time(lineage, target.time_ms)
-            if is_named
-            else next(filter(None, covering), [])
-        )
+        found = next(filter(None, covering), [])
     else:
         _check_newest(catalog, lineage, target)
         found = _covering_revision(lineage, lineage.newest)
@@ -86,6 +80,15 @@ def _choose_lineage(
         advice = "`kvorum backup --list --store=STORE` shows what it has"
         raise ConfigError(f"the store has no {what}; {advice}")
     return named[-1]
+
+
+def _searched_by_time(
+    lineages: Sequence[Lineage], lineage: Lineage, target: RestoreTarget
+) -> list[Lineage]:
+    """Return all lineages of the cluster, unless one is named: it has one history at a time."""
+    if target.backup or target.lineage:
+        return [lineage]
+    return [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
 
 
 def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
@@ -141,7 +144,12 @@ def _describe_missing(
     else:
         assert target.time_ms is not None
         wanted = target.time_ms
-        points = [end for backup in lineage.backups for end in (backup.time_ms, backup.newest_ms)]
+        points = [
+            end
+            for searched in _searched_by_time(lineages, lineage, target)
+            for backup in searched.backups
+            for end in (backup.time_ms, backup.newest_ms)
+        ]
         text = f"{where} does not record the state at {format_time(wanted)}"
     nearest = sorted(point for point in points if point < wanted)[-1:]
     nearest += sorted(point for point in points if point > wanted)[:1]
@@ -151,8 +159,14 @@ def _describe_missing(
         else f"--to-time={format_time(point)}"
         for point in nearest
     ]
-    lines = [f"{text}. Nearest: {' or '.join(flags)}"]
     others = [other for other in lineages if target.backup or other.id != lineage.id]
+    if target.revision is not None:
+        flags += [
+            f"--lineage={other.id} --to-revision={wanted}"
+            for other in others
+            if _covering_revision(other, wanted)
+        ][-NAMED_MAX:]
+    lines = [f"{text}. Nearest: {' or '.join(flags)}"]
     lines += [
         f"--lineage={lineage.id} (cluster {lineage.last.cluster_id}) has revisions"
         f" {format_ranges(lineage.ranges)}, from {format_time(lineage.backups[0].time_ms)} to"
