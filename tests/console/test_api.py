@@ -124,6 +124,14 @@ def test_large_value_is_read_in_chunks_and_written_whole(site: Site) -> None:
     site.etcd.delete("/large")
 
 
+def test_search_takes_escaped_bytes_and_plain_quotes(site: Site) -> None:
+    put_many(site, [b"/quoted/a\0b", b'/quoted/"c"', b"/quoted/c", b"/quoted/d\\e"])
+    for text in (r'"\x00"', '"c"', '"c', "d\\e"):
+        lines = site.root.post("search", prefix="/quoted/", text=text).lines
+        assert sum(len(line["matches"]) for line in lines) == 1, text
+    site.etcd.delete_prefix("/quoted/")
+
+
 def test_listing_and_search_continue_after_their_limits(site: Site) -> None:
     keys = [b"/paged/%03d" % n + b"\xff" * 2000 * (n < 60) for n in range(260)]
     put_many(site, keys)

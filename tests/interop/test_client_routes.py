@@ -132,3 +132,19 @@ async def test_waiters_behind_a_balancer_leave_a_member_that_is_cut_off(
         await asyncio.wait(waiters.values(), timeout=WAIT_S)
         assert [name for name, task in waiters.items() if not task.done()] == []
         await asyncio.gather(*waiters.values())
+
+
+async def test_lease_behind_a_balancer_outlives_a_paused_member(tmp_path: Path) -> None:
+    async with AsyncExitStack() as stack:
+        cluster = stack.enter_context(start_cluster(["stock3.6"] * 3))
+        leader = cluster.wait_leader()
+        paused = (leader + 1) % 3
+        first, backup = cluster.targets[paused], cluster.targets[leader]
+        balancer = start_balancer("haproxy", first, tmp_path, backup=backup, mode="tcp")
+        client = await stack.enter_async_context(Client(stack.enter_context(balancer)))
+        lease = await client.leases.grant(10)
+        keep_alive = client.leases.keep_alive(lease.ID)
+        before = await anext(keep_alive)
+        cluster.pause(paused)
+        stack.callback(cluster.resume, paused)
+        assert (await anext(keep_alive)).header.member_id != before.header.member_id

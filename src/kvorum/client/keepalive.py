@@ -1,9 +1,11 @@
 """Lease keep-alives, multiplexed over one stream per client.
 
 A lease is renewed after a third of its TTL. If another third passes without a response, the client
-fails over to the next endpoint. The lease counts as expired when the member reports TTL 0, or one
-TTL after the last acknowledged request was sent: the member restarted the TTL at some time between
-that request and its response.
+fails over to the next endpoint. A single endpoint, which may be a load balancer, is dialed again;
+the old stream is still read, since its member may just be slow.
+
+The lease counts as expired when the member reports TTL 0, or one TTL after the last acknowledged
+request was sent: the member restarted the TTL at some time between that request and its response.
 
 Each lease has one event loop timer, so a renewal costs O(log n) in the number of leases.
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import Self
 
@@ -56,6 +59,7 @@ class KeepAlive:
         "_arrived",
         "_error",
         "_first_response_s",
+        "_renewed_s",
         "_renewer",
         "_responses",
         "_timer",
@@ -74,6 +78,7 @@ class KeepAlive:
         self._error: WireError | None = None
         self._first_response_s = first_response_s
         """0 once the first response has arrived."""
+        self._renewed_s = -inf
         self._timer: asyncio.TimerHandle | None = None
         self.on_end: set[Callable[[], None]] = set()
         """Callbacks to run when the keep-alive ends."""
@@ -141,6 +146,9 @@ class KeepAlive:
     def on_response(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
         """Handle the response to the renewal sent at `sent_s` (default: now)."""
         sent_s = monotonic() if sent_s is None else sent_s
+        if sent_s < self._renewed_s:
+            return  # overtaken on a newer stream
+        self._renewed_s = sent_s
         self._first_response_s = 0.0
         self.unanswered = False
         self.interval_s = response.TTL / 3
@@ -194,6 +202,7 @@ class LeaseRenewer:
         self._due: OrderedDict[int, None] = OrderedDict()
         self._has_due = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._late_readers: set[asyncio.Task[None]] = set()
         self._backoff = transport.backoff()
 
     def record_ttl(self, lease_id: int, ttl_s: int, sent_s: float) -> None:
@@ -232,7 +241,7 @@ class LeaseRenewer:
 
     async def close(self) -> None:
         """Stop all keep-alives. The leases expire after their TTLs."""
-        await stop(self._task)
+        await stop(self._task, *self._late_readers)
         self._fail_all(ClientClosedError())
 
     def _fail_all(self, error: WireError) -> None:
@@ -256,7 +265,7 @@ class LeaseRenewer:
                 await asyncio.sleep(self._backoff.next_delay_s())
 
     async def _serve(self, stream: _Stream) -> None:
-        """Write and read until either fails, and raise the reason."""
+        """Write and read until either fails, and raise the reason, or return to dial again."""
         for lease_id, kept in self._leases.items():
             self.renew(lease_id)  # a request on an earlier stream may have been lost
             for keep_alive in kept:
@@ -268,9 +277,25 @@ class LeaseRenewer:
             await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
             # If both have finished, the reader has the more specific error.
             await (reader if reader.done() else writer)
-        finally:
+        except BaseException:
             await stop(reader, writer)
             stream.cancel()
+            raise
+        self._transport.redial(stream.endpoint)
+        intervals_s = (one.interval_s for kept in self._leases.values() for one in kept)
+        timer = asyncio.get_running_loop().call_later(
+            2 * max(intervals_s, default=0), reader.cancel
+        )
+
+        def end(_: object) -> None:
+            if not reader.cancelled():
+                reader.exception()  # the new stream reports errors
+            self._late_readers.discard(reader)
+            timer.cancel()
+            stream.cancel()
+
+        self._late_readers.add(reader)
+        reader.add_done_callback(end)
 
     async def _read(self, stream: _Stream, sent: _SendTimes) -> None:
         while True:
@@ -290,10 +315,10 @@ class LeaseRenewer:
                     keep_alive.fail(LeaseNotFoundError())
 
     async def _write(self, stream: _Stream, sent: _SendTimes) -> None:
-        """Send the renewals that are due.
+        """Send the renewals that are due, until a response is overdue.
 
         Raises:
-            ConnectionLostError: a response is overdue, and there are other endpoints.
+            ConnectionLostError: it is, and there are other endpoints.
         """
         while True:
             while not self._due:
@@ -301,7 +326,9 @@ class LeaseRenewer:
                 await self._has_due.wait()
             lease_id, _ = self._due.popitem(last=False)
             kept = self._leases[lease_id]
-            if len(self._transport.ring) > 1 and all(keep_alive.unanswered for keep_alive in kept):
+            if all(keep_alive.unanswered for keep_alive in kept):
+                if len(self._transport.ring) == 1:
+                    return
                 raise ConnectionLostError(
                     "no response to a keep-alive request", stream.endpoint.text
                 )

@@ -6,6 +6,7 @@ No lock is waited for: one could be held during a `fork`, or be created before g
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import queue
 import selectors
@@ -176,6 +177,8 @@ def in_thread(callback: Callable[[Any], object] | None) -> Callable[[Any], Await
     if callback is None:
         return None
     check_callback(callback)
+    if inspect.iscoroutinefunction(callback):
+        raise TypeError("callback must be a plain function; an async one needs AsyncEtcd")
     calls: queue.SimpleQueue[tuple[object, asyncio.Future[None]] | None] = queue.SimpleQueue()
 
     def serve() -> None:

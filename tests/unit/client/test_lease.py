@@ -96,6 +96,24 @@ async def test_a_lease_without_answers_ends_when_its_time_is_over() -> None:
         assert 0.5 < time.monotonic() - start_s < 3.0
 
 
+async def test_responses_of_a_slow_only_member_count_after_a_new_stream() -> None:
+    member = LeasingMember(l7=3)
+
+    async def answer_on_the_previous_stream(
+        requests: AsyncIterator[LeaseKeepAliveRequest], _: object
+    ) -> AsyncIterator[LeaseKeepAliveResponse]:
+        async for request in requests:
+            member.asked.append((request.ID, 0.0))
+            if (count := len(member.asked)) > 1:
+                await until(lambda count=count: len(member.asked) > count)
+            yield LeaseKeepAliveResponse(ID=request.ID, TTL=3)
+
+    member.streams[LEASE_KEEP_ALIVE.path] = answer_on_the_previous_stream
+    async with serving(member), Client(member.endpoint) as client:
+        keep_alive = client.leases.keep_alive(7)
+        assert [(await anext(keep_alive)).TTL for _ in range(3)] == [3] * 3
+
+
 async def test_without_any_member_the_first_answer_is_not_waited_for_long() -> None:
     async with Client(["127.0.0.1:1"], options=QUICK) as client:
         with pytest.raises(LeaseNotFoundError):

@@ -125,6 +125,7 @@ def test_an_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
         ("lease", lambda: etcd.put("a", "1", lease="x")),
         ("callback", lambda: etcd.watch("a", callback=3)),
         ("callback", lambda: etcd.cache("a", callback=3)),
+        ("callback", lambda: etcd.watch("a", callback=asyncio.sleep)),
         ("timeout_s", lambda: etcd.put("a", "1", timeout_s="1")),
         ("timeout_s", lambda: etcd.status(timeout_s="1")),
         ("timeout_s", lambda: etcd.lock("a", timeout_s="1")),

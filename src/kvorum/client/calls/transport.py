@@ -362,9 +362,13 @@ class Transport:
             self.ring.failed(endpoint)
         self._redial_if_cut_off(endpoint, error)
 
+    def redial(self, endpoint: Endpoint) -> None:
+        """Give later calls a new connection. Those in flight stay on the old one."""
+        self._channels.redial(endpoint)
+
     def _redial_if_cut_off(self, endpoint: Endpoint, error: WireError) -> None:
         if isinstance(error, (NoLeaderError, RequestTimeoutError)):
-            self._channels.redial(endpoint)
+            self.redial(endpoint)
 
     def renews_token(self, error: WireError) -> bool:
         """Return whether `error` is about credentials that the next call will refresh."""

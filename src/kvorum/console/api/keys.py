@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from time import monotonic
 
 from kvorum.client import Client
@@ -12,7 +12,7 @@ from kvorum.console.values import is_hidden
 from kvorum.errors import ConfigError, PermissionDeniedError
 from kvorum.golang.quote import quote
 from kvorum.ops.keys.kubernetes_schema import MAGIC
-from kvorum.ops.keys.names import format_key
+from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 CHILDREN_MAX = 100
@@ -42,9 +42,17 @@ async def children(call: Call) -> Documents:
     yield {"children": rows, "next": following}
 
 
+def _needle(text: str) -> bytes:
+    """Return the bytes to search for. Quotes are text, as in JSON, except around an escape."""
+    with suppress(ConfigError):
+        if "\\" in text:
+            return parse_key(text)
+    return text.encode(errors="replace")
+
+
 async def search(call: Call) -> Documents:
     """Report progress and the keys under `prefix` that contain `text`, also in `values`."""
-    text, in_values = call.text("text").encode(errors="replace"), call.flag("values")
+    text, in_values = _needle(call.text("text")), call.flag("values")
     ranges = await call.ranges()
     scanned, count, size = 0, 0, 0
     matches: list[str] = []
