@@ -257,14 +257,8 @@ def test_a_meta_is_read_as_it_was_written() -> None:
 def test_what_bbolt_does_not_allow_is_not_written(
     row: tuple[bytes, bytes | int], said: str
 ) -> None:
-    class Long(bytes):
-        """As long as it says, without the memory."""
-
-        def __len__(self) -> int:
-            return VALUE_BYTES_MAX + 1
-
     key, value = row
-    made = Long() if isinstance(value, int) else value
+    made = bytes(value)  # untouched zero pages take no memory
     with pytest.raises(ConfigError, match=said):
         BoltLayout([(b"auth", lambda: iter([[(key, made)]]))])
 
