@@ -125,7 +125,8 @@ class Watcher:
             self._arrived.clear()
             await self._arrived.wait()
         response = self._responses.popleft()
-        self._size_bytes -= response.ByteSize()
+        if self._size_bytes:
+            self._size_bytes -= response.ByteSize()
         if not self._responses:
             self.stream.on_drained(self)
         return response
@@ -252,8 +253,10 @@ class Watcher:
     def _add(self, response: WatchResponse) -> None:
         if self.take is not None and not self._responses and self.take(response):
             return
+        if self._responses:  # `ByteSize` serializes the message, so a lone response is not measured
+            self._size_bytes = self._size_bytes or self._responses[0].ByteSize()
+            self._size_bytes += response.ByteSize()
         self._responses.append(response)
-        self._size_bytes += response.ByteSize()
         self._arrived.set()
 
 

@@ -83,13 +83,15 @@ class Codec(Generic[T]):
 
     def events(self, changes: Iterable[kv_pb2.Event]) -> list[Event[T]]:
         """Convert the events of a watch response. Hot path."""
-        encoding, errors = self._encoding, "surrogateescape"
+        encoding, errors, new = self._encoding, "surrogateescape", object.__new__
         events: list[Event[Any]] = []
         for change in changes:
-            kv, deleted = change.kv, change.type == _DELETE
+            kv, event = change.kv, new(Event)  # saves the call of `__init__`
+            event.deleted, event.revision = change.type == _DELETE, kv.mod_revision
             if encoding:
-                key, value = kv.key.decode(encoding, errors), kv.value.decode(encoding, errors)
-                events.append(Event(key, value, deleted, kv.mod_revision))
+                event.key = kv.key.decode(encoding, errors)
+                event.value = kv.value.decode(encoding, errors)
             else:
-                events.append(Event(kv.key, kv.value, deleted, kv.mod_revision))
+                event.key, event.value = kv.key, kv.value
+            events.append(event)
         return events
