@@ -24,7 +24,10 @@ def hangs_in_teardown():
     forever()
 """
 HANGS = {
-    "call and teardown": ("def test_x(hangs_in_teardown): forever()", "1 failed, 1 passed, 1 error"),
+    "teardown too": (
+        "def test_x(hangs_in_teardown): forever()",
+        "1 failed, 1 passed, 1 error",
+    ),
     "a task": ("def test_x(): asyncio.run(stuck())", " in stuck\n"),
     "a swallowed alarm": (
         "def test_x():\n  for _ in 'ab':\n    try: forever()\n    except BaseException: pass",

@@ -7,6 +7,7 @@ import re
 import urllib.error
 import urllib.request
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -181,3 +182,22 @@ def test_audit_names_the_user_whose_call_ends_their_own_token(tmp_path: Path, fl
         line["method"]: line.get("user") for line in map(json.loads, path.read_text().splitlines())
     }
     assert (users["Auth/UserChangePassword"], users["Auth/AuthDisable"]) == ("root", "root")
+
+
+def test_burst_of_long_txns_is_audited_whole(tmp_path: Path) -> None:
+    path, count = tmp_path / "audit.log", 16
+    padding = [{"request_txn": {"compare": [{"key": b"c"}] * 60}}] * 60
+
+    def write(number: int) -> None:
+        put = {"request_put": {"key": b"/%02d" % number}}
+        with Connection(server) as member:
+            call = member.call if number % 4 else member.post
+            call("Txn", success=[*padding, put], failure=padding)
+
+    with start_server(extra_flags=[f"--audit-log={path}"]) as server:
+        with ThreadPoolExecutor(count) as pool:
+            list(pool.map(write, range(count)))
+        server.terminate()
+    lines = map(json.loads, path.read_text().splitlines())
+    written = [one["put"] for line in lines for one in line.get("keys", ()) if "put" in one]
+    assert sorted(written) == [f"/{number:02}" for number in range(count)]

@@ -24,13 +24,13 @@ class Auditing:
         one_of = config.audit_log_reads
         self.log = AuditLog(
             self._file.write,
-            self._file.write_later,
             reads=1 / one_of if one_of else 0.0,
             prefixes=[prefix.encode() for prefix in config.audit_log_prefixes],
         )
 
     async def close(self) -> None:
         """Flush the buffered lines, with a timeout, and close the file."""
+        await self.log.backlog.close()
         await asyncio.to_thread(self._file.close)
 
 

@@ -10,7 +10,6 @@ import json
 import os
 import threading
 from collections import deque
-from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
@@ -20,8 +19,6 @@ from kvorum.logs.rotation import RotatedFile, Rotation
 
 WAITING_CHARS_MAX: Final = 8 * 1024 * 1024
 """The limit on buffered lines."""
-UNMADE_MAX: Final = 4
-"""The limit on lines that wait to be formatted, each of which holds a request of megabytes."""
 GATHER_S: Final = 0.05
 """The batching interval. A killed member loses the lines of the last interval."""
 CLOSE_S_MAX: Final = 3.0
@@ -46,8 +43,7 @@ class AuditFile:
             reason = (error.strerror or str(error)).lower()
             raise ConfigError(f"--audit-log: open {path}: {reason}") from None
         self._log = log
-        self._lines: deque[str | Callable[[], str]] = deque()
-        self._unmade = threading.Semaphore(UNMADE_MAX)
+        self._lines: deque[str] = deque()
         self._queued_chars = self._taken_chars = 0
         """Each counter is written by only one thread (producer, writer), so no lock is needed."""
         self._overflowed = self._lost = 0
@@ -68,17 +64,6 @@ class AuditFile:
         if not self._wake.is_set():
             self._wake.set()
 
-    def write_later(self, make: Callable[[], str]) -> None:
-        """Queue a line that takes long to format.
-
-        Beyond the limit it is formatted at once: dropping it would let a client hide its writes.
-        """
-        if self._unmade.acquire(blocking=False):
-            self._lines.append(make)
-            self._wake.set()
-        elif line := make():
-            self.write(line)
-
     def close(self) -> None:
         """Flush the remaining lines, waiting at most `CLOSE_S_MAX`."""
         self._closing.set()
@@ -92,19 +77,11 @@ class AuditFile:
             ends = self._closing.is_set()
             self._wake.clear()
             taken = [self._lines.popleft() for _ in range(len(self._lines))]
-            self._write(list(filter(None, map(self._made, taken))))
-            self._taken_chars += sum(len(line) for line in taken if isinstance(line, str))
-            del taken  # it may hold large requests
+            self._write(taken)
+            self._taken_chars += sum(map(len, taken))
             if ends:
                 self._file.close()
                 return
-
-    def _made(self, line: str | Callable[[], str]) -> str:
-        if isinstance(line, str):
-            return line
-        made = line()
-        self._unmade.release()
-        return made
 
     def _write(self, lines: list[str]) -> None:
         dropped = self._overflowed + self._lost - self._reported

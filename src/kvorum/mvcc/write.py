@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 
 _FIRST_SUFFIX: Final = sub_suffix(0)
+LARGE_CHANGES: Final = 10_000
+"""A revision this large sorts its own rows, so that no watcher blocks the event loop for that."""
 
 
 class WriteTxn:
@@ -103,6 +105,8 @@ class WriteTxn:
         store.writer = None
         if self._changes:
             store.revision = self._main
+            if self._changes >= LARGE_CHANGES:
+                store.backend.prepare_scan(KEY)
             if store.on_events is not None:
                 store.on_events(self._main, self._events or ())
 

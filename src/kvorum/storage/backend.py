@@ -251,6 +251,10 @@ class Backend:
             assert stop is not None
             start = stop
 
+    def prepare_scan(self, bucket: Bucket) -> None:
+        """Sort the open batch now, which the next scan would have to do in one step."""
+        self._pending.sorted_keys(bucket.index)
+
     def _overlaid(self, index: int, start: bytes, stop: bytes | None, rows: list[Row]) -> list[Row]:
         """Overlay both batches on the file's `rows` in `[start, stop)`."""
         merged: dict[bytes, bytes] | None = None

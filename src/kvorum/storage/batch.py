@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from itertools import islice
 from typing import Final
 
 from kvorum.storage.buckets import TABLES
@@ -15,7 +16,7 @@ class Batch:
     """The changes of one backend transaction.
 
     A delete is kept as None, to hide the committed row. So a batch's key set only grows, which
-    `keys_between` relies on.
+    `sorted_keys` relies on.
     """
 
     __slots__ = ("_sorted_keys", "rows")
@@ -29,20 +30,27 @@ class Batch:
         return sum(map(len, self.rows))
 
     def keys_between(self, index: int, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
-        """Return the first `limit` changed keys of bucket `index` in `[start, stop)`, sorted.
-
-        Cost: O(log n) if no key was added since the last call, else one sort of nearly sorted keys
-        (0.2 ms for 10,000).
-        """
-        rows = self.rows[index]
-        if not rows:
-            return []
-        keys = self._sorted_keys[index]
-        if len(keys) != len(rows):
-            keys = self._sorted_keys[index] = sorted(rows)
+        """Return the first `limit` changed keys of bucket `index` in `[start, stop)`, sorted."""
+        keys = self.sorted_keys(index)
         low = bisect_left(keys, start)
         high = len(keys) if stop is None else bisect_left(keys, stop, low)
         return keys[low : min(high, low + limit)]
+
+    def sorted_keys(self, index: int) -> list[bytes]:
+        """Return the changed keys of bucket `index`.
+
+        It sorts only the keys added since the last call and the old ones among them. So new
+        revisions, and the old ones that a compaction step deletes, cost no pass over the rest.
+        """
+        rows, keys = self.rows[index], self._sorted_keys[index]
+        if len(keys) != len(rows):
+            added = sorted(islice(reversed(rows), len(rows) - len(keys)))
+            inner = bisect_left(added, keys[-1]) if keys else 0
+            if inner:
+                low, high = bisect_left(keys, added[0]), bisect_left(keys, added[inner - 1])
+                keys[low:high] = sorted(keys[low:high] + added[:inner])
+            keys += added[inner:]
+        return keys
 
 
 EMPTY: Final = Batch()

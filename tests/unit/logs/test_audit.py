@@ -46,25 +46,6 @@ def test_lines_are_written_soon_and_in_order(tmp_path: Path) -> None:
     assert path.read_text().split() == [str(number) for number in range(1, 1000)]
 
 
-def test_slow_lines_are_made_on_the_thread_and_none_is_dropped(tmp_path: Path) -> None:
-    file, go, owner = opened(tmp_path / "audit.log"), threading.Event(), threading.current_thread()
-
-    def make() -> str:
-        if threading.current_thread() is owner:
-            return "owner\n"
-        go.wait()
-        return "thread\n"
-
-    for _ in range(audit.UNMADE_MAX + 1):
-        file.write_later(make)
-    file.write_later(str)
-    file.write("last\n")
-    go.set()
-    file.close()
-    lines = (tmp_path / "audit.log").read_text().splitlines()
-    assert lines == ["thread"] * audit.UNMADE_MAX + ["owner", "last"]
-
-
 def test_only_its_owner_reads_it_also_after_a_new_file_was_begun(tmp_path: Path) -> None:
     file = opened(tmp_path / "audit.log", size_bytes_max=10)
     for _ in range(3):

@@ -19,7 +19,8 @@ from json.encoder import encode_basestring as _quoted
 from typing import Any, Final
 
 from kvorum.errors import Code
-from kvorum.proto.rpc_pb2 import AlarmRequest, ResponseHeader
+from kvorum.proto.rpc_pb2 import AlarmRequest, ResponseHeader, TxnRequest
+from kvorum.rpc.audit.backlog import Backlog
 from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
@@ -53,7 +54,6 @@ class AuditLog:
 
     Args:
         write: takes a line.
-        write_later: takes a function that returns a line or "", and runs it off the event loop.
         reads: sampling rate of read-only calls; 0.01 is one in a hundred.
         prefixes: record only keys with one of these prefixes; empty means all. Calls without keys
             are always recorded.
@@ -62,13 +62,12 @@ class AuditLog:
     def __init__(
         self,
         write: Callable[[str], None],
-        write_later: Callable[[Callable[[], str]], None],
         *,
         reads: float,
         prefixes: Sequence[bytes],
     ) -> None:
         self._write = write
-        self._write_later = write_later
+        self.backlog = Backlog(write)
         self._reads = reads
         self._prefixes = prefixes
         self.user_of: Callable[[Client], bytes] = _nobody
@@ -76,6 +75,13 @@ class AuditLog:
     def wants(self, path: str) -> bool:
         """Return whether successful calls of this method may be recorded."""
         return self._reads > 0 or _method(path) not in READS
+
+    def delays(self, kind: Any, raw: bytes) -> bool:
+        """Return whether a request must `wait_room` before it starts."""
+        return len(raw) > INSPECTED_PARTS_MAX and kind is TxnRequest and self.backlog.is_full
+
+    async def wait_room(self) -> None:
+        await self.backlog.wait_room()
 
     def report(self, path: str, call: EndedCall) -> None:
         """Record a finished call, subject to sampling and the prefix filter."""
@@ -92,7 +98,7 @@ class AuditLog:
         )
         head = self._head(method, call)
         if is_long and call.status not in _AUTH_ERRORS:
-            self._write_later(partial(self._line, head, method, request, call, is_cut=False))
+            self.backlog.add(partial(self._line, head, method, request, call, is_cut=False))
         elif line := self._line(head, method, request, call, is_cut=is_long):
             self._write(line)
 

@@ -28,6 +28,7 @@ from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
 from kvorum.rpc.grpc.large_requests import is_large_txn, parse_inline, parse_txn
+from kvorum.rpc.metrics.calls import Audit
 
 MAX_INLINE_BYTES: Final = 32 * 1024
 MAX_INLINE_VALUES: Final = 2_000
@@ -84,7 +85,8 @@ def from_protobuf(kind: Any, raw: bytes) -> Any:
 class Decoder:
     """Decodes the bodies of one gateway. Its worker starts on demand and exits when idle."""
 
-    def __init__(self, version: Version, size_max: int) -> None:
+    def __init__(self, version: Version, size_max: int, audit: Audit | None = None) -> None:
+        self._audit = audit
         self._version = version
         self._dialect = Dialect(version)
         self._size_max = size_max
@@ -102,10 +104,11 @@ class Decoder:
 
     async def parse(self, kind: Any, raw: bytes) -> Any:
         """Do what `from_protobuf` does, in steps if it may take long."""
-        if not is_large_txn(kind, raw):
+        audit = self._audit
+        if not (is_large_txn(kind, raw) or (audit is not None and audit.delays(kind, raw))):
             return from_protobuf(kind, raw)
         try:
-            return await parse_txn(raw, self._parse_lock)
+            return await parse_txn(raw, self._parse_lock, audit)
         except ProtobufError:
             raise StatusError(Code.INVALID_ARGUMENT, TOO_DEEP) from None
 

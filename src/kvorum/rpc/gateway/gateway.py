@@ -39,7 +39,7 @@ class Gateway:
     def __init__(self, services: GrpcApp, version: Version) -> None:
         self.services = services
         self.dialect = Dialect(version)
-        self.decoder = Decoder(version, services.size_max)
+        self.decoder = Decoder(version, services.size_max, services.metrics.audit)
         self.encoding_turn = asyncio.Lock()
         """See `encode.to_json_in_steps`."""
         self.budget = Budget(BODY_BYTES_PER_MESSAGE_BYTE * services.size_max)

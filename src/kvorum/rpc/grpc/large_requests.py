@@ -14,6 +14,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, StatusError
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberUpdateRequest, TxnRequest, WatchRequest
+from kvorum.rpc.metrics.calls import Audit
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """Parsing this much takes at most 15 ms."""
@@ -37,17 +38,20 @@ def parse_inline(kind: Any, raw: bytes) -> Any:
     return kind.FromString(raw)
 
 
-async def parse_txn(raw: bytes, lock: asyncio.Lock) -> TxnRequest:
+async def parse_txn(raw: bytes, lock: asyncio.Lock, audit: Audit | None = None) -> TxnRequest:
     """Parse as `TxnRequest.FromString` does, without blocking the event loop.
 
     Args:
         raw: the encoded request.
         lock: held after the first time slice, because a parsed request may take 100 MB.
+        audit: its backlog holds parsed requests too, so it must have room first.
     """
     request = TxnRequest()
     steps = strict.merge_in_steps(request, raw)
-    if _run_slice(steps):
+    if (audit is not None and audit.delays(TxnRequest, raw)) or _run_slice(steps):
         async with lock:
+            if audit is not None:
+                await audit.wait_room()
             while True:
                 await asyncio.sleep(0)
                 if not _run_slice(steps):

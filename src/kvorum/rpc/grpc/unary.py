@@ -141,7 +141,11 @@ class UnaryCall:
                 parse_fast = server.plain.get(kind)
                 request = parse_fast and parse_fast(message)
                 if request is None:
-                    if stream is not None and is_large_txn(kind, message):
+                    audit = server.metrics.audit
+                    if stream is not None and (
+                        is_large_txn(kind, message)
+                        or (audit is not None and audit.delays(kind, message))
+                    ):
                         self._run_when_parsed(stream, method, message)
                         return
                     request = parse_inline(kind, message)
@@ -188,7 +192,9 @@ class UnaryCall:
                 self._run(method, message)
 
         if stream.hold(HEAD_BYTES + len(message)):
-            future = asyncio.ensure_future(parse_txn(message, self._server.parse_lock))
+            server = self._server
+            parsing = parse_txn(message, server.parse_lock, server.metrics.audit)
+            future = asyncio.ensure_future(parsing)
             future.add_done_callback(parsed)
             self._future = future
         else:

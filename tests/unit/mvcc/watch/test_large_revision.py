@@ -10,7 +10,9 @@ import pytest
 
 from kvorum.mvcc import history
 from kvorum.mvcc.watch.interfaces import WatchLimits
+from kvorum.mvcc.write import LARGE_CHANGES
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
+from kvorum.storage.buckets import KEY
 
 from .watching import Client, Member, member
 
@@ -155,3 +157,9 @@ def test_round_serves_watchers_up_to_its_work_limit() -> None:
             m.hub.sync_round()
             served.append([one.watch_id for one in client.take()])
     assert served == [[0, 1], [2, 3], [4, 5], [6, 7], [8, 9]]
+
+
+def test_large_write_leaves_a_watcher_no_rows_to_sort(m: Member) -> None:
+    m.txn([(b"k%d" % number, b"") for number in range(LARGE_CHANGES)])
+    batch = m.store.backend._pending
+    assert len(batch._sorted_keys[KEY.index]) == len(batch.rows[KEY.index]) >= LARGE_CHANGES

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import threading
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from unittest.mock import Mock
@@ -19,7 +21,11 @@ from kvorum.proto.rpc_pb2 import (
     ResponseHeader,
     TxnRequest,
 )
+from kvorum.proto.versions import Version
+from kvorum.rpc.audit.backlog import RECORDS_MAX
 from kvorum.rpc.audit.log import TOUCHES_MAX, AuditLog
+from kvorum.rpc.gateway.decoder import Decoder
+from kvorum.rpc.grpc.large_requests import parse_txn
 from kvorum.rpc.metrics import requests
 from kvorum.rpc.metrics.calls import Client, EndedCall
 
@@ -31,10 +37,8 @@ class Lines:
 
     def __init__(self, *, reads: float = 0.0, prefixes: tuple[bytes, ...] = ()) -> None:
         self.lines: list[dict[str, Any]] = []
-        self.unmade: list[Any] = []
         self.log = AuditLog(
             lambda line: self.lines.append(json.loads(line)),
-            self.unmade.append,
             reads=reads,
             prefixes=prefixes,
         )
@@ -147,16 +151,46 @@ def test_rejected_txn_is_logged_after_a_bounded_walk(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("status", [Code.OK, Code.CANCELLED, Code.UNAVAILABLE])
-def test_long_txn_is_walked_later_and_whole(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    told, visits = Lines(), Mock(wraps=requests.touched)
-    monkeypatch.setattr(requests, "touched", visits)
+async def test_long_txns_are_walked_whole_and_never_on_the_loop(status: int, monkeypatch) -> None:
+    told, threads, touched = Lines(), set(), requests.touched
+
+    def visit(part: Any) -> Any:
+        threads.add(threading.current_thread())
+        return touched(part)
+
+    monkeypatch.setattr(requests, "touched", visit)
     gets = [{"request_range": {"key": b"/a"}}] * 2 * requests.INSPECTED_PARTS_MAX
     told.report(TXN, TxnRequest(success=gets), status)
-    told.report(TXN, TxnRequest(success=[*gets, {"request_put": {"key": b"/b"}}]), status)
-    assert (told.lines, visits.call_count) == ([], 0)
-    unsampled, line = (make() for make in told.unmade)
-    assert unsampled == ""
-    assert json.loads(line)["keys"] == [{"range": "/a"}] * TOUCHES_MAX + [{"put": "/b"}]
+    for _ in range(RECORDS_MAX + 1):
+        told.report(TXN, TxnRequest(success=[*gets, {"request_put": {"key": b"/b"}}]), status)
+    await told.log.backlog.close()
+    assert len(threads) == 1
+    assert threading.current_thread() not in threads
+    keys = [{"range": "/a"}] * TOUCHES_MAX + [{"put": "/b"}]
+    assert [line["keys"] for line in told.lines] == [keys] * (RECORDS_MAX + 1)
+
+
+@pytest.mark.parametrize("route", ["grpc", "gateway"])
+async def test_only_long_txns_wait_for_a_full_backlog(route: str) -> None:
+    told, go = Lines(), threading.Event()
+    raw = TxnRequest(success=[{}] * requests.INSPECTED_PARTS_MAX).SerializeToString()
+    for _ in range(RECORDS_MAX):
+        told.log.backlog.add(lambda: go.wait(60) and "{}")
+    assert not told.log.delays(TxnRequest, raw[:100])
+    assert not told.log.delays(PutRequest, raw)
+    decoder = Decoder(Version(3, 6), len(raw), told.log)
+    parsing = asyncio.ensure_future(
+        parse_txn(raw, asyncio.Lock(), told.log)
+        if route == "grpc"
+        else decoder.parse(TxnRequest, raw)
+    )
+    for _ in range(1000):
+        await asyncio.sleep(0)
+    assert not parsing.done()
+    go.set()
+    assert (await parsing).SerializeToString() == raw
+    await told.log.backlog.close()
+    assert len(told.lines) == RECORDS_MAX
 
 
 def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:
