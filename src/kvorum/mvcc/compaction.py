@@ -7,7 +7,8 @@ P to C, and the last row of each key deletes its predecessors: the cost depends 
 P, not on the data size. Reads and writes continue between steps. After a crash each remaining row
 still has its successor, so a restart simply begins again.
 
-Stock scans the whole bucket up to C instead. Both leave the same rows.
+Stock scans the whole bucket up to C instead, as does a compaction that computes a hash. Both leave
+the same rows.
 
 Source: docs/facts/disk.md, "Compaction".
 """
@@ -46,7 +47,6 @@ class Compaction:
         "_dropped",
         "_found",
         "_hashing",
-        "_reached",
         "_started_s",
         "_store",
         "done",
@@ -69,12 +69,10 @@ class Compaction:
         Args:
             store: the MVCC store.
             revision: the compact revision.
-            hashing: computes the compaction hash ahead of the deletes, if enabled.
+            hashing: computes the compaction hash, if enabled. Not together with `known`.
             known: rows to delete that the index has dropped already.
         """
         self._store = store
-        self._reached = b""
-        """Rows below this key may be deleted."""
         self._dropped = deque(known)
         """Rows that the index has dropped, and the backend still has."""
         self._found = self._find_removed()
@@ -103,15 +101,12 @@ class Compaction:
             return False
         assert store.compactions[0] is self
         step_s = monotonic()
-        self._reached = first_row(self.revision + 1)
-        if self._hashing is not None:
-            self._reached = first_row(self._hash_step(self._hashing) + 1)
         rows_max = rows_max or STEP_ROWS
         is_last = self._drop_more(rows_max)
         has_deleted = self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
-        if has_deleted or not is_last or self._hashing is not None:
+        if has_deleted or not is_last:
             return True
         self.took_s = now_s - self._started_s
         counters.compaction_totals_ms.observe(self.took_s * 1000)
@@ -144,18 +139,24 @@ class Compaction:
         return False
 
     def _find_removed(self) -> Iterator[list[bytes] | None]:
-        """Drop each key's compacted rows and yield them. None marks the end of a step."""
+        """Drop each key's compacted rows and yield them. None marks the end of a step.
+
+        A row drops only itself and earlier ones, so the hash has seen them all.
+        """
         store, last = self._store, first_row(self.revision + 1)
         buried = first_row(self.revision) if store.rules.keep_tombstone_at_compact else last
-        index = store.index
+        index, hashing = store.index, self._hashing
         previous = first_row(store.swept_revision)
-        chunks = store.backend.scan(KEY, previous, last, chunk_rows=READ_ROWS)
+        start = previous if hashing is None else b""
+        chunks = store.backend.scan(KEY, start, last, chunk_rows=READ_ROWS)
         for number, rows in enumerate(chunks):
             if number:
                 yield None
+            if hashing is not None:
+                hashing.add(rows)
             for row, stored in rows:
-                while row >= self._reached:
-                    yield None
+                if row < previous:
+                    continue
                 key = key_of(stored)
                 record = index.record(key) or b""
                 if record == row:
@@ -166,6 +167,9 @@ class Compaction:
                     record >= last and index.last_before(key, record, last) == row
                 ):
                     yield index.drop(key, row)
+        if hashing is not None:
+            self.made, self._hashing = hashing.result(), None
+            store.compaction_hashes.add(self.made)
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""
@@ -175,12 +179,3 @@ class Compaction:
         self.done = True
         if self.on_done is not None:
             self.on_done()
-
-    def _hash_step(self, hashing: CompactionHashing) -> int:
-        """Hash a batch of rows. Returns the revision up to which rows may be deleted."""
-        made = hashing.step()
-        if made is not None:
-            self.made = made
-            self._store.compaction_hashes.add(made)
-            self._hashing = None
-        return hashing.reached

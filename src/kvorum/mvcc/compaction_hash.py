@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
-from kvorum.mvcc.hashing import counted, extended
-from kvorum.mvcc.revision import first_row, is_tombstone, main_of
+from kvorum.mvcc.hashing import Rows, covered, extended
+from kvorum.mvcc.revision import first_row, is_tombstone
 from kvorum.storage.buckets import KEY
 
 if TYPE_CHECKING:
@@ -57,35 +57,29 @@ class CompactionHashes:
 
 
 class CompactionHashing:
-    """Computes a compaction hash in steps, ahead of the deletes.
+    """Computes a compaction hash from the rows that the compaction scans.
 
     Args:
         revision: the compact revision.
         previous: the previous compact revision, or `NEVER_COMPACTED`.
-
-    Attributes:
-        reached: the revision up to which rows have been hashed.
     """
 
-    __slots__ = ("_chunks", "_crc", "_previous", "_revision", "_store", "reached")
+    __slots__ = ("_crc", "_keeps_any", "_previous", "_revision", "_store")
 
     def __init__(self, store: Store, revision: int, previous: int) -> None:
         self._store = store
         self._revision = revision
         self._previous = previous
-        self.reached = 0
         self._crc = int(google_crc32c.extend(0, KEY.name))
         # Count now: a later compaction makes the index drop the history needed for it.
-        self._chunks = counted(store, previous, revision, keeps_any=self._find_kept())
+        self._keeps_any = self._find_kept()
 
-    def step(self) -> CompactionHash | None:
-        """Hash a batch of rows. Returns the hash when done."""
-        for rows in self._chunks:
-            self._crc = extended(self._crc, rows)
-            if rows:
-                self.reached = main_of(rows[-1][0]) - 1  # the last revision may have more rows
-            return None
-        self.reached = self._revision
+    def add(self, rows: Rows) -> None:
+        """Hash the next rows, of which none may have been deleted."""
+        kept = covered(self._store, rows, self._previous, self._revision, keeps_any=self._keeps_any)
+        self._crc = extended(self._crc, kept)
+
+    def result(self) -> CompactionHash:
         return CompactionHash(self._crc, self._previous, self._revision)
 
     def _find_kept(self) -> bool:

@@ -9,6 +9,7 @@ Source: docs/facts/disk.md, "Hashes"; checked against live 3.5.1 and 3.4.23 memb
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING
@@ -73,15 +74,17 @@ class HashKV:
         store.revisions_read.append(self.compact_revision)  # pins all history since then
         self._chunks: Iterator[Rows] = iter(())
         if self.revision > 0:
-            self._chunks = counted(
-                store, self.compact_revision, self.revision, keeps_any=self._keeps_any
-            )
+            after = first_row(self.revision + 1)
+            self._chunks = store.backend.scan(KEY, b"", after, chunk_rows=HASH_CHUNK_ROWS)
 
     def step(self) -> bool:
         """Hash a batch of rows. Returns True when done."""
         assert self._open
         for rows in self._chunks:
-            self._crc = extended(self._crc, rows)
+            kept = covered(
+                self._store, rows, self.compact_revision, self.revision, keeps_any=self._keeps_any
+            )
+            self._crc = extended(self._crc, kept)
             return False
         self.close()
         return True
@@ -112,10 +115,10 @@ class HashKV:
             self._store.revisions_read.remove(self.compact_revision)
 
 
-def counted(
-    store: Store, compact_revision: int, revision: int, *, keeps_any: bool
-) -> Iterator[Rows]:
-    """Yield in chunks the rows that a hash at `revision` covers.
+def covered(
+    store: Store, rows: Rows, compact_revision: int, revision: int, *, keeps_any: bool
+) -> Rows:
+    """Return those of a chunk's rows that a hash at `revision` covers.
 
     These are all rows after the compact revision, and the earlier ones visible at `revision`. Stock
     looks the latter up in a keep set and treats an empty set as no filter, so then even rows about
@@ -123,26 +126,22 @@ def counted(
 
     Args:
         store: the MVCC store.
+        rows: in order, none above `revision`.
         compact_revision: the previous compact revision.
         revision: the last revision covered.
         keeps_any: whether the keep set is non-empty.
     """
-    backend, after = store.backend, first_row(revision + 1)
-    compacted = first_row(max(compact_revision, 0) + 1)
-    skips_tombstones = store.rules.hash_skips_tombstone_at_compact
-    for rows in backend.scan(KEY, b"", min(compacted, after), chunk_rows=HASH_CHUNK_ROWS):
-        if keeps_any:
-            yield store.index.held(rows, revision)
-        elif skips_tombstones:
-            yield [
-                item
-                for item in rows
-                if not (is_tombstone(item[0]) and main_of(item[0]) == compact_revision)
-            ]
-        else:
-            yield rows
-    if compacted < after:
-        yield from backend.scan(KEY, compacted, after, chunk_rows=HASH_CHUNK_ROWS)
+    split = bisect_left(rows, (first_row(max(compact_revision, 0) + 1),))
+    older = rows[:split]
+    if keeps_any:
+        older = store.index.held(older, revision)
+    elif store.rules.hash_skips_tombstone_at_compact:
+        older = [
+            item
+            for item in older
+            if not (is_tombstone(item[0]) and main_of(item[0]) == compact_revision)
+        ]
+    return [*older, *rows[split:]]
 
 
 def hash_buckets(buckets: Iterable[tuple[Bucket, Iterable[Rows]]]) -> int:

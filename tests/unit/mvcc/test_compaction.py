@@ -147,7 +147,6 @@ def test_a_restart_goes_on_with_what_was_scheduled(client: Client) -> None:
 def test_a_compaction_without_anything_to_do_is_finished_at_once(client: Client) -> None:
     client.put(b"a")
     compaction = client.store.compact(2)
-    assert client.store.step_compaction()  # it makes its hash
     assert not client.store.step_compaction()
     assert compaction.done
     assert not client.store.step_compaction()
