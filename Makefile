@@ -28,9 +28,11 @@ BUILD := $(if $(COMPILED),build/compiled)
 ifneq ($(COMPILED),)
 export PYTHONPATH := $(CURDIR)/$(BUILD)
 endif
-# `make test RETRIED=FILE`, as in CI: retry a few failed tests once, and list them in FILE.
+# `make test RETRIED=FILE`, as in CI: fail a test that hangs, retry a few failed tests once, and list
+# them in FILE.
 RETRIED ?=
-PYTEST = $(BIN)/python -m $(if $(RETRIED),tools.retry_failed $(RETRIED),pytest) \
+UNATTENDED = tools.retry_failed $(RETRIED) -p tests.deadline --deadline=300
+PYTEST = $(BIN)/python -m $(if $(RETRIED),$(UNATTENDED),pytest) \
 	-n $(JOBS) --dist loadfile --no-loadscope-reorder
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
