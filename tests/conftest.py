@@ -60,21 +60,12 @@ STARTS_PROGRAMS = {
 }
 """Names that a test module has only to start programs. Its tests get the mark `programs`."""
 
-LONG_FIRST = ("robustness", "interop", "runbook")
-"""Folders whose files take longest. The others fill the gaps at the end of a parallel run."""
-
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if isinstance(item, pytest.Function) and STARTS_PROGRAMS & vars(item.module).keys():
             item.add_marker("programs")
-
-
-@pytest.hookimpl(trylast=True, specname="pytest_collection_modifyitems")
-def long_files_first(items: list[pytest.Item]) -> None:
-    """After pytest-randomly has shuffled: the order inside each group stays random."""
-    items.sort(key=lambda item: not any(name in item.path.parts for name in LONG_FIRST))
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
