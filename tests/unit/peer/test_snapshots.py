@@ -1,0 +1,187 @@
+"""Snapshot transfer between two members, over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import threading
+import time
+
+import pytest
+
+from kvorum.peer import download
+from kvorum.peer.options import PeerLimits
+from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
+from tests.unit.peer.sides import (
+    WAIT_S,
+    Side,
+    chunk,
+    fake_peer,
+    wait_until,
+)
+from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
+
+
+def snapshot(to: int = B) -> Message:
+    data = Snapshot(b"{}", SnapshotMetadata(index=5, term=1))
+    return Message(MessageType.SNAP, to, A, 1, snapshot=data)
+
+
+async def test_a_snapshot_arrives_with_its_database() -> None:
+    async with Side(A) as a, Side(B) as b:
+        a.transport.add_remote(B, [b.url])
+        a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
+        a.transport.send([snapshot()])
+        await wait_until(lambda: a.port.snapshots == [(B, True)])
+        assert b.port.received == [b"".join(a.port.database)]
+        (message,) = b.port.messages
+        assert message.snapshot is not None
+        assert message.snapshot.metadata.index == 9
+        assert b.files() == []
+
+
+async def test_a_snapshot_that_fails_is_reported_and_leaves_nothing() -> None:
+    async with Side(A) as a, Side(B) as b:
+        a.transport.add_remote(B, [b.url])
+        a.port.database = [b"data"]
+        b.port.fails_with = OSError("no space left")
+        a.transport.send([snapshot()])
+        await wait_until(lambda: a.port.snapshots == [(B, False)])
+        assert a.port.unreachable == [B]
+        assert b.files() == []
+
+
+async def test_a_snapshot_that_breaks_off_leaves_nothing() -> None:
+    async with Side(B) as b:
+        _, writer = await begin_snapshot(b)
+        await wait_until(b.files)
+        writer.transport.abort()
+        await wait_until(lambda: not b.files())
+        assert b.port.messages == []
+
+
+async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
+    """Nothing tells so but silence: a machine that is gone closes no connection."""
+    async with Side(B, timeout_s=0.1) as b:
+        reader, writer = await begin_snapshot(b)
+        await wait_until(b.files)
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        assert head.startswith(b"HTTP/1.1 500 ")
+        assert b.files() == []
+        assert b.port.messages == []
+        writer.transport.abort()
+
+
+async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> None:
+    async with Side(B, timeout_s=0.5) as b:
+        reader, writer = await begin_snapshot(b)
+        begun_s = asyncio.get_running_loop().time()
+        while asyncio.get_running_loop().time() < begun_s + 1.2:
+            writer.write(chunk(b"drop"))
+            await asyncio.sleep(0.02)  # not a wait: the pace of the sender
+        writer.write(b"0\r\n\r\n")
+        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        assert head.startswith(b"HTTP/1.1 204 ")
+        assert len(b.port.received) == 1
+        writer.transport.abort()
+
+
+async def begin_snapshot(side: Side) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Post a snapshot's message and a part of its database."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", side.number)
+    writer.write(
+        b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\n"
+        b"X-Server-Version: 3.5.1\r\nX-Min-Cluster-Version: 3.0.0\r\n"
+        b"X-Etcd-Cluster-ID: c1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        + chunk(message_frames(snapshot()))
+        + chunk(b"a part of the database")
+    )
+    return reader, writer
+
+
+async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
+    begun: list[str] = []
+
+    async def silent(head: bytes, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
+        if head.startswith(b"GET /kvorum/"):
+            to.write(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+        if b"/raft/snapshot" in head:
+            begun.append("begun")
+            await reader.read()
+            begun.append("ended")
+
+    async with fake_peer(silent) as url, Side(A) as a:
+        a.transport.add_remote(B, [url])
+        a.transport.send([snapshot()])
+        await wait_until(lambda: begun == ["begun"])
+        a.transport.send([snapshot()])
+        await wait_until(lambda: sorted(begun) == ["begun", "begun", "ended"])
+        assert a.port.snapshots == []
+
+
+async def test_a_database_that_cannot_be_copied_as_lmdb_is_sent_as_bbolt() -> None:
+    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
+        a.knows(b)
+        for count, leaked in enumerate((False, True, True), 1):
+            a.port.has_leaked_pages = leaked
+            a.transport.send([snapshot()])
+            await wait_until(lambda count=count: len(a.port.snapshots) == count)
+        assert a.port.sent_as_lmdb == [True, True, False]
+        assert a.port.snapshots == [(B, True), (B, False), (B, True)]
+
+
+async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
+    """Raft sends the next one as soon as it hears that the last has not arrived."""
+    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:
+        a.transport.add_remote(B, [DEAD_URL])
+        loop = asyncio.get_running_loop()
+        begun_s = loop.time()
+        a.transport.send([snapshot()])
+        await wait_until(lambda: a.port.snapshots == [(B, False)])
+        assert loop.time() - begun_s >= 0.3
+        assert a.port.unreachable == [B]
+
+
+async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The disk takes 64 KiB in a millisecond or two, and no more than the limit waits for it."""
+    waiting: list[int] = []
+    write, loops_thread = os.write, threading.get_ident()
+
+    def slow(fd: int, data: memoryview) -> int:
+        assert threading.get_ident() != loops_thread
+        time.sleep(0.002)
+        return write(fd, data[: 64 * 1024])
+
+    monkeypatch.setattr(download.os, "write", slow)
+    take = download.IncomingFile.write
+
+    def noted(file: download.IncomingFile, data: bytes) -> None:
+        take(file, data)
+        waiting.append(file.size_bytes - file._written_bytes)
+
+    monkeypatch.setattr(download.IncomingFile, "write", noted)
+    async with Side(A) as a, Side(B) as b:
+        a.transport.add_remote(B, [b.url])
+        a.port.database = [bytes([number]) * 100_000 for number in range(200)]
+        a.transport.send([snapshot()])
+        await wait_until(lambda: a.port.snapshots == [(B, True)])
+        assert b.port.received == [b"".join(a.port.database)]
+    assert download.UNWRITTEN_BYTES_MAX / 2 < max(waiting) < 2 * download.UNWRITTEN_BYTES_MAX
+
+
+async def test_a_full_disk_is_told_to_the_sender_of_a_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def full(fd: int, data: memoryview) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(download.os, "write", full)
+    async with Side(B) as b:
+        reader, writer = await begin_snapshot(b)
+        answer = await asyncio.wait_for(reader.readuntil(b"device)"), WAIT_S)
+        assert answer.startswith(b"HTTP/1.1 500 ")
+        assert b.files() == []
+        writer.transport.abort()
