@@ -226,7 +226,8 @@ def test_a_removed_member_says_so_and_does_not_start_again() -> None:
     require_stock_35()
     for kind in ("stock3.5", "kvorum3.5"):
         with start_cluster([kind] * 3) as cluster:
-            at = f"--endpoints={','.join(cluster.targets)}"
+            # Not through the member itself, which may stop before it responds.
+            at = f"--endpoints={','.join(cluster.targets[:2])}"
             listed = output_of(at, "member", "list").splitlines()
             (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
             cluster.wait_open_to_changes()
