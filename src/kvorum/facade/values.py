@@ -87,11 +87,12 @@ class Codec(Generic[T]):
         events: list[Event[Any]] = []
         for change in changes:
             kv, event = change.kv, new(Event)  # saves the call of `__init__`
-            event.deleted, event.revision = change.type == _DELETE, kv.mod_revision
+            value, event.revision = kv.value, kv.mod_revision
+            event.deleted = not value and change.type == _DELETE  # each field read costs a call
             if encoding:
                 event.key = kv.key.decode(encoding, errors)
-                event.value = kv.value.decode(encoding, errors)
+                event.value = value.decode(encoding, errors)
             else:
-                event.key, event.value = kv.key, kv.value
+                event.key, event.value = kv.key, value
             events.append(event)
         return events

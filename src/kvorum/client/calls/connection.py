@@ -47,7 +47,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
-        self._dialed_s = self._received_s
+        self._dialed_s = self._caught_up_s = self._received_s
         self.raw: socket.socket | None = None
         self._greeted = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
@@ -93,11 +93,13 @@ class Connection(asyncio.Protocol):
         A write on a connection that the server has closed meanwhile could not be retried.
         """
         for _ in range(CATCH_UP_ITERATIONS_MAX):
-            if self.raw is None or self.http2.is_draining:
+            is_fresh = monotonic() - self._caught_up_s <= FRESH_S  # another caller has looked
+            if self.raw is None or self.http2.is_draining or is_fresh:
                 return
             try:
                 self.raw.recv(1, socket.MSG_PEEK)
             except BlockingIOError:
+                self._caught_up_s = monotonic()
                 return
             except OSError:
                 pass  # the transport is about to report it

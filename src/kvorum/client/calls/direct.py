@@ -28,6 +28,8 @@ from kvorum.errors import WireError
 IDLE_S: Final = 1.0
 CALLS_BEFORE_DIAL: Final = 20
 """So many calls without a pause of `IDLE_S` suggest that a dial will pay off."""
+BATCHED_CALLS: Final = 4
+"""With so many calls on the loop, one more shares their system calls, and costs less there."""
 
 
 class DirectCalls:
@@ -47,6 +49,8 @@ class DirectCalls:
     ) -> None:
         self.options = transport.options
         self._transport, self._loop, self._run = transport, loop, run
+        self._on_loop: set[Deadline] = set()
+        """One entry for each call that waits for the loop."""
         self._turn = threading.Lock()
         """Guards the fields below. Nobody waits for it, so it is safe with gevent and signals."""
         self._connections: dict[str, BlockingConnection] = {}
@@ -64,7 +68,7 @@ class DirectCalls:
         endpoint: str | None = None,
     ) -> ResponseT:
         deadline, first = Deadline(timeout_s), None
-        if endpoint is None and self._turn.acquire(False):
+        if endpoint is None and len(self._on_loop) < BATCHED_CALLS and self._turn.acquire(False):
             try:
                 outcome = self._attempt(method, request.SerializeToString(), deadline)
             finally:
@@ -72,11 +76,15 @@ class DirectCalls:
             if not isinstance(outcome, FirstAttempt):
                 return outcome
             first = outcome
-        response: ResponseT = self._run(
-            lambda: self._transport.unary(
-                method, request, timeout_s=deadline.left_s(), endpoint=endpoint, first=first
+        try:
+            self._on_loop.add(deadline)
+            response: ResponseT = self._run(
+                lambda: self._transport.unary(
+                    method, request, timeout_s=deadline.left_s(), endpoint=endpoint, first=first
+                )
             )
-        )
+        finally:
+            self._on_loop.discard(deadline)
         return response
 
     def close(self) -> None:
