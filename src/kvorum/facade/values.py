@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, cast
 
@@ -81,14 +81,17 @@ class Codec(Generic[T]):
     def event(self, kv: kv_pb2.KeyValue, deleted: bool = False) -> Event[T]:
         return Event(self.decode(kv.key), self.decode(kv.value), deleted, kv.mod_revision)
 
-    def events(self, changes: Iterable[kv_pb2.Event]) -> list[Event[T]]:
-        """Convert the events of a watch response. Hot path."""
+    def events(self, changes: Sequence[kv_pb2.Event]) -> list[Event[T]]:
+        """Convert the events of a watch response. Hot path: each field that is read counts."""
         encoding, errors, new = self._encoding, "surrogateescape", object.__new__
         events: list[Event[Any]] = []
+        shared = changes[0].kv.mod_revision if len(changes) > 1 else 0
+        if shared and shared != changes[-1].kv.mod_revision:
+            shared = 0
         for change in changes:
             kv, event = change.kv, new(Event)  # saves the call of `__init__`
-            value, event.revision = kv.value, kv.mod_revision
-            event.deleted = not value and change.type == _DELETE  # each field read costs a call
+            value, event.revision = kv.value, shared or kv.mod_revision
+            event.deleted = not value and change.type == _DELETE
             if encoding:
                 event.key = kv.key.decode(encoding, errors)
                 event.value = value.decode(encoding, errors)
