@@ -391,7 +391,7 @@ class BlockingWatch(Blocking):
         if self._ahead_count >= READ_AHEAD_MAX:
             return False
         try:
-            twin._events.extend(twin._context.codec.events(response.events))
+            twin._events.extend(twin._context.codec.events(response))
         except UnicodeError:  # must not end the other watches of the stream
             return False
         self._wake()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, cast
+from itertools import repeat
+from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
 from kvorum.proto import kv_pb2
+from kvorum.proto.event_columns_pb2 import EventColumns
+from kvorum.proto.rpc_pb2 import WatchResponse
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -19,6 +22,8 @@ else:
 
 Data = str | bytes
 _DELETE = kv_pb2.Event.DELETE
+COLUMNS_MIN: Final = 8
+"""From this many events on, parsing a response again as columns is faster."""
 
 
 @dataclass(slots=True)
@@ -81,21 +86,26 @@ class Codec(Generic[T]):
     def event(self, kv: kv_pb2.KeyValue, deleted: bool = False) -> Event[T]:
         return Event(self.decode(kv.key), self.decode(kv.value), deleted, kv.mod_revision)
 
-    def events(self, changes: Sequence[kv_pb2.Event]) -> list[Event[T]]:
-        """Convert the events of a watch response. Hot path: each field that is read counts."""
-        encoding, errors, new = self._encoding, "surrogateescape", object.__new__
+    def events(self, response: WatchResponse) -> list[Event[T]]:
+        """Convert the events of a watch response. Hot path."""
+        changes = response.events
+        if (count := len(changes)) >= COLUMNS_MIN:
+            kvs = EventColumns.FromString(response.SerializeToString()).events.kv
+            if len(kvs.key) == len(kvs.value) == len(kvs.mod_revision) == count:  # so no deletes
+                keys, values = self._decode_all(kvs.key[:]), self._decode_all(kvs.value[:])
+                return list(map(Event, keys, values, repeat(False), kvs.mod_revision[:]))
+        encoding, errors = self._encoding, "surrogateescape"
         events: list[Event[Any]] = []
-        shared = changes[0].kv.mod_revision if len(changes) > 1 else 0
-        if shared and shared != changes[-1].kv.mod_revision:
-            shared = 0
         for change in changes:
-            kv, event = change.kv, new(Event)  # saves the call of `__init__`
-            value, event.revision = kv.value, shared or kv.mod_revision
-            event.deleted = not value and change.type == _DELETE
+            kv, deleted = change.kv, change.type == _DELETE
             if encoding:
-                event.key = kv.key.decode(encoding, errors)
-                event.value = value.decode(encoding, errors)
+                key, value = kv.key.decode(encoding, errors), kv.value.decode(encoding, errors)
+                events.append(Event(key, value, deleted, kv.mod_revision))
             else:
-                event.key, event.value = kv.key, value
-            events.append(event)
+                events.append(Event(kv.key, kv.value, deleted, kv.mod_revision))
         return events
+
+    def _decode_all(self, column: list[bytes]) -> Iterable[Any]:
+        if not self._encoding:
+            return column
+        return map(bytes.decode, column, repeat(self._encoding), repeat("surrogateescape"))

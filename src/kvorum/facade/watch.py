@@ -144,7 +144,7 @@ class AsyncWatch(Resource, Generic[T]):
             return []
         if response is None or self._is_cancelled:
             return []
-        return self._context.codec.events(response.events)
+        return self._context.codec.events(response)
 
     async def _deliver(self, callback: Callable[[Event[T]], object]) -> WireError | None:
         try:
