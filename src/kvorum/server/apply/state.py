@@ -257,12 +257,14 @@ class State:
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
         counters = self.store.counters
-        removed = counters.rows_compacted
+        removed, started_s = counters.rows_compacted, monotonic_s()
         if not self.backend.is_behind:  # or backpressure would block the event loop
             self.store.step_compaction(self._options.compaction_batch_limit)
         self.backend.maybe_commit_nowait()
         has_written = counters.rows_compacted > removed
-        pause_s = self._options.compaction_sleep_interval_s
+        # A step mostly reads, which counts toward the interval between two batches of deletes.
+        interval_s = self._options.compaction_sleep_interval_s
+        pause_s = max(interval_s - (monotonic_s() - started_s), min(interval_s, HASH_PAUSE_S))
         self._compaction_pause_s = pause_s if has_written else HASH_PAUSE_S
         self.schedule_compaction_step()
 
