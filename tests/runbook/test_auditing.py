@@ -16,11 +16,13 @@ import pytest
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import LeaseNotFoundError, PermissionDeniedError
 from tests.certificates import Certificates
+from tests.cluster import start_cluster
 from tests.random_requests import Connection
 from tests.runbook.commands import wait_until
 from tests.servers import Server, start_server
 
 PASSWORD, WRONG, VALUE = "pa55word", "wr0ng", b"va1ue"
+PADDING = [{"request_txn": {"compare": [{"key": b"c"}] * 60}}] * 60
 
 
 def call(server: Server, path: str, token: str = "", **fields: Any) -> dict[str, Any]:
@@ -186,13 +188,12 @@ def test_audit_names_the_user_whose_call_ends_their_own_token(tmp_path: Path, fl
 
 def test_burst_of_long_txns_is_audited_whole(tmp_path: Path) -> None:
     path, count = tmp_path / "audit.log", 16
-    padding = [{"request_txn": {"compare": [{"key": b"c"}] * 60}}] * 60
 
     def write(number: int) -> None:
         put = {"request_put": {"key": b"/%02d" % number}}
         with Connection(server) as member:
             call = member.call if number % 4 else member.post
-            call("Txn", success=[*padding, put], failure=padding)
+            call("Txn", success=[*PADDING, put], failure=PADDING)
 
     with start_server(extra_flags=[f"--audit-log={path}"]) as server:
         with ThreadPoolExecutor(count) as pool:
@@ -201,3 +202,25 @@ def test_burst_of_long_txns_is_audited_whole(tmp_path: Path) -> None:
     lines = map(json.loads, path.read_text().splitlines())
     written = [one["put"] for line in lines for one in line.get("keys", ()) if "put" in one]
     assert sorted(written) == [f"/{number:02}" for number in range(count)]
+
+
+@pytest.mark.parametrize("route", ["call", "post"])
+def test_write_that_a_shutdown_aborts_is_audited(tmp_path: Path, route: str) -> None:
+    path = tmp_path / "audit.log"
+    with start_cluster(["kvorum"] * 2, flags=[f"--audit-log={path}"]) as cluster:
+        leader = cluster.wait_leader()
+        follower = cluster.members[1 - leader]
+        with Connection(follower) as member, ThreadPoolExecutor() as pool:
+            cluster.pause(leader)
+            put = {"request_put": {"key": b"/pending"}}
+            pool.submit(getattr(member, route), "Txn", success=[*PADDING, put], failure=PADDING)
+            wait_until(lambda: is_proposing(follower), "the write is pending")
+            follower.terminate()
+        cluster.resume(leader)
+        assert "Traceback" not in follower.log_text()
+    assert '{"put":"/pending"}' in path.read_text()
+
+
+def is_proposing(server: Server) -> bool:
+    with urllib.request.urlopen(f"{server.client_url}/metrics", timeout=10) as response:
+        return b"\netcd_server_proposals_pending 1" in response.read()

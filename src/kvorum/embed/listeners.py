@@ -239,5 +239,8 @@ class ClientServices:
         await self._gateway.decoder.close()
         if self._tracing is not None:
             await self._tracing.close()
+
+    async def close_audit_log(self) -> None:
+        """Call it last: requests that `stop` aborted end later, and may still be applied."""
         if self._auditing is not None:
             await self._auditing.close()

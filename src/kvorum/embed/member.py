@@ -164,7 +164,11 @@ class Member:
         server.transport.stop()
         if self._peer is not None:
             await self._peer.stop()
-        await server.stop()
+        try:
+            await server.stop()
+        finally:
+            if self._serving is not None:
+                await self._serving.close_audit_log()
         if graceful and not server.failed.done():
             target, is_requested = (
                 server.state.export_target,
