@@ -68,6 +68,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("programs")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Run the short files last, so that no worker idles at the end. Each group stays shuffled."""
+    session.items.sort(key=lambda item: item.nodeid.startswith("tests/unit/"))
+
+
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     """Say what was skipped, and why: each reason once."""
     reasons = Counter(
