@@ -33,6 +33,7 @@ STEP_ROWS: Final = 1000
 READ_ROWS: Final = 1000
 """The most rows scanned per step."""
 _END: Final[list[bytes]] = []
+_NO_ROWS: Final[list[tuple[bytes, bytes]]] = []
 
 
 class Compaction:
@@ -149,11 +150,15 @@ class Compaction:
         previous = first_row(store.swept_revision)
         start = previous if hashing is None else b""
         chunks = store.backend.scan(KEY, start, last, chunk_rows=READ_ROWS)
-        for number, rows in enumerate(chunks):
-            if number:
-                yield None
+        rows = next(chunks, _NO_ROWS)
+        while True:
+            # One chunk ahead, so that the hash does not wait for the deletes of the last.
+            following = next(chunks, _NO_ROWS)
             if hashing is not None:
                 hashing.add(rows)
+                if not following:
+                    self.made, self._hashing = hashing.result(), None
+                    store.compaction_hashes.add(hashing.result())
             for row, stored in rows:
                 if row < previous:
                     continue
@@ -167,9 +172,10 @@ class Compaction:
                     record >= last and index.last_before(key, record, last) == row
                 ):
                     yield index.drop(key, row)
-        if hashing is not None:
-            self.made, self._hashing = hashing.result(), None
-            store.compaction_hashes.add(self.made)
+            if not following:
+                return
+            rows = following
+            yield None
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""
