@@ -237,7 +237,7 @@ class Server:
 
     def pids(self) -> list[int]:
         """The process and its descendants."""
-        return [self.pid, *_descendants(self.pid)]
+        return [self.pid, *descendants(self.pid)]
 
     def memory_bytes(self) -> int:
         """Resident memory (VmRSS) of the process and of its children."""
@@ -327,10 +327,21 @@ def _resident_bytes(pid: int) -> int:
     return 0  # a zombie has no memory
 
 
-def _descendants(pid: int) -> list[int]:
+def descendants(pid: int) -> list[int]:
     found: list[int] = []
-    for tasks in Path(f"/proc/{pid}/task").glob("*/children"):
+    with contextlib.suppress(OSError):
+        for task in list(Path(f"/proc/{pid}/task").iterdir()):
+            with contextlib.suppress(OSError):  # the thread has exited
+                for child in map(int, (task / "children").read_text().split()):
+                    found += [child, *descendants(child)]
+    return found
+
+
+def workers_of(pid: int, module: str) -> dict[int, str]:
+    """Return the command lines, by pid, of the descendants that run `module`."""
+    found = {}
+    for child in descendants(pid):
         with contextlib.suppress(OSError):
-            for child in map(int, tasks.read_text().split()):
-                found += [child, *_descendants(child)]
+            if module in (command := Path(f"/proc/{child}/cmdline").read_text()):
+                found[child] = command
     return found

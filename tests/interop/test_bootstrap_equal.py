@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -232,7 +233,8 @@ def test_a_removed_member_says_so_and_does_not_start_again() -> None:
             (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
             cluster.wait_open_to_changes()
             done = etcdctl(at, "member", "remove", own)
-            while done.returncode and "unhealthy cluster" in done.stderr:
+            deadline_s = time.monotonic() + 60
+            while "unhealthy cluster" in done.stderr and time.monotonic() < deadline_s:
                 done = etcdctl(at, "member", "remove", own)
             assert done.returncode == 0, done.stderr
             removed = cluster.members[2]

@@ -23,7 +23,7 @@ from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
 from tests.robustness.calls import Calls
-from tests.servers import Server, server_environment, start_server
+from tests.servers import Server, server_environment, start_server, workers_of
 from tests.stock import (
     BinDir,
     require_stock_34,
@@ -66,18 +66,8 @@ async def put_many(url: str, count: int, prefix: bytes = b"k", size: int = 300) 
             )
 
 
-def workers_of(server: Server) -> list[str]:
-    """Command lines of the processes that the server has started."""
-    found = []
-    for tasks in Path(f"/proc/{server.pid}/task").glob("*/children"):
-        for pid in tasks.read_text().split():
-            try:
-                command = Path(f"/proc/{pid}/cmdline").read_bytes()
-            except OSError:
-                continue
-            if b"kvorum.server.workers.snapshot" in command:
-                found.append(command.decode())
-    return found
+def snapshot_workers(server: Server) -> list[str]:
+    return list(workers_of(server.pid, "kvorum.server.workers.snapshot").values())
 
 
 def wait_until(condition: Callable[[], bool]) -> None:
@@ -220,12 +210,12 @@ def test_a_client_that_goes_away_leaves_no_process(tmp_path: Path, number: signa
             env=server_environment({}),
         )
         try:
-            wait_until(lambda: bool(workers_of(server)))
+            wait_until(lambda: bool(snapshot_workers(server)))
             process.send_signal(number)
             assert process.wait(DEADLINE_S) == -number
         finally:
             process.kill()
-        wait_until(lambda: not workers_of(server))
+        wait_until(lambda: not snapshot_workers(server))
         if number is signal.SIGINT:
             assert os.listdir(tmp_path) == []
         ours(server.client_url, path)
@@ -240,8 +230,8 @@ def test_a_member_that_is_killed_takes_its_worker_with_it(tmp_path: Path) -> Non
             stderr=subprocess.PIPE,
             env=server_environment({}),
         )
-        wait_until(lambda: bool(workers_of(server)))
-        (command,) = workers_of(server)
+        wait_until(lambda: bool(snapshot_workers(server)))
+        (command,) = snapshot_workers(server)
         server.kill9()
         with process:
             assert process.wait(DEADLINE_S) == 5

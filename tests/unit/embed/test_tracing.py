@@ -224,10 +224,10 @@ async def test_without_its_packages_it_is_refused_with_what_to_install(
 ) -> None:
     real = builtins.__import__
 
-    def without(name: str, *rest: Any) -> Any:
+    def without(name: str, *rest: Any, **options: Any) -> Any:
         if name.startswith("opentelemetry"):
             raise ModuleNotFoundError(f"No module named {name!r}")
-        return real(name, *rest)
+        return real(name, *rest, **options)
 
     monkeypatch.setattr(builtins, "__import__", without)
     with pytest.raises(ConfigError, match=r"pip install '\.\[tracing\]'"):
