@@ -21,6 +21,7 @@ from kvorum.client import Client, from_key_range, op_put, prefix_range
 from kvorum.proto.auth_pb2 import Permission
 from tests.compat.releases import DEADLINE_S, TODAY, Release
 from tests.servers import POLL_INTERVAL_S, free_port, is_healthy, server_environment, start_server
+from tests.waiting import in_time
 
 Contents = dict[str, Any]
 
@@ -115,7 +116,7 @@ async def read_contents(endpoint: str, release: Release) -> Contents:
 
 
 def contents_at(endpoint: str, release: Release) -> Contents:
-    return asyncio.run(asyncio.wait_for(read_contents(endpoint, release), DEADLINE_S))
+    return asyncio.run(in_time(read_contents(endpoint, release), DEADLINE_S))
 
 
 def wait_until(is_done: Callable[[], object], process: subprocess.Popen[bytes]) -> None:

@@ -19,6 +19,7 @@ from kvorum.ops.local.cluster import LocalCluster
 from kvorum.tls.pem import read_certs
 from kvorum.tls.rotation import Rotation
 from tests.servers import free_port
+from tests.waiting import in_time
 
 ROUNDS = int(os.environ.get("KVORUM_ROTATIONS", "3"))
 WRITERS = 10
@@ -49,7 +50,7 @@ class Load:
         """Return when so many more writes are done."""
         self._awaited = self.done + count
         self._reached.clear()
-        await asyncio.wait_for(self._reached.wait(), STEP_S_MAX)
+        await in_time(self._reached.wait(), STEP_S_MAX)
 
     def _count(self) -> None:
         self.done += 1

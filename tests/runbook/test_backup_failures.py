@@ -51,6 +51,7 @@ from tests.servers import server_environment, start_server
 from tests.stock import stock_35
 from tests.unit.cli.kvorum.test_interface import BACKUP
 from tests.unit.server.members import eventually
+from tests.waiting import in_time
 
 
 def needs_stock(kind: str) -> object:
@@ -328,7 +329,7 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
             await client.kv.put(b"key", b"value")
             await eventually(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
-            await asyncio.wait_for(running, 10)
+            await in_time(running, 10)
     assert "lacks the last changes" in figures.last_error
     store.well.set()
 

@@ -65,7 +65,8 @@ class Tracing:
         # A daemon thread: the loop's executor threads would block process exit.
         threading.Thread(target=shut_down, name="kvorum-tracing", daemon=True).start()
         try:
-            await asyncio.wait_for(done.wait(), CLOSE_TIMEOUT_S)
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await done.wait()
         except TimeoutError:
             return
 

@@ -21,6 +21,7 @@ from kvorum.client.calls.methods import AUTHENTICATE, SNAPSHOT
 from kvorum.errors import InvalidAuthTokenError, NoLeaderError, StatusError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, SnapshotResponse
 from tests.unit.client.fakes import FakeMember, fail, serving
+from tests.waiting import in_time
 
 PIECES = [(6, b"abcd"), (2, b"efgh"), (0, b"ij"), (0, b"x" * 32)]
 
@@ -147,4 +148,4 @@ async def test_an_iterator_that_is_closed_ends_the_call() -> None:
         async with aclosing(client.maintenance.snapshot()) as parts:
             async for _ in parts:
                 break
-        await asyncio.wait_for(ended.wait(), 10)
+        await in_time(ended.wait(), 10)

@@ -17,6 +17,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection
 from tests.unit.embed.together import member_of, new_url
 from tests.unit.peer.sides import Handler, answer_head, fake_peer
+from tests.waiting import in_time
 
 OWN_URL = "http://127.0.0.1:1"
 DEADLINE_S = 20.0
@@ -125,7 +126,7 @@ async def test_a_founder_that_asks_the_others_answers_them_at_once(tmp_path: Pat
         member = member_of(tmp_path, "a", {"a": own_url, "b": other})
         start = asyncio.ensure_future(member.start())
         try:
-            await asyncio.wait_for(asked.wait(), DEADLINE_S)
+            await in_time(asked.wait(), DEADLINE_S)
             connection = PeerConnection(own_url, dial_timeout_s=1, io_timeout_s=1)
             answer = await connection.request("GET", "/members")
             connection.close()

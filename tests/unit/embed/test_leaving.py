@@ -17,6 +17,7 @@ from kvorum.proto.versions import Version
 from kvorum.storage.bbolt import is_bolt
 from tests.servers import free_port
 from tests.unit.embed.test_member import config_of, put_and_get
+from tests.waiting import in_time
 
 DEADLINE_S = 20.0
 
@@ -56,7 +57,7 @@ async def test_a_member_that_is_stopped_while_it_waits_for_the_others_leaves_it_
             waits.set()
 
     starting = asyncio.ensure_future(Member(config, Logger(note, Level.INFO)).start())
-    await asyncio.wait_for(waits.wait(), DEADLINE_S)
+    await in_time(waits.wait(), DEADLINE_S)
     starting.cancel()
     with suppress(asyncio.CancelledError):
         await starting

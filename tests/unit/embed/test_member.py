@@ -16,6 +16,7 @@ from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, WireError
 from kvorum.wal import lock_newest
 from tests.servers import free_port, start_server
+from tests.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 20.0
@@ -201,9 +202,9 @@ async def test_a_start_under_way_ends_when_the_member_is_stopped(tmp_path: Path)
     while member._server is None:
         assert not starting.done()
         await asyncio.sleep(0)
-    await asyncio.wait_for(member.stop(), DEADLINE_S)
+    await in_time(member.stop(), DEADLINE_S)
     with pytest.raises(WireError):
-        await asyncio.wait_for(starting, DEADLINE_S)
+        await in_time(starting, DEADLINE_S)
     assert open_files_below(tmp_path) == []
 
 
@@ -226,7 +227,7 @@ async def test_wait_failed_tells_of_a_log_that_cannot_be_written(tmp_path: Path)
             with pytest.raises(WireError):
                 await client.kv.put(b"lost", b"1")
             with pytest.raises(KvorumError):
-                await asyncio.wait_for(failed, DEADLINE_S)
+                await in_time(failed, DEADLINE_S)
             with pytest.raises(WireError, match="server stopped"):
                 await client.kv.put(b"after", b"1")
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
@@ -247,7 +248,7 @@ async def test_a_log_that_fails_during_the_start_fails_the_start(
         await asyncio.sleep(0)
     break_log(member)
     with pytest.raises(KvorumError):
-        await asyncio.wait_for(starting, DEADLINE_S)
+        await in_time(starting, DEADLINE_S)
     assert open_files_below(tmp_path) == []
 
 
@@ -305,9 +306,9 @@ async def test_a_stop_ends_watches(watched: Member) -> None:
     async with Client(watched.client_urls, options=options) as client:
         await client.kv.put(b"a", b"1")
         async with client.watch(b"a", start_revision=1) as watcher:
-            response = await asyncio.wait_for(anext(aiter(watcher)), DEADLINE_S)
+            response = await in_time(anext(aiter(watcher)), DEADLINE_S)
             assert response.events[0].kv.value == b"1"
-            await asyncio.wait_for(watched.stop(), DEADLINE_S)
+            await in_time(watched.stop(), DEADLINE_S)
     assert all(is_free(int(url.rpartition(":")[2])) for url in watched.client_urls)
 
 

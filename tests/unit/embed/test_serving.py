@@ -13,6 +13,7 @@ from kvorum.config.gates import feature_values
 from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError
 from tests.servers import free_port
+from tests.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 20.0
@@ -29,7 +30,7 @@ async def ask(url: str, path: str) -> str:
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(f"GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n".encode())
     try:
-        return (await asyncio.wait_for(reader.read(), DEADLINE_S)).decode()
+        return (await in_time(reader.read(), DEADLINE_S)).decode()
     except ConnectionResetError:
         return ""
     finally:

@@ -31,6 +31,7 @@ from tests.unit.client.calls.test_transport import go_away
 from tests.unit.client.fakes import serving
 from tests.unit.server.members import eventually
 from tests.unit.tls.test_acceptance import issued
+from tests.waiting import in_time
 
 READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
 
@@ -142,7 +143,7 @@ async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(direct, "IDLE_S", 0.02)
     server = EchoServer()
     async with busy(server) as etcd:
-        await asyncio.wait_for(server.peers[1].closed, 30)
+        await in_time(server.peers[1].closed, 30)
         await echo(etcd)
         assert not server.peers[0].closed.done()
 

@@ -19,6 +19,7 @@ from kvorum.peer.pool import IDLE_MAX
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 from tests.unit.peer.sides import answer_head, fake_peer
+from tests.waiting import in_time
 
 DEADLINE_S = 20.0
 TTL_S = 60
@@ -154,5 +155,5 @@ async def test_an_answer_that_never_ends_is_given_up() -> None:
     async with fake_peer(drips) as url:
         questions = HttpPeerApiClient(OPTIONS, timeout_s=0.1)
         with pytest.raises(PeerHttpError, match="the request timed out"):
-            await asyncio.wait_for(questions.versions([url]), DEADLINE_S)
+            await in_time(questions.versions([url]), DEADLINE_S)
         questions.close()

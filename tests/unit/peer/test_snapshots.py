@@ -21,6 +21,7 @@ from tests.unit.peer.sides import (
     wait_until,
 )
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
+from tests.waiting import in_time
 
 
 def snapshot(to: int = B) -> Message:
@@ -66,7 +67,7 @@ async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
     async with Side(B, timeout_s=0.1) as b:
         reader, writer = await begin_snapshot(b)
         await wait_until(b.files)
-        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
         assert head.startswith(b"HTTP/1.1 500 ")
         assert b.files() == []
         assert b.port.messages == []
@@ -81,7 +82,7 @@ async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> Non
             writer.write(chunk(b"drop"))
             await asyncio.sleep(0.02)  # not a wait: the pace of the sender
         writer.write(b"0\r\n\r\n")
-        head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+        head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
         assert head.startswith(b"HTTP/1.1 204 ")
         assert len(b.port.received) == 1
         writer.transport.abort()
@@ -181,7 +182,7 @@ async def test_a_full_disk_is_told_to_the_sender_of_a_snapshot(
     monkeypatch.setattr(download.os, "write", full)
     async with Side(B) as b:
         reader, writer = await begin_snapshot(b)
-        answer = await asyncio.wait_for(reader.readuntil(b"device)"), WAIT_S)
+        answer = await in_time(reader.readuntil(b"device)"), WAIT_S)
         assert answer.startswith(b"HTTP/1.1 500 ")
         assert b.files() == []
         writer.transport.abort()

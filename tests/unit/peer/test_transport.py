@@ -29,6 +29,7 @@ from tests.unit.peer.sides import (
     until_active,
     wait_until,
 )
+from tests.waiting import in_time
 
 A, B = 0xA, 0xB
 DEAD_URL = "http://127.0.0.1:1"
@@ -255,9 +256,9 @@ async def test_a_newer_stream_takes_the_place_of_the_older() -> None:
         newer, second = await open_stream(b, "message")
         b.transport.send([vote(7, to=A, from_=B)])
         expected = chunk(MessageEncoder(legacy=True).encode(vote(7, to=A, from_=B)))
-        assert await asyncio.wait_for(newer.readuntil(expected), WAIT_S)
+        assert await in_time(newer.readuntil(expected), WAIT_S)
         # The end of a chunked body.
-        assert await asyncio.wait_for(older.readuntil(b"0\r\n\r\n"), WAIT_S)
+        assert await in_time(older.readuntil(b"0\r\n\r\n"), WAIT_S)
         for writer in (first, second):
             writer.close()
 
@@ -272,7 +273,7 @@ async def open_stream(
         "X-Server-Version: 3.5.1\r\nX-Min-Cluster-Version: 3.0.0\r\nx-etcd-cluster-id: c1\r\n"
         f"X-Raft-To: {side.port.member_id:x}\r\n{more}\r\n".encode()
     )
-    head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+    head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
     assert head.startswith(b"HTTP/1.1 200 "), head
     return reader, writer
 

@@ -19,6 +19,7 @@ from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeRes
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer
+from tests.waiting import in_time
 
 DEADLINE_S = 20.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
@@ -67,7 +68,7 @@ async def running(folder: Path, **more: Any) -> AsyncIterator[EtcdServer]:
     options = options_of(folder, **more)
     server = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG)
     try:
-        await asyncio.wait_for(server.start(), DEADLINE_S)
+        await in_time(server.start(), DEADLINE_S)
         yield server
     finally:
         await server.stop()
@@ -82,7 +83,7 @@ def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) 
 
 async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> int:
     """The revision of the put."""
-    response = await asyncio.wait_for(put_nowait(server, key, value, **more), DEADLINE_S)
+    response = await in_time(put_nowait(server, key, value, **more), DEADLINE_S)
     return int(PutResponse.FromString(response).header.revision)
 
 

@@ -172,7 +172,8 @@ class Capture:
     async def _keep_polling(self, source: Client) -> None:
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._poll_now.wait(), self._poll_s)
+                async with asyncio.timeout(self._poll_s):
+                    await self._poll_now.wait()
             self._poll_now.clear()
             assert self.position is not None
             if self.position.revision <= self.revision:

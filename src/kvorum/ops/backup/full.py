@@ -310,7 +310,8 @@ async def receive_snapshot(source: Client, path: Path) -> int:
         async with aclosing(parts):
             while True:
                 try:
-                    part = await asyncio.wait_for(anext(parts), SILENCE_S_MAX)
+                    async with asyncio.timeout(SILENCE_S_MAX):
+                        part = await anext(parts)
                 except StopAsyncIteration:
                     return started_ms
                 except WireError:
@@ -362,7 +363,8 @@ async def _start_and_hash(data_dir: Path, revision: int) -> int:
     assert process.stdin is not None
     assert process.stdout is not None
     try:
-        output = await asyncio.wait_for(process.stdout.read(), START_S_MAX)
+        async with asyncio.timeout(START_S_MAX):
+            output = await process.stdout.read()
     except TimeoutError:
         output = b"it was not ready after %g s" % START_S_MAX
     finally:

@@ -147,9 +147,8 @@ class Spool:
         backoff = Backoff()
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(
-                    self.wait_for(lambda: self._closed), self._incremental.interval_s
-                )
+                async with asyncio.timeout(self._incremental.interval_s):
+                    await self.wait_for(lambda: self._closed)
             if not self._closed:
                 self.close_segment()
                 continue

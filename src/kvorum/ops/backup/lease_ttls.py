@@ -78,7 +78,8 @@ class LeaseTtls:
         with suppress(TimeoutError):
             while missing := [lease_id for lease_id in missing if lease_id in self._wanted]:
                 self._progress.clear()
-                await asyncio.wait_for(self._progress.wait(), TTL_TIMEOUT_S)
+                async with asyncio.timeout(TTL_TIMEOUT_S):
+                    await self._progress.wait()
         named = self._late.union(lease_ids)
         self._late = {member for member in named if member in self._wanted}
         known = [Lease(member, self._ttls[member]) for member in named if member in self._ttls]

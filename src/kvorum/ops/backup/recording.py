@@ -92,8 +92,8 @@ class Recording:
 
     async def wait_open(self) -> None:
         with suppress(TimeoutError):
-            opened = self._spool.wait_for(lambda: self._capture.connections or self.broken)
-            await asyncio.wait_for(opened, OPEN_S_MAX)
+            async with asyncio.timeout(OPEN_S_MAX):
+                await self._spool.wait_for(lambda: self._capture.connections or self.broken)
 
     @contextmanager
     def pinned(self) -> Iterator[None]:

@@ -210,7 +210,8 @@ class Service:
         self._metrics.stores_differ = int(len(self._stores) > 1)
         while True:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_new_full.wait(), SYNC_INTERVAL_S)
+                async with asyncio.timeout(SYNC_INTERVAL_S):
+                    await self._has_new_full.wait()
             has_new_full = self._has_new_full.is_set()
             self._has_new_full.clear()
             if self._metrics.stores_differ or has_new_full:

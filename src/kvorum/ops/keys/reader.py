@@ -92,7 +92,8 @@ async def changes(
         await watcher.wait_created()
         while True:
             try:
-                response = await asyncio.wait_for(anext(watcher), PROGRESS_S)
+                async with asyncio.timeout(PROGRESS_S):
+                    response = await anext(watcher)
             except TimeoutError:
                 if monotonic() - heard_s > SILENCE_S_MAX:
                     raise OperationError(

@@ -31,6 +31,7 @@ from kvorum.proto.rpc_pb2 import PutRequest
 from tests.seeds import seeds
 from tests.unit.client.calls.h2_server import ECHO, HEADERS, EchoServer, Peer
 from tests.unit.server.members import eventually
+from tests.waiting import in_time
 
 WAIT_S = 30.0
 MIB = 1 << 20
@@ -229,7 +230,7 @@ async def test_a_client_works_in_further_event_loops_and_disconnects_when_droppe
         await echo(transport)
         del transport
         gc.collect()
-        await asyncio.wait_for(server.peers[2].closed, WAIT_S)
+        await in_time(server.peers[2].closed, WAIT_S)
 
 
 def damaged_response(rng: random.Random) -> bytes:

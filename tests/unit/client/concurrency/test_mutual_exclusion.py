@@ -18,6 +18,7 @@ from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of, wait_for_keys
+from tests.waiting import in_time
 
 
 @pytest.fixture(scope="module")
@@ -172,7 +173,7 @@ async def test_tasks_that_share_a_session_take_turns(member: Server, shares_mute
 
     async with Client([member.target]) as client, client.session() as session:
         shared = session.lock(b"turns")
-        await asyncio.wait_for(asyncio.gather(*(work() for _ in range(5))), DEADLINE_S)
+        await in_time(asyncio.gather(*(work() for _ in range(5))), DEADLINE_S)
 
 
 async def test_leaving_a_nested_block_keeps_the_lock(member: Server) -> None:

@@ -9,6 +9,7 @@ import pytest
 from kvorum.clock import monotonic_s
 from kvorum.rpc.grpc import deadlines as module
 from kvorum.rpc.grpc.deadlines import Deadlines
+from tests.waiting import in_time
 
 WAIT_S = 10.0
 
@@ -26,7 +27,7 @@ async def test_each_call_ends_after_its_own_deadline_and_never_before() -> None:
     calls = [Waiting() for _ in range(3)]
     for call, after_s in zip(calls, (0.12, 0.0, 0.06), strict=True):
         deadlines.add(call, begun_s + after_s)
-    ended_s = await asyncio.wait_for(asyncio.gather(*(call.ended for call in calls)), WAIT_S)
+    ended_s = await in_time(asyncio.gather(*(call.ended for call in calls)), WAIT_S)
     assert ended_s[1] <= ended_s[2] <= ended_s[0]
     assert ended_s[0] >= begun_s + 0.12
     assert ended_s[2] >= begun_s + 0.06
@@ -39,7 +40,7 @@ async def test_a_call_that_was_answered_is_left_alone(monkeypatch: pytest.Monkey
     deadlines.add(answered, monotonic_s())
     deadlines.discard(answered, None)
     deadlines.add(late, monotonic_s())
-    await asyncio.wait_for(late.ended, WAIT_S)
+    await in_time(late.ended, WAIT_S)
     assert not answered.ended.done()
 
 
@@ -55,6 +56,6 @@ async def test_one_call_may_take_another_out(monkeypatch: pytest.MonkeyPatch) ->
     first, third = First(), Waiting()
     for call in (first, second, third):
         deadlines.add(call, monotonic_s())
-    await asyncio.wait_for(third.ended, WAIT_S)
+    await in_time(third.ended, WAIT_S)
     assert first.ended.done()
     assert not second.ended.done()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -11,13 +10,14 @@ import pytest
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.unit.server.members import running
+from tests.waiting import in_time
 
 NEWEST = 4
 
 
 async def ask(method: Any, request: Any) -> bytes:
     answer = method(request, request.SerializeToString())
-    return answer if isinstance(answer, bytes) else await asyncio.wait_for(answer, 10)
+    return answer if isinstance(answer, bytes) else await in_time(answer, 10)
 
 
 def put_and_read(revision: int) -> TxnRequest:

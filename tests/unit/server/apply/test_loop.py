@@ -52,6 +52,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
+from tests.waiting import in_time
 
 UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).SerializeToString()
 
@@ -159,7 +160,7 @@ async def test_nothing_is_read_for_an_answer_that_nobody_here_waits_for(
         await put(server, b"after")
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
-        await asyncio.wait_for(server.api.txn(request, raw), DEADLINE_S)  # type: ignore[arg-type]
+        await in_time(server.api.txn(request, raw), DEADLINE_S)  # type: ignore[arg-type]
         assert read == 2 * 6 * 16, "once to measure the work, once for the answer"
         before = rows(server)
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
@@ -231,7 +232,7 @@ async def test_a_request_that_is_not_known_here_ends_the_member(tmp_path: Path) 
         await put(server, b"before")
         server.node.propose(UNKNOWN)
         with pytest.raises(DecodeError, match="downgrade_version_test"):
-            await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
+            await in_time(asyncio.shield(server.failed), DEADLINE_S)
         with pytest.raises(StoppedError):
             put_nowait(server, b"after")
     options = options_of(tmp_path)
@@ -270,7 +271,7 @@ async def test_garbage_in_the_log_ends_the_member(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         server.node.propose(b"\xff\xff\xff")
         with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
-            await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
+            await in_time(asyncio.shield(server.failed), DEADLINE_S)
 
 
 async def test_part_of_a_batch_that_broke_off_is_not_in_the_database(tmp_path: Path) -> None:
@@ -282,7 +283,7 @@ async def test_part_of_a_batch_that_broke_off_is_not_in_the_database(tmp_path: P
         lost = [put_nowait(server, b"lost%d" % number) for number in range(3)]
         server.node.propose(UNKNOWN)
         with pytest.raises(DecodeError):
-            await asyncio.wait_for(asyncio.shield(server.failed), DEADLINE_S)
+            await in_time(asyncio.shield(server.failed), DEADLINE_S)
         assert len(rows(server)) == len(before) + 3
         with pytest.raises(CommitFailedError):
             server.state.backend.commit()
@@ -311,7 +312,7 @@ async def test_a_compaction_that_is_done_is_told_as_stock_tells_it(
         request = CompactionRequest(revision=4, physical=True)
         response = server.api.compact(request, request.SerializeToString())
         assert not isinstance(response, bytes)
-        await asyncio.wait_for(response, DEADLINE_S)
+        await in_time(response, DEADLINE_S)
         await eventually(lambda: len(events) > 1)
     messages = [event.message for event in events if "compact" in event.message]
     assert messages[:2] == ["compact tree index", "finished scheduled compaction"]

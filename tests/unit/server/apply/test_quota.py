@@ -30,6 +30,7 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, put_nowait, running
+from tests.waiting import in_time
 
 NOSPACE, CORRUPT = 1, 2
 ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE
@@ -50,7 +51,7 @@ def nested(*operations: RequestOp) -> RequestOp:
 async def done(response: Any) -> bytes:
     if isinstance(response, bytes):
         return response
-    return bytes(await asyncio.wait_for(response, DEADLINE_S))
+    return bytes(await in_time(response, DEADLINE_S))
 
 
 async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int = 0) -> list[int]:

@@ -49,6 +49,7 @@ from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, rows, running
+from tests.waiting import in_time
 
 LEASE = 0x3E8
 
@@ -79,13 +80,13 @@ class Locking:
 
     async def grant(self, number: int) -> int:
         request = LeaseGrantRequest(TTL=600, ID=LEASE + number)
-        await asyncio.wait_for(_future(self.api.lease_grant(request)), DEADLINE_S)
+        await in_time(_future(self.api.lease_grant(request)), DEADLINE_S)
         return LEASE + number
 
     async def revoke(self, lease: int) -> None:
         request = LeaseRevokeRequest(ID=lease)
         response = self.api.lease_revoke(request, request.SerializeToString())
-        await asyncio.wait_for(_future(response), DEADLINE_S)
+        await in_time(_future(response), DEADLINE_S)
 
     async def lock(self, name: bytes, lease: int = 0) -> LockResponse:
         raw = await self.mutexes.lock(LockRequest(name=name, lease=lease))
@@ -503,8 +504,8 @@ async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
         assert not lock.done()
         others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
         await server.api.delete_range(others, others.SerializeToString())
-        held = LockResponse.FromString(await asyncio.wait_for(lock, DEADLINE_S))
+        held = LockResponse.FromString(await in_time(lock, DEADLINE_S))
         assert not campaign.done()
         await locking.mutexes.unlock(UnlockRequest(key=held.key))
-        await asyncio.wait_for(campaign, DEADLINE_S)
+        await in_time(campaign, DEADLINE_S)
         await eventually(lambda: (locking.queues, locking.watchers) == (0, 0))

@@ -19,6 +19,7 @@ from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse, Read
 from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, eventually, running
+from tests.waiting import in_time
 
 KEYS = 3000
 FEW = 1500
@@ -35,7 +36,7 @@ async def server(tmp_path: Path) -> AsyncIterator[EtcdServer]:
 
 
 async def done(response: Any) -> Any:
-    return await asyncio.wait_for(response, DEADLINE_S)
+    return await in_time(response, DEADLINE_S)
 
 
 def read(server: EtcdServer, **fields: Any) -> LongRead:

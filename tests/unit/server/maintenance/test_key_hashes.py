@@ -11,13 +11,14 @@ from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, eventually, put, put_many, running
+from tests.waiting import in_time
 
 
 async def compact(server: EtcdServer, revision: int) -> None:
     request = CompactionRequest(revision=revision)
     answer = server.api.compact(request, request.SerializeToString())
     assert not isinstance(answer, bytes)
-    await asyncio.wait_for(answer, DEADLINE_S)
+    await in_time(answer, DEADLINE_S)
 
 
 async def test_at_a_compacted_revision_it_is_what_the_compaction_makes(tmp_path: Path) -> None:

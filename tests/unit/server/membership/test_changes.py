@@ -31,6 +31,7 @@ from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
 from kvorum.server.membership.reconfiguration import Reconfiguration
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import eventually
+from tests.waiting import in_time
 
 DEADLINE_S = 20.0
 NEW_URL = "http://new:2380"
@@ -264,7 +265,7 @@ async def test_a_promotion_must_leave_enough_started_voters(make: Make) -> None:
 async def test_a_change_waits_for_a_leader(make: Make) -> None:
     member = make(*THREE)
     member.leaderless = 2
-    await asyncio.wait_for(member.reconfiguration.remove(3), DEADLINE_S)
+    await in_time(member.reconfiguration.remove(3), DEADLINE_S)
     assert len(member.proposed) == 1
 
 

@@ -32,6 +32,7 @@ from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TO
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.members import options_of
 from tests.unit.server.others import Others, recording_log
+from tests.waiting import in_time
 
 DEADLINE_S = 20.0
 
@@ -172,7 +173,7 @@ async def test_a_transfer_that_nobody_takes_up_is_given_up(tmp_path: Path) -> No
             tmp_path, heartbeat_interval_ms=1, election_timeout_ms=-2490
         )
         with pytest.raises(StatusError, match=TRANSFER_TOOK_TOO_LONG):
-            await asyncio.wait_for(member.leadership.move(2), DEADLINE_S)
+            await in_time(member.leadership.move(2), DEADLINE_S)
 
 
 async def test_who_leaves_hands_over_to_whom_it_knows_longest(member: Member1) -> None:
@@ -239,7 +240,7 @@ async def test_a_lease_that_the_leader_does_not_know_is_gone(member: Member1) ->
 async def test_without_a_leader_the_asking_ends_in_time(member: Member1) -> None:
     member.leader = 0
     with pytest.raises(NoLeaderError):
-        await asyncio.wait_for(member.calls.lease_renew(7), DEADLINE_S)
+        await in_time(member.calls.lease_renew(7), DEADLINE_S)
 
 
 async def test_a_stopping_member_asks_no_longer(member: Member1) -> None:

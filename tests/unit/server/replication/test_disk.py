@@ -22,6 +22,7 @@ from kvorum.server.replication.wal_thread import (
 )
 from kvorum.wal import Wal, WalContents, WalSnapshot
 from tests.unit.server.members import DEADLINE_S, eventually
+from tests.waiting import in_time
 
 
 class Bench:
@@ -195,4 +196,4 @@ async def test_a_failed_write_is_told_and_finishes_nothing(bench: Bench) -> None
     go_on.set()
     await eventually(lambda: bench.failures)
     assert bench.done == ["held"]
-    await asyncio.wait_for(bench.writer.stop(None), DEADLINE_S)
+    await in_time(bench.writer.stop(None), DEADLINE_S)

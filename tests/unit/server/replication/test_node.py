@@ -34,6 +34,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
+from tests.waiting import in_time
 
 
 class Waiter:
@@ -139,7 +140,7 @@ async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
         before, waiters = server.node.read_rounds, [Waiter() for _ in range(50)]
         for waiter in waiters:
             server.node.read_index(waiter)
-        await asyncio.wait_for(waiters[-1].told, 10)
+        await in_time(waiters[-1].told, 10)
         assert {waiter.told.result() for waiter in waiters} == {server.state.applied.index}
         assert server.node.read_rounds == before + 1
 

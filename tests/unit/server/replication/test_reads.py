@@ -12,6 +12,7 @@ import pytest
 from kvorum.errors import CompactedError, RequestTimeoutError, StoppedError
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import Clock, put, running
+from tests.waiting import in_time
 
 ANSWER_S = 10.0
 
@@ -33,7 +34,7 @@ async def test_a_read_is_answered_after_its_round(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
         asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
-        assert await asyncio.wait_for(asyncio.gather(*asked), ANSWER_S) == [b"0", b"1", b"2"]
+        assert await in_time(asyncio.gather(*asked), ANSWER_S) == [b"0", b"1", b"2"]
         assert server.node.read_rounds == 1
 
 
@@ -56,7 +57,7 @@ async def test_what_the_answer_raises_reaches_the_one_who_asked(tmp_path: Path) 
 
     async with running(tmp_path) as server:
         with pytest.raises(CompactedError):
-            await asyncio.wait_for(ask(server, answer), ANSWER_S)
+            await in_time(ask(server, answer), ANSWER_S)
         await put(server, b"a")  # the member goes on
 
 
@@ -70,7 +71,7 @@ async def test_nobody_computes_an_answer_that_is_not_waited_for(tmp_path: Path) 
 
         given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
         given_up.cancel()
-        assert await asyncio.wait_for(kept, ANSWER_S) == b"kept"
+        assert await in_time(kept, ANSWER_S) == b"kept"
         assert not answered
 
 
@@ -91,7 +92,7 @@ async def test_a_read_that_nobody_answers_is_given_up_and_counted(
             server.node.raw.raft.lead = 0
         server.reads.expire(clock() + timeout_s + 0.001)
         with pytest.raises(RequestTimeoutError):
-            await asyncio.wait_for(future, ANSWER_S)
+            await in_time(future, ANSWER_S)
         counters = server.counters
         assert (counters.slow_reads, counters.reads_failed) == ((1, 0) if leader else (0, 1))
 

@@ -30,6 +30,7 @@ from kvorum.server.snapshots.sender import (
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64, revision_key
+from tests.servers import workers_of
 from tests.unit.server.members import running
 
 DEADLINE_S = 30.0
@@ -58,14 +59,7 @@ async def sources(backend: Backend) -> AsyncIterator[SnapshotSources]:
 
 def children() -> list[int]:
     """Processes that this one has started and that still run."""
-    found = []
-    for task in Path("/proc/self/task").iterdir():
-        for child in (task / "children").read_text().split():
-            with contextlib.suppress(OSError):
-                command = Path(f"/proc/{child}/cmdline").read_bytes()
-                if b"kvorum.server.workers.snapshot" in command:
-                    found.append(int(child))
-    return found
+    return list(workers_of(os.getpid(), "kvorum.server.workers.snapshot"))
 
 
 async def wait_until(condition: Callable[[], bool]) -> None:

@@ -22,6 +22,7 @@ from kvorum.client.calls.methods import SNAPSHOT
 from kvorum.proto.rpc_pb2 import SnapshotResponse
 from tests.servers import server_environment
 from tests.unit.client.fakes import FakeMember, serving
+from tests.waiting import in_time
 
 DATABASE = bytes(range(256)) * 64
 TRAILER = sha256(DATABASE).digest()
@@ -150,7 +151,7 @@ async def start_save(endpoint: str, path: Path, stderr: int) -> asyncio.subproce
 
 async def save(endpoint: str, path: Path) -> tuple[int | None, str, str]:
     process = await start_save(endpoint, path, asyncio.subprocess.PIPE)
-    out, err = await asyncio.wait_for(process.communicate(), DEADLINE_S)
+    out, err = await in_time(process.communicate(), DEADLINE_S)
     return process.returncode, out.decode(), err.decode()
 
 
@@ -195,7 +196,7 @@ async def test_an_interrupt_leaves_no_part(tmp_path: Path, number: signal.Signal
             assert time.monotonic() < deadline
             await asyncio.sleep(0.01)
         process.send_signal(number)
-        _, err = await asyncio.wait_for(process.communicate(), DEADLINE_S)
+        _, err = await in_time(process.communicate(), DEADLINE_S)
     assert process.returncode == -number
     assert os.listdir(tmp_path) == []
     assert b"Traceback" not in err
@@ -207,7 +208,7 @@ async def test_a_terminal_sees_how_far_it_is(tmp_path: Path) -> None:
     async with serving(member_with(blobs, pause_s=0.2)) as member:
         process = await start_save(member.endpoint, tmp_path / "s.db", theirs)
         os.close(theirs)
-        await asyncio.wait_for(process.communicate(), DEADLINE_S)
+        await in_time(process.communicate(), DEADLINE_S)
     shown = b""
     while True:
         try:
