@@ -181,13 +181,23 @@ def read_index(database: DatabaseFile) -> Generator[None, None, StoredIndex]:
     Raises:
         CorruptionError: the bucket has an invalid row.
     """
+    compacted = max(compact_revisions(lambda name: database.get(META.name, name)))
+    restorer = Restorer(KeyIndex(), {}, compacted)
+    for rows in database.rows(KEY.name):
+        for at in range(0, len(rows), STEP_ROWS):
+            restorer.add(rows[at : at + STEP_ROWS])
+            yield
+    return (yield from finish_index(restorer, database))
+
+
+def finish_index(restorer: Restorer, database: DatabaseFile) -> Generator[None, None, StoredIndex]:
+    """Sort and pack an index that has all rows of `database`, in steps."""
     finished, scheduled = compact_revisions(lambda name: database.get(META.name, name))
-    index = KeyIndex()
-    leases: dict[bytes, int] = {}
-    restorer = Restorer(index, leases, max(finished, scheduled))
-    revision = yield from restorer.steps(database.rows(KEY.name))
+    index = restorer.index
+    index.key_counts.forget(max(finished, scheduled))
+    revision = yield from restorer.sort()
     yield from pack(index)
-    return StoredIndex(index, leases, revision, finished, scheduled)
+    return StoredIndex(index, restorer.leases, revision, finished, scheduled)
 
 
 def pack(index: KeyIndex) -> Iterator[None]:
@@ -240,11 +250,16 @@ def free_incrementally(index: KeyIndex) -> None:
 class Restorer:
     """Adds all rows to an index, and records each key's lease."""
 
-    __slots__ = ("_index", "_rows")
+    __slots__ = ("_rows", "index", "leases")
 
     def __init__(self, index: KeyIndex, leases: dict[bytes, int], compact_revision: int) -> None:
-        self._index = index
+        self.index = index
+        self.leases = leases
         self._rows = RowIndexer(index, leases, compact_revision)
+
+    def add(self, rows: list[Row]) -> None:
+        """Add the next rows. Call `sort` after the last."""
+        self._rows.add(rows)
 
     def run(self, chunks: Iterable[list[Row]]) -> int:
         """Add every row. Returns the highest main revision, or 0.
@@ -252,9 +267,9 @@ class Restorer:
         Raises:
             CorruptionError: a row is invalid.
         """
-        index = self._index
+        index = self.index
         for rows in chunks:
-            self._rows.add(rows)
+            self.add(rows)
         # Sorting all keys at the end costs a fifth of adding them one by one.
         records = index.records
         # `is_alive`, inlined.
@@ -264,13 +279,9 @@ class Restorer:
             index.dead = SortedList([key for key, one in records.items() if not is_alive(one)])
         return self._rows.revision
 
-    def steps(self, chunks: Iterable[list[Row]]) -> Generator[None, None, int]:
-        """Add every row, in steps. Returns the highest main revision, or 0."""
-        index = self._index
-        for rows in chunks:
-            for at in range(0, len(rows), STEP_ROWS):
-                self._rows.add(rows[at : at + STEP_ROWS])
-                yield
+    def sort(self) -> Generator[None, None, int]:
+        """Fill `live` and `dead`, in steps. Returns the highest main revision, or 0."""
+        index = self.index
         live: list[bytes] = []
         dead: list[bytes] = []
         records = iter(index.records.items())

@@ -67,6 +67,11 @@ def is_tombstone(row: bytes) -> bool:
 _ROW = re.compile(rb"[\x00-\x7f].{7}_[\x00-\x7f].{7}t?", re.DOTALL)
 
 
+def is_row(key: bytes) -> bool:
+    """Return whether a key has the form of a row key."""
+    return _ROW.fullmatch(key) is not None
+
+
 def check_row(row: bytes) -> None:
     """Validate a row key from a file that may be corrupt. Cost: 0.25 µs.
 

@@ -10,6 +10,7 @@ import contextlib
 import os
 import tempfile
 from asyncio import get_running_loop
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -32,6 +33,7 @@ class IncomingFile:
         self._thread = ThreadPoolExecutor(1, "snapshot")
         self.size_bytes = 0
         self._written_bytes = 0
+        self._waiting: deque[bytes] = deque()
         self._is_open = True
         self.error: OSError | None = None
         """The first write error. Nothing is written after it."""
@@ -43,7 +45,9 @@ class IncomingFile:
     def write(self, data: bytes) -> None:
         """Queue bytes for writing, without blocking."""
         self.size_bytes += len(data)
-        self._thread.submit(self._write, data)
+        self._waiting.append(data)
+        if len(self._waiting) == 1:  # else a job is still to take them all
+            self._thread.submit(self._write)
 
     async def flush(self) -> None:
         """Wait until all is written. Whoever keeps the file fsyncs it.
@@ -65,7 +69,12 @@ class IncomingFile:
 
     # On the thread.
 
-    def _write(self, data: bytes) -> None:
+    def _write(self) -> None:
+        # All at once: beside a busy event loop, each system call waits for the GIL.
+        parts = []
+        while self._waiting:
+            parts.append(self._waiting.popleft())
+        data = b"".join(parts)
         try:
             rest = memoryview(data)
             while rest and self.error is None:

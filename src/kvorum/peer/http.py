@@ -248,7 +248,8 @@ class PeerConnection:
         else:
             writer.write(data)
             async for chunk in body:
-                writer.write(self._machine.send(h11.Data(data=chunk)) or b"")
+                parts = self._machine.send_with_data_passthrough(h11.Data(data=chunk))
+                writer.writelines(parts or ())
                 async with asyncio.timeout(self._io_timeout_s):
                     await writer.drain()
             writer.write(self._machine.send(h11.EndOfMessage()) or b"")

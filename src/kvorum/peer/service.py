@@ -214,7 +214,8 @@ class PeerService:
 
     def _open_snapshot(self, request: HttpRequest, exchange: Exchange) -> Receiver:
         self._note_sender(request)
-        receiver = SnapshotReceiver(self._port.snapshot_dir())
+        indexing = self._port.indexing_snapshot if request.path == LMDB_PATH else None
+        receiver = SnapshotReceiver(self._port.snapshot_dir(), indexing)
         # Source: stock uses the same read timeout as for all peer traffic (observed: 5.0 s).
         idle_s_max = self._options.config.raft_read_timeout_s
         return SnapshotBody(

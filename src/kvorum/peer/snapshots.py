@@ -13,7 +13,7 @@ Source: docs/facts/peer.md, "Sending a snapshot".
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import closing
+from contextlib import AbstractContextManager, ExitStack, closing
 from typing import Final
 
 from kvorum.clock import monotonic_s
@@ -93,9 +93,18 @@ async def _body(database: SnapshotBytes) -> AsyncIterator[bytes]:
 
 
 class SnapshotReceiver:
-    """Receives one snapshot request: the message, then the database into a temporary file."""
+    """Receives one snapshot request: the message, then the database into a temporary file.
 
-    def __init__(self, directory: str) -> None:
+    Args:
+        directory: the directory of that file.
+        indexing: entered with the file's path when it is created, and left by `discard`.
+    """
+
+    def __init__(
+        self, directory: str, indexing: Callable[[str], AbstractContextManager[None]] | None = None
+    ) -> None:
+        self._indexing = indexing
+        self._stack = ExitStack()
         self._buffer = PeerBuffer()
         self._has_started = False
         self._directory = directory
@@ -125,6 +134,9 @@ class SnapshotReceiver:
             if not self.is_snapshot:
                 return
             self.file = IncomingFile(self._directory, TEMPORARY_PREFIX, self.on_written)
+            self._stack.callback(self.file.discard)
+            if self._indexing is not None:
+                self._stack.enter_context(self._indexing(self.file.path))
             data = self._buffer.rest()
         if self.file is not None:
             self.file.write(data)
@@ -146,8 +158,7 @@ class SnapshotReceiver:
 
     def discard(self) -> None:
         """Delete the file, if it still exists."""
-        if self.file is not None:
-            self.file.discard()
+        self._stack.close()
 
     def check_complete(self) -> Message:
         """Return the message, at the end of the body.

@@ -130,6 +130,11 @@ class LmdbFile:
         long_rows = self._long.get(_INDEXES.get(bucket, -1))
         yield from _merged(found, long_rows, start) if long_rows else found
 
+    def leaves(self, bucket: bytes) -> Iterator[int]:
+        """Yield the numbers of a bucket's leaf pages, in key order."""
+        table = self._tables.get(bucket)
+        return iter(()) if table is None else self._pages.leaves(table)
+
     def _stored_rows(self, table: Table, start: bytes) -> Iterator[list[Row]]:
         pages = self._pages
         rows: list[Row] = []

@@ -131,7 +131,7 @@ class Pages:
         self.size_bytes = pages_count * size
         if pages_count < META_PAGES:
             self.damaged(HEAD_BYTES, f"{pages_count} pages")
-        self._present = min(pages_count, self._length // size)
+        self.present_count = min(pages_count, self._length // size)
         self.main = self.table(table, 0, META_PAGES)
 
     def is_intact(self) -> bool:
@@ -179,7 +179,7 @@ class Pages:
         """Return a page and the offsets of its nodes. `kind` is BRANCH or LEAF."""
         size = self.page_bytes
         base = number * size
-        if not META_PAGES <= number < self._present:
+        if not META_PAGES <= number < self.present_count:
             self._missing(number)
         page = self._map[base : base + size]
         page_id, _, flags, lower, upper = _HEAD.unpack_from(page)
@@ -206,7 +206,7 @@ class Pages:
         (number,) = _U64.unpack(raw)
         base = number * self.page_bytes
         count = (HEAD_BYTES + length + self.page_bytes - 1) // self.page_bytes
-        if number < META_PAGES or number + count > self._present:
+        if number < META_PAGES or number + count > self.present_count:
             self._missing(number + count - 1)
         page_id, _, flags, found = _OVERFLOW_HEAD.unpack_from(self._map, base)
         if page_id != number or flags & KIND_BITS != OVERFLOW or found < count:
@@ -257,6 +257,30 @@ class Pages:
             previous = key
             rows.append((key, value))
         return rows
+
+    # File order.
+
+    def next_leaf(self, number: int, pages_max: int) -> tuple[int, int]:
+        """Find a leaf among the next pages of a file that has no free ones.
+
+        Returns:
+            Its number, or 0 if there is none within `pages_max`; and the page to continue at.
+        """
+        end = min(number + pages_max, self.present_count)
+        while number < end:
+            head: tuple[int, int, int, int]
+            head = _OVERFLOW_HEAD.unpack_from(self._map, number * self.page_bytes)
+            kind = head[2] & KIND_BITS
+            if kind == LEAF:
+                return number, number + 1
+            number += max(1, head[3]) if kind == OVERFLOW else 1
+        return 0, number
+
+    def first_key(self, number: int) -> bytes:
+        """Return the first key of a leaf page."""
+        page, pointers = self.page(number, LEAF)
+        start = pointers[0] + NODE_BYTES
+        return page[start : start + _NODE.unpack_from(page, pointers[0])[3]]
 
     # Trees.
 

@@ -90,6 +90,9 @@ class Port:
     def removed_from_cluster(self) -> None:
         self.was_removed += 1
 
+    def indexing_snapshot(self, path: str) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext()
+
     def snapshot_dir(self) -> str:
         return self.folder
 

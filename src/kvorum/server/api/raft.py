@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -131,6 +131,9 @@ class RaftApi:
 
     def snapshot_dir(self) -> str:
         return str(self._installer.directory)
+
+    def indexing_snapshot(self, path: str) -> AbstractContextManager[None]:
+        return self._installer.indexing(Path(path))
 
     async def receive_snapshot(self, message: Message, path: str) -> None:
         self._check(message)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Protocol
@@ -110,6 +110,10 @@ class RaftHandler(Protocol):
         self, message: Message, *, lmdb: bool
     ) -> AbstractAsyncContextManager[SnapshotBytes]:
         """Open the database for a MsgSnap, in bbolt or LMDB format."""
+        ...
+
+    def indexing_snapshot(self, path: str) -> AbstractContextManager[None]:
+        """Index an LMDB database while it is downloaded to `path`, for `receive_snapshot`."""
         ...
 
     async def receive_snapshot(self, message: Message, path: str) -> None:

@@ -1,8 +1,8 @@
 """Receives and installs a leader's snapshot.
 
 A follower that is too far behind gets the whole database, and serves its old state meanwhile. The
-slow parts come first: a process converts a bbolt file to LMDB, and the key index is built in steps.
-The swap then takes one event loop iteration.
+slow parts come first: a process converts a bbolt file to LMDB, and the key index is built in steps,
+for an LMDB file during the download (`indexing`). The swap then takes one event loop iteration.
 
 Crash safety needs this order:
 
@@ -20,7 +20,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +31,9 @@ from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.durable import fsync_directory, fsync_file
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.restore import StoredIndex, free_incrementally, read_index
+from kvorum.mvcc.restore import StoredIndex, read_index
 from kvorum.proto.raftpb import Snapshot
+from kvorum.server.snapshots.indexing import DownloadIndexer, free_in_background, run_steps
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
 from kvorum.storage.buckets import (
@@ -45,8 +47,7 @@ from kvorum.storage.buckets import (
     encode_u64,
 )
 from kvorum.storage.environment import lock_table
-from kvorum.storage.files import open_database
-from kvorum.storage.lmdb_file import is_lmdb
+from kvorum.storage.lmdb_file import LmdbFile, is_lmdb
 from kvorum.storage.lmdb_pages import MAGIC, MAGIC_OFFSET
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
 
@@ -141,6 +142,16 @@ class SnapshotInstaller:
         self._workers = workers
         self._indexes: dict[int, StoredIndex] = {}
         """The key indexes of converted databases that are not installed yet."""
+        self._downloads: dict[Path, DownloadIndexer] = {}
+
+    @contextmanager
+    def indexing(self, received: Path) -> Iterator[None]:
+        """Index an LMDB file while it is downloaded. `take` it before the block ends."""
+        with closing(DownloadIndexer(received)) as self._downloads[received]:
+            try:
+                yield
+            finally:
+                del self._downloads[received]
 
     async def take(self, received: Path, index: int) -> None:
         """Verify and fsync a downloaded database, convert it to LMDB, and build its key index.
@@ -158,7 +169,7 @@ class SnapshotInstaller:
             with received.open("rb") as file:
                 head = file.read(MAGIC_OFFSET + len(MAGIC))
             if is_lmdb(head):
-                os.replace(received, work)
+                work = received
             else:
                 await self._workers.run_beside(
                     _CONVERSION_WORKER, *map(os.fspath, (received, work))
@@ -176,23 +187,18 @@ class SnapshotInstaller:
 
     async def _read(self, path: Path) -> StoredIndex:
         """Build the key index. This reads, and so validates, every page that is in use."""
-        with open_database(path) as database:
+        with LmdbFile.open(path) as database:
             for name in set(database.bucket_names()) - {KEY.name} | {MARKS.name}:
                 for _ in database.rows(name):
                     await asyncio.sleep(0)
-            steps = read_index(database)
-            while True:
-                try:
-                    next(steps)
-                except StopIteration as end:
-                    stored: StoredIndex = end.value
-                    return stored
-                await asyncio.sleep(0)
+            indexer = self._downloads.get(path)
+            stored = None if indexer is None else await indexer.result(database)
+            return stored or await run_steps(read_index(database))
 
     def forget_unused(self, wanted: Collection[int]) -> None:
         """Delete all received databases, except those at the indexes that Raft still needs."""
         for index in self._indexes.keys() - set(wanted):
-            self._let_go(self._indexes.pop(index).index)
+            free_in_background(self._indexes.pop(index).index)
         kept = [received_database(self.directory, index) for index in wanted]
         for path in self.directory.glob("*.snap.db"):
             if path not in kept:
@@ -209,8 +215,4 @@ class SnapshotInstaller:
         """Replace the state with the snapshot."""
         index = snapshot.metadata.index
         database = received_database(self.directory, index)
-        self._let_go(self._replaced(database, snapshot, self._indexes.pop(index, None)))
-
-    def _let_go(self, index: KeyIndex) -> None:
-        """Free a key index in the background."""
-        asyncio.get_running_loop().run_in_executor(None, free_incrementally, index)
+        free_in_background(self._replaced(database, snapshot, self._indexes.pop(index, None)))

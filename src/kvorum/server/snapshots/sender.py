@@ -37,17 +37,23 @@ from kvorum.storage.snapshot_stream import TRAILER_BYTES
 CLIENTS_MAX: Final = 4
 """Concurrent client snapshots. Each costs a process, CPU time and pinned pages."""
 CHUNK_BYTES: Final = 128 * 1024
-"""The largest chunk. Twice as much is buffered."""
+"""The largest chunk for a client. Twice as much is buffered."""
+MEMBER_CHUNK_BYTES: Final = 1024 * 1024
+"""The same for a member, which has no message limit. Each chunk costs both event loops a turn."""
 PACE_BYTES: Final = 1024 * 1024
 PACE_S: Final = 60.0
 """A reader that takes less than `PACE_BYTES` in this time is dropped, unless it is waiting."""
-assert CHUNK_BYTES <= PACE_BYTES, "a reader that takes one chunk would count as too slow"
+assert MEMBER_CHUNK_BYTES <= PACE_BYTES, "a reader that takes one chunk would count as too slow"
 LOG_RETENTION_S: Final = 30.0
 """How long the Raft log stays uncompacted after a snapshot, so that its receiver can catch up.
 
 Source: etcd (releaseDelayAfterSnapshot).
 """
 _MODULE: Final = "kvorum.server.workers.snapshot"
+
+
+def _chunk_bytes(form: Format) -> int:
+    return CHUNK_BYTES if form is Format.SNAPSHOT else MEMBER_CHUNK_BYTES
 
 
 class SnapshotSource:
@@ -112,7 +118,11 @@ class SnapshotSource:
                 self.digest = await self._exactly(TRAILER_BYTES)
             return await self._complete()
         self._is_reading = True
-        chunk = await self._reader.read(min(CHUNK_BYTES, self._left) if is_sized else CHUNK_BYTES)
+        size = _chunk_bytes(self._form)
+        try:
+            chunk = await self._reader.readexactly(min(size, self._left) if is_sized else size)
+        except asyncio.IncompleteReadError as end:
+            chunk = end.partial
         self._is_reading = False
         if not chunk:
             if is_sized or self._closing is not None or await self._wait_exit() != 0:
@@ -283,7 +293,7 @@ class SnapshotSources:
 
     async def _spawn(self, ended: Callable[[], None] | None, form: Format) -> SnapshotSource:
         process, reader, transport = await start_worker(
-            _MODULE, os.fspath(self._backend.path), form, output_bytes_max=CHUNK_BYTES
+            _MODULE, os.fspath(self._backend.path), form, output_bytes_max=_chunk_bytes(form)
         )
         started_s = monotonic_s()
 
