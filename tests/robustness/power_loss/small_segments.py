@@ -6,7 +6,11 @@ at which a log goes on in another file, and at which another index begins to cou
 
 from __future__ import annotations
 
+from functools import partial
+from types import SimpleNamespace
+
 from kvorum.cli.etcd.main import main
+from kvorum.server import bootstrap
 from kvorum.server.maintenance import index_saver, maintenance
 from kvorum.wal import Wal
 
@@ -14,10 +18,12 @@ SEGMENT_BYTES = 256 << 10
 
 
 def use_small_segments() -> None:
-    for name in ("create", "open"):
-        defaults = vars(Wal)[name].__func__.__kwdefaults__
-        assert "segment_bytes" in defaults
-        defaults["segment_bytes"] = SEGMENT_BYTES
+    # At the caller: in the compiled build, `Wal` itself cannot be patched.
+    assert "Wal" in vars(bootstrap)
+    bootstrap.Wal = SimpleNamespace(
+        create=partial(Wal.create, segment_bytes=SEGMENT_BYTES),
+        open=partial(Wal.open, segment_bytes=SEGMENT_BYTES),
+    )
     index_saver.ROWS_MIN = index_saver.PAUSE_FACTOR = 0  # type: ignore[misc]
     index_saver.PAUSE_S_MIN = 0  # type: ignore[misc]
     index_saver.CHANGES_MIN = 40  # type: ignore[misc]
