@@ -208,7 +208,8 @@ async def test_a_lock_that_is_given_up_before_its_key_is_put_leaves_nothing(
 ) -> None:
     await locking.grant(2)
     for turns in range(6):  # of the loop: in the grant, in the put, and between
-        task = asyncio.create_task(locking.lock(b"l", lease))
+        # Calls with one name and lease share a key, which the last one's cleanup would delete.
+        task = asyncio.create_task(locking.lock(b"l%d" % turns, lease))
         for _ in range(turns):
             await asyncio.sleep(0)
         task.cancel()
