@@ -20,7 +20,7 @@ import json
 import shutil
 import signal
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -155,8 +155,11 @@ class LocalCluster:
         """The client URLs of all members."""
         return [member.client_url for member in self.members]
 
-    def start(self) -> None:
+    def start(self, check: Callable[[], None] | None = None) -> None:
         """Start all members and wait until they serve.
+
+        Args:
+            check: called while waiting. If it raises, all members are stopped again.
 
         Raises:
             LocalClusterError: a member is already running, or one fails to start; in the latter
@@ -178,17 +181,17 @@ class LocalCluster:
         try:
             for member in self.members:
                 self._children.append(member.start())
-            self._wait_all()
+            self._wait_all(check)
         except BaseException:
             self.stop()
             raise
         self._write()
 
-    def _wait_all(self) -> None:
+    def _wait_all(self, check: Callable[[], None] | None) -> None:
         """Wait for the started members, except for those that the cluster has removed."""
         while True:
             try:
-                wait_ready(self._children, READY_S_MAX)
+                wait_ready(self._children, READY_S_MAX, check)
             except RemovedError as error:
                 self._children = [
                     child for child in self._children if child.member is not error.member

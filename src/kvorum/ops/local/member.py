@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -161,6 +161,9 @@ class LocalMember:
                 start_new_session=True,
             )
         self._pid_path.write_text(str(process.pid))
+        # Popen can return before the kernel has published the arguments that `pid` checks.
+        while self.pid() is None and process.poll() is None:
+            time.sleep(POLL_S)
         return Starting(self, process, log_start)
 
     def signal(self, number: signal.Signals) -> None:
@@ -216,8 +219,10 @@ class Starting:
         return READY_LINE in log or (member.program != KVORUM and SERVING_LINE in log)
 
 
-def wait_ready(starting: Sequence[Starting], timeout_s: float) -> None:
-    """Wait until all members are ready.
+def wait_ready(
+    starting: Sequence[Starting], timeout_s: float, check: Callable[[], None] | None = None
+) -> None:
+    """Wait until all members are ready. `check` is called meanwhile, and may raise.
 
     Raises:
         NotReadyError: the timeout expired.
@@ -229,4 +234,6 @@ def wait_ready(starting: Sequence[Starting], timeout_s: float) -> None:
         if time.monotonic() > deadline:
             names = ", ".join(item.member.name for item in waiting)
             raise NotReadyError(f"not ready after {timeout_s:g} s: {names}")
+        if check is not None:
+            check()
         time.sleep(POLL_S)

@@ -10,8 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import FrameType
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
 from kvorum.cli.kvorum.runner import show
 from kvorum.cli.kvorum.table import format_table
@@ -101,41 +100,45 @@ def _run_all(call: Context, extra_flags: list[str], rest: list[str]) -> None:
         extra_flags=extra_flags,
         secured=call.get_bool("tls"),
     )
-    with _interruptible():
+    with _deferred_signals() as check:
         try:
-            with cluster:
+            cluster.start(check)
+            try:
                 show(_welcome(call, cluster))
                 # Keep running even if all members were killed: they may be restarted.
                 while True:
+                    check()
                     cluster.forget_ended()
                     time.sleep(POLL_S)
+            finally:
+                cluster.stop()
         except KeyboardInterrupt:
             show("\nStopped.\n")
 
 
 @contextmanager
-def _interruptible() -> Iterator[None]:
-    """Raise KeyboardInterrupt on the first SIGINT, SIGTERM or SIGHUP.
+def _deferred_signals() -> Iterator[Callable[[], None]]:
+    """Yield a function that raises KeyboardInterrupt once SIGINT, SIGTERM or SIGHUP has arrived.
 
-    The SIGINT handler is set explicitly, because a shell starts background jobs with SIGINT
-    ignored. Under `nohup` the cluster outlives the terminal.
+    A handler that raised could interrupt any line: it would orphan a member that was just spawned,
+    leak a lock of `Popen`, or abort the shutdown. SIGINT is handled even if it is ignored, as in a
+    shell's background jobs. Under `nohup` the cluster outlives the terminal.
     """
+    received: set[int] = set()
+
+    def check() -> None:
+        if received:
+            raise KeyboardInterrupt
+
     before = {number: signal.getsignal(number) for number in _STOPPING}
     for number, handler in before.items():
         if number != signal.SIGHUP or handler is not signal.SIG_IGN:
-            signal.signal(number, _interrupt)
+            signal.signal(number, lambda signum, _: received.add(signum))
     try:
-        yield
+        yield check
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)
-
-
-def _interrupt(_: int, __: FrameType | None) -> NoReturn:
-    # A second signal (`make` forwards the terminal's) must not interrupt the shutdown.
-    for number in _STOPPING:
-        signal.signal(number, signal.SIG_IGN)
-    raise KeyboardInterrupt
 
 
 def _welcome(call: Context, cluster: LocalCluster) -> str:
