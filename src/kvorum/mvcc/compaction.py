@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
-from kvorum.mvcc.keyvalue import key_of
+from kvorum.mvcc.keyvalue import is_creation, key_of
 from kvorum.mvcc.revision import first_row, is_tombstone, row_key
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META
 
@@ -31,7 +31,11 @@ if TYPE_CHECKING:
 STEP_ROWS: Final = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
 READ_ROWS: Final = 1000
-"""The most rows scanned per step."""
+"""Rows scanned per step."""
+ROW_BYTES: Final = 8192
+"""Larger values count as several rows."""
+CHUNK_ROWS: Final = 200
+"""Rows read at a time: few enough to stay in the CPU cache until they are hashed."""
 _END: Final[list[bytes]] = []
 _NO_ROWS: Final[list[tuple[bytes, bytes]]] = []
 
@@ -48,6 +52,7 @@ class Compaction:
         "_dropped",
         "_found",
         "_hashing",
+        "_rows_read",
         "_started_s",
         "_store",
         "done",
@@ -77,6 +82,8 @@ class Compaction:
         self._dropped = deque(known)
         """Rows that the index has dropped, and the backend still has."""
         self._found = self._find_removed()
+        self._rows_read = 0
+        """In the current step."""
         self._started_s = monotonic()
         self._hashing = hashing
         self.revision = revision
@@ -132,6 +139,7 @@ class Compaction:
 
     def _drop_more(self, rows_max: int) -> bool:
         """Drop rows from the index until a batch awaits deletion. Returns whether that was all."""
+        self._rows_read = 0
         while len(self._dropped) < rows_max:
             rows = next(self._found, _END)
             if rows is _END or rows is None:
@@ -149,11 +157,13 @@ class Compaction:
         index, hashing = store.index, self._hashing
         previous = first_row(store.swept_revision)
         start = previous if hashing is None else b""
-        chunks = store.backend.scan(KEY, start, last, chunk_rows=READ_ROWS)
+        chunks = store.backend.scan(KEY, start, last, chunk_rows=CHUNK_ROWS)
         rows = next(chunks, _NO_ROWS)
         while True:
             # One chunk ahead, so that the hash does not wait for the deletes of the last.
             following = next(chunks, _NO_ROWS)
+            size_bytes = sum([len(stored) for _, stored in following])
+            self._rows_read += max(len(following), size_bytes // ROW_BYTES)
             if hashing is not None:
                 hashing.add(rows)
                 if not following:
@@ -163,6 +173,8 @@ class Compaction:
                 if row < previous:
                     continue
                 key = key_of(stored)
+                if row < buried and is_creation(stored, key):
+                    continue  # if it has predecessors, their tombstone has dropped them
                 record = index.record(key) or b""
                 if record == row:
                     continue  # the key's only revision
@@ -175,7 +187,8 @@ class Compaction:
             if not following:
                 return
             rows = following
-            yield None
+            if self._rows_read >= READ_ROWS:
+                yield None
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""

@@ -44,6 +44,7 @@ from kvorum.mvcc.record import (
     TOMBSTONE_NUMBERS,
     as_older,
     count_before,
+    inline_rows,
     is_alive,
     numbers_of,
     put_head,
@@ -409,7 +410,13 @@ class KeyIndex:
         record = self.record(key)
         if record is None or len(record) == PUT_ROW_BYTES:
             return []
-        older, head = self._older(key, record), record[:OLDER_AT]
+        head = record[:OLDER_AT]
+        is_inline = len(record) >= OLDER_AT + OLDER_BYTES
+        if is_inline and record[:PUT_ROW_BYTES] == bound and is_alive(record):
+            # The common case, without a search: only the newest row stays.
+            self._replace(key, without_older(head))
+            return inline_rows(record)
+        older = self._older(key, record)
         count = count_before(older, bound)
         rows = [row_of(older, place) for place in range(count)]
         if count * OLDER_BYTES < len(older):

@@ -1,24 +1,30 @@
 """Stored values: encoded `mvccpb.KeyValue` messages.
 
 A stored value is sent to clients as it is, never decoded and re-encoded. A put encodes one by hand
-(0.6 µs for 512 bytes, against 1.3 with a message object). Reading a field uses protobuf, whose 0.3
-µs are no slower than slicing in Python.
+(0.6 µs for 512 bytes, against 1.3 with a message object). Reading a field uses protobuf, which is
+faster than decoding varints in pure Python.
 
 Source: etcd api/mvccpb/kv.proto; docs/facts/disk.md, "Buckets".
 """
 
 from __future__ import annotations
 
+import re
+from types import FunctionType
 from typing import Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from kvorum.errors import CorruptionError
+from kvorum.errors import CorruptionError, DecodeError
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.proto.wire import CONTINUED, LAST, varint
+from kvorum.proto.wire import CONTINUED, LAST, read_varint, to_signed, varint
 
 _SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
 """The tag and length before a key, by its size."""
+_VERSION_1: Final = re.compile(rb"\x10[\x80-\xff]*[\x00-\x7f]\x18[\x80-\xff]*[\x00-\x7f]\x20\x01")
+
+Summary = tuple[bytes, int, int, int]
+"""A key, its create revision, its version and its lease."""
 
 
 def mod_field(main: int) -> bytes:
@@ -94,6 +100,55 @@ def key_of(stored: bytes) -> bytes:
     if len(stored) > 1 and stored[0] == 0x0A and len(stored) >= 2 + stored[1] and stored[1] < 0x80:
         return stored[2 : 2 + stored[1]]
     return parse(stored).key
+
+
+def is_creation(stored: bytes, key: bytes) -> bool:
+    """Return True only for version 1 of `key`. It may miss one that has a long key."""
+    return len(key) < 0x80 and _VERSION_1.match(stored, 2 + len(key)) is not None
+
+
+def scan_summary(stored: bytes) -> Summary | None:
+    """Read a stored value in place. Returns None unless it is valid, and has only known fields."""
+    key, create, version, lease = b"", 0, 0, 0
+    at, end = 0, len(stored)
+    try:
+        while at < end:
+            tag = stored[at]
+            number, start = read_varint(stored, at + 1)
+            if tag == 0x0A or tag == 0x2A:  # noqa: PLR1714 - faster when compiled
+                if start - at > 5:  # protobuf limits a length's encoding
+                    return None
+                at = start + number
+                if tag == 0x0A:
+                    key = stored[start:at]
+                continue
+            at = start
+            if tag == 0x10:
+                create = to_signed(number)
+            elif tag == 0x20:
+                version = to_signed(number)
+            elif tag == 0x30:
+                lease = to_signed(number)
+            elif tag != 0x18:
+                return None
+    except DecodeError:
+        return None
+    return (key, create, version, lease) if at == end else None
+
+
+_IS_COMPILED: Final = not isinstance(scan_summary, FunctionType)
+
+
+def summary_of(stored: bytes) -> Summary:
+    """Return what the key index needs of a stored value.
+
+    Raises:
+        CorruptionError: it is not a KeyValue.
+    """
+    if _IS_COMPILED and (summary := scan_summary(stored)) is not None:
+        return summary
+    kv = parse(stored)
+    return kv.key, kv.create_revision, kv.version, kv.lease
 
 
 def value_of(stored: bytes) -> bytes:

@@ -96,6 +96,14 @@ def row_of(older: bytes | bytearray, place: int) -> bytes:
     return bytes(row.removesuffix(PUT_PADDING))
 
 
+def inline_rows(record: bytes) -> list[bytes]:
+    """Return the older row keys of a record that has them inline."""
+    rows = []
+    for at in range(OLDER_AT, len(record), OLDER_BYTES):
+        rows.append(record[at : at + (OLDER_BYTES if record[at + MARK_AT] else PUT_ROW_BYTES)])
+    return rows
+
+
 def count_before(older: bytes | bytearray, bound: bytes) -> int:
     """Count the older row keys below `bound`."""
     low, high = 0, len(older) // OLDER_BYTES

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvorum.mvcc.index import KeyIndex
-from kvorum.mvcc.keyvalue import key_of, parse
+from kvorum.mvcc.keyvalue import key_of, summary_of
 from kvorum.mvcc.record import TOMBSTONE_NUMBERS, first_known, is_alive
 from kvorum.mvcc.revision import PUT_ROW_BYTES, check_row, main_of
 from kvorum.storage.files import Row
@@ -40,14 +40,12 @@ class RowIndexer:
                 check_row(row)
                 self._add_tombstone(row, main, key_of(stored))
                 continue
-            kv = parse(stored)
-            key, lease = kv.key, kv.lease
+            key, create, version, lease = summary_of(stored)
             record = records.get(key)
             if record is None:
                 # The key's first revision since the last compaction, whose numbers summarize the
                 # earlier ones. The empty row has none.
-                create = kv.create_revision or main
-                version = kv.version or 1
+                create, version = create or main, version or 1
                 is_first = create == main and version == 1
                 records[key] = row if is_first else first_known(row, create, version)
                 if create == main:

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -8,14 +10,18 @@ from kvorum.errors import CorruptionError
 from kvorum.mvcc.keyvalue import (
     encode_put,
     encode_tombstone,
+    is_creation,
     key_of,
     mod_field,
     parse,
+    scan_summary,
+    summary_of,
     value_of,
     without_value,
 )
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import varint
+from tests.seeds import seeds
 
 REVISIONS = st.integers(1, (1 << 63) - 1)
 KEYS = st.one_of(st.binary(max_size=20), st.integers(120, 300).map(lambda n: b"k" * n))
@@ -82,3 +88,47 @@ def test_a_row_that_is_no_key_value_is_damage(stored: bytes) -> None:
         key_of(stored)
     with pytest.raises(CorruptionError, match="is not a KeyValue"):
         value_of(stored)
+
+
+def random_pair(random: Random) -> KeyValue:
+    def number() -> int:
+        return random.choice([0, 1, 1, 32, random.getrandbits(random.randint(1, 63))])
+
+    return KeyValue(
+        key=random.randbytes(random.choice([0, 1, 30, 127, 128, 300])),
+        create_revision=number(),
+        mod_revision=number(),
+        version=number(),
+        value=random.choice([b"", b"\x20\x01", random.randbytes(random.randint(1, 200))]),
+        lease=random.choice([1, -1]) * number(),
+    )
+
+
+def damaged(random: Random, stored: bytes) -> bytes:
+    at = random.randrange(len(stored) + 1)
+    padded_length = b"\x2a" + b"\x80" * random.randrange(11) + b"\x00"
+    inserted = random.choice([b"", random.randbytes(1), b"\xff" * 9, padded_length, stored])
+    return stored[:at] + inserted + stored[at + random.choice([0, 1, len(stored)]) :]
+
+
+def test_reading_in_place_agrees_with_protobuf() -> None:
+    for seed in seeds(3000):
+        random = Random(seed)
+        kv = random_pair(random)
+        stored = kv.SerializeToString()
+        assert scan_summary(stored) == (kv.key, kv.create_revision, kv.version, kv.lease)
+        if is_creation(stored, kv.key):
+            assert kv.version == 1
+        elif 0 < len(kv.key) < 128 and kv.create_revision and kv.mod_revision:
+            assert kv.version != 1
+
+        stored = damaged(random, stored)
+        try:
+            kv = parse(stored)
+        except CorruptionError:
+            assert scan_summary(stored) is None
+            with pytest.raises(CorruptionError):
+                summary_of(stored)
+        else:
+            assert summary_of(stored) == (kv.key, kv.create_revision, kv.version, kv.lease)
+            assert scan_summary(stored) in {None, summary_of(stored)}
