@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
-from kvorum.errors import ConfigError
+from kvorum.errors import Code, ConfigError, StatusError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.members.execute import check_outcome
+from kvorum.ops.members import execute
+from kvorum.ops.members.execute import PlanExecutor, check_outcome
 from kvorum.ops.members.plan import (
     Action,
     NewMember,
@@ -190,6 +192,36 @@ def test_outcome_is_checked_by_ids_and_names() -> None:
         check_outcome(cluster("m1", "m2", "m3", "m4"), steps)
     with pytest.raises(OperationError, match="m4 is not a started voting member"):
         check_outcome(cluster("m1", "m2", "m4 learner"), steps)
+
+
+@pytest.mark.parametrize("meanwhile", ["promoted", "new leader", "nothing"])
+async def test_unknown_error_of_a_promotion_counts_only_if_nothing_explains_it(
+    meanwhile: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    views = [cluster("m1", "m2", "m3 learner")]
+
+    async def promote(_: int) -> None:
+        is_first = len(views) == 1
+        if meanwhile == "promoted" or not is_first:
+            views.append(cluster("m1", "m2", "m3"))
+        else:
+            views.append(replace(views[0], leader_id=2 if meanwhile == "new leader" else LEADER))
+        if is_first:
+            raise StatusError(Code.UNKNOWN, "member promote: unknown error")
+
+    async def status(_: object) -> ClusterView:
+        return views[-1]
+
+    monkeypatch.setattr(execute, "fetch_cluster_status", status)
+    client = SimpleNamespace(cluster=SimpleNamespace(member_promote=promote))
+    steps = [one for one in plan_add(views[0], new("m3")) if one.action is Action.PROMOTE]
+    running = PlanExecutor(client, print, print, 60).execute(steps)
+    if meanwhile == "nothing":
+        with pytest.raises(StatusError, match="unknown error"):
+            await running
+    else:
+        assert not (await running).member(3).is_learner
+        assert len(views) == 2 + (meanwhile == "new leader")
 
 
 def after(view: ClusterView, step: Step) -> ClusterView:

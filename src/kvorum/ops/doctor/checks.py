@@ -213,7 +213,8 @@ def _builds(evidence: Evidence) -> Findings:
     if pure := [label for label, is_compiled in builds.items() if not is_compiled]:
         text = f"pure Python needs more CPU per request than the compiled build: {', '.join(pure)}"
         fix = "In production, install Kvorum with HATCH_BUILD_HOOKS_ENABLE=true, or use its image."
-        yield Finding(NOTE, Check.BUILD, CLUSTER, "pure Python", text, fix)
+        value = "pure Python" if len(pure) == len(builds) else f"pure Python: {', '.join(pure)}"
+        yield Finding(NOTE, Check.BUILD, CLUSTER, value, text, fix)
     elif builds:
         yield Finding(OK, Check.BUILD, CLUSTER, "compiled", "every Kvorum member is compiled")
 
@@ -244,6 +245,9 @@ def _upgrade(evidence: Evidence) -> Findings:
         if _numbers(cluster) and _numbers(cluster)[:2] < _numbers(status.version)[:2]:
             text = f"the cluster version is still {cluster}; {member.label} runs {status.version}"
             fix = "The cluster version rises automatically once all members are upgraded."
+            if _numbers(cluster)[:2] == (3, 0):
+                text = f"the cluster version is not decided yet; {cluster} is its initial value"
+                fix = "The leader sets it a few seconds after all members have started."
             yield Finding(NOTE, Check.UPGRADE, CLUSTER, f"cluster version {cluster}", text, fix)
             return
     if not any(member.status for member in evidence.view.members):

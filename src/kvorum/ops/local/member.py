@@ -205,16 +205,16 @@ class Starting:
             LocalClusterError: the process has exited.
         """
         member = self.member
-        if self.process.poll() is not None:
+        if (code := self.process.poll()) is not None:
             output = member.log_path.read_bytes()[self.log_start :].decode(errors="replace")
             # A flag error is followed by the usage text, which would fill the tail.
             lines = output.partition("\nUsage:\n")[0].splitlines()[-LOG_TAIL_LINES:]
             if any(REMOVED_TEXT in line for line in lines):
                 raise RemovedError(member)
             tail = "\n".join(f"  {line[:LOG_LINE_CHARS]}" for line in lines)
-            raise LocalClusterError(
-                f"{member.name} did not start. The end of {member.log_path}:\n{tail}"
-            )
+            cause = f": it got signal {-code} ({signal.strsignal(-code)})" if code < 0 else ""
+            log_end = f". The end of {member.log_path}:\n{tail}" if tail else ""
+            raise LocalClusterError(f"{member.name} did not start{cause}{log_end}")
         log = member.log_path.read_bytes()[self.log_start :]
         return READY_LINE in log or (member.program != KVORUM and SERVING_LINE in log)
 

@@ -191,17 +191,23 @@ class PlanExecutor:
         self._report_progress(f"  {state}")
 
     async def _promote(self, new: NewMember) -> None:
-        member_id = _find_member(await fetch_cluster_status(self._client), new).id
+        view = await fetch_cluster_status(self._client)
+        promote = partial(self._client.cluster.member_promote, _find_member(view, new).id)
         try:
             async with asyncio.timeout(self._join_s_max):
                 while True:
                     try:
-                        await retry_member_change(
-                            partial(self._client.cluster.member_promote, member_id)
-                        )
+                        await retry_member_change(promote)
                         return
                     except LearnerNotReadyError:
                         await asyncio.sleep(POLL_INTERVAL_S)
+                    except StatusError:
+                        # A stock member that has just lost leadership responds "unknown error".
+                        leader_id, view = view.leader_id, await fetch_cluster_status(self._client)
+                        if not _find_member(view, new).is_learner:
+                            return
+                        if view.leader_id == leader_id:
+                            raise
         except TimeoutError:
             raise OperationError(
                 f"{new.name} cannot be promoted: it stays too far behind the leader. Check its "

@@ -112,6 +112,13 @@ def test_the_error_of_a_wrong_flag_is_told_without_the_usage(
     assert told.endswith("m1.log:\n  flag provided but not defined: -nix\n")
 
 
+def test_a_member_that_is_stopped_while_it_starts_names_the_signal(tmp_path: Path) -> None:
+    starting = three(tmp_path).member(1).start()
+    starting.member.signal(signal.SIGKILL)
+    with pytest.raises(LocalClusterError, match=r"m1 did not start: it got signal 9 \(Killed\)"):
+        local_member.wait_ready([starting], 60)
+
+
 def test_a_damaged_file_is_told(tmp_path: Path) -> None:
     three(tmp_path)
     (tmp_path / "cluster.json").write_text(json.dumps({"members": [{"name": "m1"}]}))
