@@ -1,14 +1,11 @@
 """Compaction: deletes superseded revisions from the backend, in steps.
 
 A compaction at revision C keeps each key's newest revision up to C and all later ones; of a key
-that was deleted at C, only the later ones. Every row to delete is a tombstone or is superseded by a
-later row, and what an earlier compaction at P kept needs no second scan. So it scans the rows from
-P to C, and the last row of each key deletes its predecessors: the cost depends on the changes since
-P, not on the data size. Reads and writes continue between steps. After a crash each remaining row
-still has its successor, so a restart simply begins again.
+that was deleted at C, only the later ones. It first computes the compaction hash, if that is
+enabled. Then it sweeps the key index, which knows every row to delete, so no value is read again.
 
-Stock scans the whole bucket up to C instead, as does a compaction that computes a hash. Both leave
-the same rows.
+Reads and writes continue between steps. A key's rows are deleted oldest first, so the database is
+valid after a crash at any point, and a restart simply begins again.
 
 Source: docs/facts/disk.md, "Compaction".
 """
@@ -16,12 +13,11 @@ Source: docs/facts/disk.md, "Compaction".
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
-from kvorum.mvcc.keyvalue import is_creation, key_of
-from kvorum.mvcc.revision import first_row, is_tombstone, row_key
+from kvorum.mvcc.revision import row_key
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META
 
 if TYPE_CHECKING:
@@ -30,14 +26,8 @@ if TYPE_CHECKING:
 
 STEP_ROWS: Final = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
-READ_ROWS: Final = 1000
-"""Rows scanned per step."""
-ROW_BYTES: Final = 8192
-"""Larger values count as several rows."""
-CHUNK_ROWS: Final = 200
-"""Rows read at a time: few enough to stay in the CPU cache until they are hashed."""
-_END: Final[list[bytes]] = []
-_NO_ROWS: Final[list[tuple[bytes, bytes]]] = []
+STEP_SWEEPS: Final = 6
+"""The most batches of the index that a step sweeps."""
 
 
 class Compaction:
@@ -50,11 +40,10 @@ class Compaction:
 
     __slots__ = (
         "_dropped",
-        "_found",
         "_hashing",
-        "_rows_read",
         "_started_s",
         "_store",
+        "_sweep",
         "done",
         "made",
         "on_done",
@@ -81,9 +70,8 @@ class Compaction:
         self._store = store
         self._dropped = deque(known)
         """Rows that the index has dropped, and the backend still has."""
-        self._found = self._find_removed()
-        self._rows_read = 0
-        """In the current step."""
+        keeps = store.rules.keep_tombstone_at_compact
+        self._sweep = store.index.sweep(revision, keeps_tombstone=keeps)
         self._started_s = monotonic()
         self._hashing = hashing
         self.revision = revision
@@ -110,7 +98,7 @@ class Compaction:
         assert store.compactions[0] is self
         step_s = monotonic()
         rows_max = rows_max or STEP_ROWS
-        is_last = self._drop_more(rows_max)
+        is_last = self._hash_more() and self._drop_more(rows_max)
         has_deleted = self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
@@ -120,7 +108,6 @@ class Compaction:
         counters.compaction_totals_ms.observe(self.took_s * 1000)
         counters.compacted_unix_s = time_ns() / 1e9
         store.backend.put(META, FINISHED_COMPACT_REV, row_key(self.revision))
-        store.swept_revision = self.revision
         store.compactions.popleft()
         self._end()
         if store.on_compacted is not None:
@@ -137,58 +124,23 @@ class Compaction:
         self._store.counters.rows_compacted += count
         return count > 0
 
+    def _hash_more(self) -> bool:
+        """Hash the next rows. Returns whether the hash is done, so that rows may be deleted."""
+        if self._hashing is not None and (made := self._hashing.step()) is not None:
+            self.made, self._hashing = made, None
+            self._store.compaction_hashes.add(made)
+        return self._hashing is None
+
     def _drop_more(self, rows_max: int) -> bool:
         """Drop rows from the index until a batch awaits deletion. Returns whether that was all."""
-        self._rows_read = 0
-        while len(self._dropped) < rows_max:
-            rows = next(self._found, _END)
-            if rows is _END or rows is None:
-                return rows is _END
+        for _ in range(STEP_SWEEPS):
+            if len(self._dropped) >= rows_max:
+                break
+            rows = next(self._sweep, None)
+            if rows is None:
+                return True
             self._dropped += rows
         return False
-
-    def _find_removed(self) -> Iterator[list[bytes] | None]:
-        """Drop each key's compacted rows and yield them. None marks the end of a step.
-
-        A row drops only itself and earlier ones, so the hash has seen them all.
-        """
-        store, last = self._store, first_row(self.revision + 1)
-        buried = first_row(self.revision) if store.rules.keep_tombstone_at_compact else last
-        index, hashing = store.index, self._hashing
-        previous = first_row(store.swept_revision)
-        start = previous if hashing is None else b""
-        chunks = store.backend.scan(KEY, start, last, chunk_rows=CHUNK_ROWS)
-        rows = next(chunks, _NO_ROWS)
-        while True:
-            # One chunk ahead, so that the hash does not wait for the deletes of the last.
-            following = next(chunks, _NO_ROWS)
-            size_bytes = sum([len(stored) for _, stored in following])
-            self._rows_read += max(len(following), size_bytes // ROW_BYTES)
-            if hashing is not None:
-                hashing.add(rows)
-                if not following:
-                    self.made, self._hashing = hashing.result(), None
-                    store.compaction_hashes.add(hashing.result())
-            for row, stored in rows:
-                if row < previous:
-                    continue
-                key = key_of(stored)
-                if row < buried and is_creation(stored, key):
-                    continue  # if it has predecessors, their tombstone has dropped them
-                record = index.record(key) or b""
-                if record == row:
-                    continue  # the key's only revision
-                if is_tombstone(row) and row < buried:
-                    yield index.drop(key, row + b"\0") or [row]  # the index may have dropped it
-                elif record.startswith(row) or (
-                    record >= last and index.last_before(key, record, last) == row
-                ):
-                    yield index.drop(key, row)
-            if not following:
-                return
-            rows = following
-            if self._rows_read >= READ_ROWS:
-                yield None
 
     def abandon(self) -> None:
         """Abandon the compaction, because a snapshot has replaced the store."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
-from kvorum.mvcc.hashing import Rows, covered, extended
+from kvorum.mvcc.hashing import covered, extended
 from kvorum.mvcc.revision import first_row, is_tombstone
 from kvorum.storage.buckets import KEY
 
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 HASHES_KEPT: Final = 10
 """Source: etcd server/storage/mvcc (hashStorageMaxSize)."""
+STEP_ROWS: Final = 1500
+"""Rows hashed per step: 2 to 4 ms."""
 
 
 class CompactionHash(NamedTuple):
@@ -57,29 +59,32 @@ class CompactionHashes:
 
 
 class CompactionHashing:
-    """Computes a compaction hash from the rows that the compaction scans.
+    """Computes a compaction hash in steps, before the compaction deletes a row.
 
     Args:
         revision: the compact revision.
         previous: the previous compact revision, or `NEVER_COMPACTED`.
     """
 
-    __slots__ = ("_crc", "_keeps_any", "_previous", "_revision", "_store")
+    __slots__ = ("_crc", "_keeps_any", "_previous", "_revision", "_start", "_store")
 
     def __init__(self, store: Store, revision: int, previous: int) -> None:
         self._store = store
         self._revision = revision
         self._previous = previous
+        self._start = b""
         self._crc = int(google_crc32c.extend(0, KEY.name))
         # Count now: a later compaction makes the index drop the history needed for it.
         self._keeps_any = self._find_kept()
 
-    def add(self, rows: Rows) -> None:
-        """Hash the next rows, of which none may have been deleted."""
-        kept = covered(self._store, rows, self._previous, self._revision, keeps_any=self._keeps_any)
-        self._crc = extended(self._crc, kept)
-
-    def result(self) -> CompactionHash:
+    def step(self) -> CompactionHash | None:
+        """Hash the next rows. Returns the hash after the last."""
+        store, end = self._store, first_row(self._revision + 1)
+        if rows := next(store.backend.scan(KEY, self._start, end, chunk_rows=STEP_ROWS), None):
+            kept = covered(store, rows, self._previous, self._revision, keeps_any=self._keeps_any)
+            self._crc, self._start = extended(self._crc, kept), rows[-1][0] + b"\0"
+        if store.backend.range(KEY, self._start, end, limit=1):
+            return None
         return CompactionHash(self._crc, self._previous, self._revision)
 
     def _find_kept(self) -> bool:

@@ -32,7 +32,7 @@ from sortedcontainers import SortedList
 from kvorum.clock import let_threads_run
 from kvorum.mvcc.key_count_log import KeyCountLog
 from kvorum.mvcc.keyvalue import key_of
-from kvorum.mvcc.packed import Chunk, PackedRecords
+from kvorum.mvcc.packed import CHUNK_KEYS_MAX, Chunk, PackedRecords
 from kvorum.mvcc.record import (
     COPIED_BYTES_MAX,
     CREATE_AT,
@@ -370,36 +370,60 @@ class KeyIndex:
 
     # Compaction.
 
-    def sweep(self, bound: bytes, buried: bytes) -> list[bytes]:
-        """Drop in one pass what a compaction of the rows below `bound` deletes.
+    def sweep(self, revision: int, *, keeps_tombstone: bool) -> Iterator[list[bytes]]:
+        """Drop what a compaction deletes, and yield the row keys in batches of about 1 ms.
 
-        Tombstones below `buried` are dropped. Cost: 0.1 µs a key, 2 µs if it loses rows.
+        The index may change between batches. Cost: 0.5 µs a key, 2 µs if it loses rows.
 
-        Returns:
-            The dropped row keys.
+        Args:
+            revision: the compact revision.
+            keeps_tombstone: whether a tombstone at exactly that revision stays.
         """
-        removed = self._sweep_loose(bound, buried)
-        # Unpacking each chunk temporarily is twice as fast as changing it in place.
-        loose, chunks, self.packed = self.records, self.packed.chunks[::-1], PackedRecords()
-        while chunks:
-            self.records = dict(chunks.pop().items())
-            removed += self._sweep_loose(bound, buried)
-            if self.records:
-                self.packed.append(Chunk.of(list(self.records), self.records.values()))
+        bound = first_row(revision + 1)
+        buried = first_row(revision) if keeps_tombstone else bound
+        # Long histories first, so that no chunk has many rows to drop.
+        yield from self._sweep_keys(list(self.histories), bound, buried)
+        start = b""
+        while (place := self.packed.place_from(start)) >= 0:
+            start = self.packed.chunks[place].keys[-1] + b"\0"
+            yield self._sweep_chunk(place, bound, buried)
+        # Last, because records move only into the dict.
+        yield from self._sweep_keys(list(self.records), bound, buried)
+
+    def _sweep_keys(self, keys: list[bytes], bound: bytes, buried: bytes) -> Iterator[list[bytes]]:
+        removed: list[bytes] = []
+        for count, key in enumerate(keys, 1):
+            removed += self._sweep_key(key, self.record(key) or b"", bound, buried)
+            if count % _WALK_KEYS == 0 or len(removed) >= CHUNK_KEYS_MAX:
+                yield removed
+                removed = []
+        yield removed
+
+    def _sweep_chunk(self, place: int, bound: bytes, buried: bytes) -> list[bytes]:
+        # Unpacking a chunk temporarily is twice as fast as changing it in place.
+        unpacked, removed = dict(self.packed.chunks[place].items()), list[bytes]()
+        loose, self.records = self.records, unpacked
+        for key, record in list(unpacked.items()):
+            removed += self._sweep_key(key, record, bound, buried)
         self.records = loose
+        if removed:
+            self.packed.replace(place, unpacked)
         return removed
 
-    def _sweep_loose(self, bound: bytes, buried: bytes) -> list[bytes]:
-        removed: list[bytes] = []
-        for key, record in [one for one in self.records.items() if len(one[1]) > PUT_ROW_BYTES]:
-            if record < bound:
-                last: bytes | None = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
-            else:
-                last = self.last_before(key, record, bound)
-            if last is not None:
-                goes = is_tombstone(last) and last < buried
-                removed += self.drop(key, last + b"\0" if goes else last)
-        return removed
+    def _sweep_key(self, key: bytes, record: bytes, bound: bytes, buried: bytes) -> list[bytes]:
+        if len(record) <= OLDER_AT and is_alive(record):  # its only row
+            return []
+        if record >= bound:
+            last = self.last_before(key, record, bound)
+        elif is_alive(record) and len(record) >= OLDER_AT + OLDER_BYTES:
+            # The common case, without a search: only the newest row stays.
+            self._replace(key, without_older(record[:OLDER_AT]))
+            return inline_rows(record)
+        else:
+            last = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
+        if last is None:
+            return []
+        return self.drop(key, last + b"\0" if is_tombstone(last) and last < buried else last)
 
     def drop(self, key: bytes, bound: bytes) -> list[bytes]:
         """Drop a key's rows below `bound`, except its newest if that is a put.
@@ -410,13 +434,7 @@ class KeyIndex:
         record = self.record(key)
         if record is None or len(record) == PUT_ROW_BYTES:
             return []
-        head = record[:OLDER_AT]
-        is_inline = len(record) >= OLDER_AT + OLDER_BYTES
-        if is_inline and record[:PUT_ROW_BYTES] == bound and is_alive(record):
-            # The common case, without a search: only the newest row stays.
-            self._replace(key, without_older(head))
-            return inline_rows(record)
-        older = self._older(key, record)
+        older, head = self._older(key, record), record[:OLDER_AT]
         count = count_before(older, bound)
         rows = [row_of(older, place) for place in range(count)]
         if count * OLDER_BYTES < len(older):

@@ -9,7 +9,6 @@ Source: etcd api/mvccpb/kv.proto; docs/facts/disk.md, "Buckets".
 
 from __future__ import annotations
 
-import re
 from types import FunctionType
 from typing import Final
 
@@ -21,7 +20,6 @@ from kvorum.proto.wire import CONTINUED, LAST, read_varint, to_signed, varint
 
 _SHORT_HEADS: Final = [b"\x0a" + varint(size) for size in range(256)]
 """The tag and length before a key, by its size."""
-_VERSION_1: Final = re.compile(rb"\x10[\x80-\xff]*[\x00-\x7f]\x18[\x80-\xff]*[\x00-\x7f]\x20\x01")
 
 Summary = tuple[bytes, int, int, int]
 """A key, its create revision, its version and its lease."""
@@ -100,11 +98,6 @@ def key_of(stored: bytes) -> bytes:
     if len(stored) > 1 and stored[0] == 0x0A and len(stored) >= 2 + stored[1] and stored[1] < 0x80:
         return stored[2 : 2 + stored[1]]
     return parse(stored).key
-
-
-def is_creation(stored: bytes, key: bytes) -> bool:
-    """Return True only for version 1 of `key`. It may miss one that has a long key."""
-    return len(key) < 0x80 and _VERSION_1.match(stored, 2 + len(key)) is not None
 
 
 def scan_summary(stored: bytes) -> Summary | None:

@@ -104,6 +104,21 @@ class PackedRecords:
         del self._firsts[place]
         return self.chunks.pop(place)
 
+    def replace(self, place: int, records: dict[bytes, bytes]) -> None:
+        """Replace a chunk with records of some of its keys, in order."""
+        if not records:
+            self.pop(place)
+            return
+        chunk = self.chunks[place] = Chunk.of(list(records), records.values())
+        self._firsts[place], self._found_key = chunk.keys[0], None
+
+    def place_from(self, start: bytes) -> int:
+        """Return the position of the first chunk with a key from `start` on, or -1."""
+        place = self.place_of(start) if self.chunks else 0
+        if self.chunks and self.chunks[place].keys[-1] < start:
+            place += 1
+        return place if place < len(self.chunks) else -1
+
     def place_of(self, key: bytes) -> int:
         """Return the position of the chunk for `key`. The map must not be empty."""
         return bisect_right(self._firsts, key, 1) - 1

@@ -55,8 +55,6 @@ class StoredIndex:
     """The revision of the last finished compaction, or `NEVER_COMPACTED`."""
     scheduled: int
     """The revision of the last scheduled compaction. It is pending if above `finished`."""
-    swept: int = 0
-    """The revision up to which no compacted row remains."""
     removed: Sequence[bytes] = ()
     """Rows that the pending compaction must still delete, already dropped from the index."""
     saved: int = 0
@@ -106,9 +104,8 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
         rows, revision = rows + len(later), main_of(later[-1][0])
     removed: list[bytes] = []
     if compacted > head.finished:
-        bound = first_row(compacted + 1)
-        keeps = rules.keep_tombstone_at_compact
-        removed = index.sweep(bound, first_row(compacted) if keeps else bound)
+        for dropped in index.sweep(compacted, keeps_tombstone=rules.keep_tombstone_at_compact):
+            removed += dropped
     index.key_counts.forget(compacted)
     made_up_rows = rows - saved.rows + len(removed)
     rows -= len(removed)
@@ -121,7 +118,6 @@ def _read_behind(backend: Backend, rules: Rules, path: Path) -> StoredIndex:
         revision,
         finished,
         scheduled,
-        swept=head.swept,
         removed=pending,
         saved=head.revision,
         made_up_rows=made_up_rows,

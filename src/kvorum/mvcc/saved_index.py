@@ -95,7 +95,6 @@ class Saving:
             mark=mark,
             revision=store.revision,
             finished=store.finished_compaction(),
-            swept=store.swept_revision,
             keeps_tombstone=store.rules.keep_tombstone_at_compact,
         )
         self._changes = store.index.key_counts.saved()

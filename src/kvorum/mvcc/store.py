@@ -94,7 +94,6 @@ class Store:
         on_events: called once per revision, with its events in order.
         watched: while it is empty, `on_events` gets no events.
         on_compacted: called with each finished compaction.
-        swept_revision: the revision up to which no compacted row remains.
         saved_revision: the revision of the saved index, or 0.
         made_up_rows: the rows that startup added to or dropped from the saved index.
         reloads: how often the store was reloaded.
@@ -154,7 +153,6 @@ class Store:
         self.index = stored.index
         self.leases = stored.leases
         self.revision = max(FIRST_REVISION, stored.revision, self.compact_revision)
-        self.swept_revision = stored.swept
         self.saved_revision = stored.saved
         self.made_up_rows = stored.made_up_rows
         for key, lease in self.leases.items():

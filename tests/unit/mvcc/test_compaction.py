@@ -1,10 +1,14 @@
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.hashing import HashKV
-from kvorum.mvcc.version_compat import V3_5
+from kvorum.mvcc.restore import build_index
+from kvorum.mvcc.revision import is_tombstone, main_of
+from kvorum.mvcc.version_compat import V3_5, V3_6
 from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
     META,
@@ -12,7 +16,9 @@ from kvorum.storage.buckets import (
     revision_key,
 )
 from tests.rows import tombstone_key
+from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client
+from tests.unit.mvcc.test_index import check_invariants
 
 
 def stored(client: Client) -> tuple[bytes | None, bytes | None]:
@@ -176,3 +182,48 @@ def test_a_hash_that_began_later_does_not_hold_a_compaction_up(client: Client) -
     assert steps > 2
     assert len(client.rows()) < 5000, "rows went under the hash"
     assert job.result() == wanted
+
+
+def write_randomly(client: Client, random: Random, rows: dict[bytes, list[bytes]]) -> None:
+    """Write one revision, with hot keys and bulk deletes, and note each key's rows."""
+    txn = client.store.begin()
+    for _ in range(random.randint(1, 60)):
+        number, kind = random.randrange(random.choice([5, 2000, 2000])), random.random()
+        if kind < 0.8:
+            txn.put(b"%04d" % number, b"", 0)
+        else:
+            txn.delete_range(b"%04d" % number, b"%04d" % (number + 400) if kind > 0.998 else None)
+    txn.end()
+    while client.events:
+        revision, events = client.events.pop()
+        for sub, event in enumerate(events):
+            row = (tombstone_key if event.is_delete else revision_key)(revision, sub)
+            rows.setdefault(event.key, []).append(row)
+
+
+def test_sweeping_a_changing_index_leaves_the_rows_that_the_rule_keeps() -> None:
+    for seed in seeds(12):
+        random, rows = Random(seed), {}
+        rules = random.choice([V3_6, V3_5])
+        with open_client(rules=rules) as client:
+            store = client.store
+            for _ in range(3):
+                store.index.loose_max = random.choice([0, len(store.index.records) + 500])
+                for _ in range(random.randint(5, 80)):
+                    write_randomly(client, random, rows)
+                client.backend.commit()
+                compacted = store.revision - random.randrange(3)
+                store.compact(compacted)
+                while store.step_compaction(random.choice([3, 300])):
+                    if random.random() < 0.5:
+                        write_randomly(client, random, rows)
+                kept = []
+                for history in rows.values():
+                    old = [row for row in history if main_of(row) <= compacted]
+                    kept += history[len(old) :]
+                    for row in old[-1:]:
+                        stays = rules.keep_tombstone_at_compact and main_of(row) == compacted
+                        kept += [row] * (stays or not is_tombstone(row))
+                assert row_keys(client) == sorted(kept)
+                check_invariants(store.index)
+                assert dict(store.index.items()) == dict(build_index(client.backend).index.items())

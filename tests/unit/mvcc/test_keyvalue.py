@@ -10,7 +10,6 @@ from kvorum.errors import CorruptionError
 from kvorum.mvcc.keyvalue import (
     encode_put,
     encode_tombstone,
-    is_creation,
     key_of,
     mod_field,
     parse,
@@ -117,10 +116,6 @@ def test_reading_in_place_agrees_with_protobuf() -> None:
         kv = random_pair(random)
         stored = kv.SerializeToString()
         assert scan_summary(stored) == (kv.key, kv.create_revision, kv.version, kv.lease)
-        if is_creation(stored, kv.key):
-            assert kv.version == 1
-        elif 0 < len(kv.key) < 128 and kv.create_revision and kv.mod_revision:
-            assert kv.version != 1
 
         stored = damaged(random, stored)
         try:

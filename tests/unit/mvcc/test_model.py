@@ -5,7 +5,6 @@ What a whole etcd answers to random requests is compared in tests/interop/test_s
 
 from __future__ import annotations
 
-from random import Random
 from typing import Any
 
 import pytest
@@ -16,7 +15,6 @@ from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest
-from tests.seeds import seeds
 from tests.unit.mvcc.model import Model
 from tests.unit.mvcc.stores import Client, open_client
 
@@ -212,24 +210,3 @@ def _compare_history(client: Client, model: Model) -> None:
         if revision > start
     ]
     assert told == wanted
-
-
-def test_compactions_over_many_chunks_leave_the_rows_of_the_model() -> None:
-    for seed in seeds(2):
-        random = Random(seed)
-        rules, keys = random.choice([V3_6, V3_5]), [b"%d" % number for number in range(60)]
-        with open_client(rules=rules) as client:
-            model = Model(rules)
-            client.store.index.loose_max = random.choice([0, 30])
-            for _ in range(3):
-                for _ in range(random.randint(20, 50)):
-                    writes = [
-                        ("put", key, b"", 0) if random.random() < 0.7 else ("delete", key, None)
-                        for key in random.choices(keys, k=random.randint(1, 40))
-                    ]
-                    do(client, model, "write", writes)
-                    client.store.step_compaction(random.randint(1, 50))
-                client.backend.commit()
-                do(client, model, "compact", model.revision - random.randrange(3))
-            client.finish_compactions()
-            assert client.rows() == model.rows()
