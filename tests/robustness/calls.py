@@ -46,6 +46,7 @@ class Calls:
             "Lease/LeaseRevoke", rpc.LeaseRevokeRequest, rpc.LeaseRevokeResponse
         )
         self.status_call = self._unary("Maintenance/Status", rpc.StatusRequest, rpc.StatusResponse)
+        self.alarm_call = self._unary("Maintenance/Alarm", rpc.AlarmRequest, rpc.AlarmResponse)
         self.hash_kv_call = self._unary("Maintenance/HashKV", rpc.HashKVRequest, rpc.HashKVResponse)
         self.move_leader_call = self._unary(
             "Maintenance/MoveLeader", rpc.MoveLeaderRequest, rpc.MoveLeaderResponse

@@ -9,9 +9,10 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvorum.client import Client
+from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, UnavailableError, WireError
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import RefusedError
@@ -34,6 +35,11 @@ REQUEST_TIMEOUT_S = 3.0
 """A member that does not respond within this time is unreachable."""
 REFUSED_S = 0.5
 """Long enough to learn whether a connection is refused."""
+ELECTION_S_MAX = 3.0
+"""How long a reachable quorum may be without a leader: an election takes 1 to 2 s by default."""
+HEARTBEAT_S_MAX = 0.3
+"""How long a member may take to hear of a new leader."""
+POLL_S = 0.1
 LAG_ENTRIES_MAX = 5_000
 """A member whose applied index trails by more than this is lagging."""
 
@@ -81,6 +87,8 @@ class ClusterView:
     alarms: tuple[AlarmMember, ...] = ()
     foreign_endpoints: tuple[str, ...] = ()
     """A message for each of the client's endpoints that belongs to another cluster."""
+    alarms_error: str = ""
+    """Why the alarms are unknown."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -155,6 +163,8 @@ class ClusterView:
                 f"{len(self.healthy)} of {len(self.voters)} voting members are healthy; quorum is "
                 f"{self.quorum}"
             )
+        elif self.alarms_error:
+            problems.append(f"the alarms cannot be read: {self.alarms_error}")
         applied = max((member.applied_index for member in self.members), default=0)
         for other in self.members:
             if other.status is None:
@@ -177,30 +187,49 @@ class ClusterView:
 async def fetch_cluster_status(client: Client) -> ClusterView:
     """Fetch the member list, each member's Status and the active alarms.
 
-    Works without quorum: the member list is then one member's local view.
+    It waits for an election in progress, which would look like a loss of quorum. It also works
+    without quorum: the member list is then one member's local view.
 
     Raises:
         WireError: no endpoint is reachable.
     """
     listed = await _list_members(client)
     urls = [*client.endpoints, *(url for member in listed.members for url in member.clientURLs)]
-    responses = dict(
-        await asyncio.gather(*(_fetch_status(client, url) for url in dict.fromkeys(urls)))
-    )
+    responses = await _fetch_statuses(client, urls)
+    view, started_s = _view_of(listed, client.endpoints, responses), monotonic_s()
+    while monotonic_s() - started_s < _time_to_agree_s(view):
+        await asyncio.sleep(POLL_S)
+        reached = [url for url, response in responses.items() if not isinstance(response, str)]
+        responses |= await _fetch_statuses(client, reached)
+        view = _view_of(listed, client.endpoints, responses)
+    view = await _with_alarms(client, view)
+    foreign = await _foreign_endpoints(client, listed, view.leader_id, responses)
+    return replace(view, foreign_endpoints=foreign)
+
+
+def _view_of(
+    listed: MemberListResponse, endpoints: Sequence[str], responses: dict[str, StatusResponse | str]
+) -> ClusterView:
     members = tuple(
-        _member_view(member, listed.header.cluster_id, client.endpoints, responses)
+        _member_view(member, listed.header.cluster_id, endpoints, responses)
         for member in sorted(listed.members, key=lambda member: (member.name, member.ID))
     )
     statuses = [member.status for member in members if member.status is not None]
-    leader_id = _leader(statuses, sum(not member.is_learner for member in members))
     return ClusterView(
         id=listed.header.cluster_id,
         members=members,
-        leader_id=leader_id,
+        leader_id=_leader(statuses, sum(not member.is_learner for member in members)),
         revision=max((status.header.revision for status in statuses), default=0),
-        alarms=await _alarms(client),
-        foreign_endpoints=await _foreign_endpoints(client, listed, leader_id, responses),
     )
+
+
+def _time_to_agree_s(view: ClusterView) -> float:
+    """Return how long the members may disagree about the leader before that is a problem."""
+    if not view.leader_id:
+        reachable = sum(member.status is not None for member in view.voters)
+        return ELECTION_S_MAX if reachable >= view.quorum else 0
+    leaders = {member.status.leader for member in view.members if member.status is not None}
+    return HEARTBEAT_S_MAX if len(leaders) > 1 else 0
 
 
 def member_client(client: Client, member: MemberView) -> Client:
@@ -217,6 +246,10 @@ async def _list_members(client: Client) -> MemberListResponse:
         return await client.cluster.member_list(timeout_s=REQUEST_TIMEOUT_S)
     except NO_QUORUM:  # a serializable read needs no quorum
         return await client.cluster.member_list(linearizable=False, timeout_s=REQUEST_TIMEOUT_S)
+
+
+async def _fetch_statuses(client: Client, urls: Iterable[str]) -> dict[str, StatusResponse | str]:
+    return dict(await asyncio.gather(*(_fetch_status(client, url) for url in dict.fromkeys(urls))))
 
 
 async def _fetch_status(client: Client, url: str) -> tuple[str, StatusResponse | str]:
@@ -334,8 +367,15 @@ def _leader(statuses: Sequence[StatusResponse], voters_count: int) -> int:
     return 0
 
 
-async def _alarms(client: Client) -> tuple[AlarmMember, ...]:
-    try:
-        return tuple((await client.maintenance.alarms(timeout_s=REQUEST_TIMEOUT_S)).alarms)
-    except NO_QUORUM:  # the loss of quorum is reported anyway
-        return ()
+async def _with_alarms(client: Client, view: ClusterView) -> ClusterView:
+    """Read the alarms. That is a proposal, which a leader change may drop, so it is retried."""
+    deadline_s = monotonic_s() + 1.5 * REQUEST_TIMEOUT_S
+    while True:
+        try:
+            response = await client.maintenance.alarms(timeout_s=REQUEST_TIMEOUT_S)
+        except NO_QUORUM as error:
+            if not view.has_quorum or monotonic_s() > deadline_s:
+                return replace(view, alarms_error=reason_of(error))
+            await asyncio.sleep(POLL_S)
+        else:
+            return replace(view, alarms=tuple(response.alarms))

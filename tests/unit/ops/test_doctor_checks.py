@@ -51,6 +51,14 @@ def found(judged: Evidence, subject: str) -> list[tuple[Severity, str]]:
     return [(one.severity, one.text) for one in run_checks(judged) if one.check.subject == subject]
 
 
+def test_alarms_that_cannot_be_read_are_not_reported_as_none() -> None:
+    healthy = evidence(member(1))
+    stalled = replace(healthy, view=replace(healthy.view, alarms_error="timed out"))
+    assert found(healthy, "alarms") == [(Severity.OK, "none")]
+    assert found(stalled, "alarms") == [(Severity.WARNING, "the alarms cannot be read: timed out")]
+    assert stalled.view.find_problems() == ["the alarms cannot be read: timed out"]
+
+
 def test_clocks_that_differ_are_told() -> None:
     both = member(1), member(2)
     well = evidence(*both, m1=HttpProbe(clock_ahead_s=0.4), m2=HttpProbe(clock_ahead_s=-0.6))

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from kvorum.client import Client
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
-from tests.cluster import start_cluster
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
+from tests.cluster import Cluster, start_cluster
+from tests.robustness.calls import Calls
 from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
@@ -39,6 +43,31 @@ async def test_a_mixed_cluster_tells_who_is_gone() -> None:
             view = await fetch_cluster_status(client)
             assert not view.has_quorum
             assert [one.name for one in view.members if one.status] == ["m1"]
+
+
+async def test_leader_changes_neither_look_like_lost_quorum_nor_hide_an_alarm() -> None:
+    random = Random(1)
+
+    def move_leader(cluster: Cluster) -> None:
+        for _ in range(20):
+            cluster.move_leader((cluster.wait_leader() + random.choice((1, 2))) % 3)
+
+    async def follow(client: Client, moving: asyncio.Future) -> None:
+        while not moving.done():
+            view = await fetch_cluster_status(client)
+            assert view.has_quorum
+            assert [alarm.alarm for alarm in view.alarms] == [NOSPACE] or view.alarms_error
+
+    with start_cluster(["kvorum3.5", "stock3.5", "kvorum3.5"]) as cluster:
+        alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=NOSPACE)
+        with Calls(cluster.targets[0]) as calls:
+            calls.alarm_call(alarm)
+        async with Client(cluster.endpoints) as client:
+            moving = asyncio.ensure_future(asyncio.to_thread(move_leader, cluster))
+            try:
+                await asyncio.gather(*(follow(client, moving) for _ in range(8)))
+            finally:
+                await moving
 
 
 async def foreign_among(*endpoints: str) -> tuple[str, ...]:

@@ -146,7 +146,11 @@ def alarm_findings(view: ClusterView) -> Findings:
             text = f"CORRUPT: the data of {label} differs from that of the other members"
             fix = f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`."
             yield Finding(PROBLEM, Check.ALARMS, label, "CORRUPT", text, fix)
-    if not view.alarms:
+    if view.alarms_error:
+        text = f"the alarms cannot be read: {view.alarms_error}"
+        fix = "Reading them is a Raft proposal. Check the quorum, and the members' disks."
+        yield Finding(WARNING, Check.ALARMS, CLUSTER, "unknown", text, fix)
+    elif not view.alarms:
         yield Finding(OK, Check.ALARMS, CLUSTER, "none", "none")
 
 
