@@ -5,7 +5,10 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
+
+_SYNC_FILE_RANGE_WRITE = 2
 
 
 def fsync_directory(path: Path) -> None:
@@ -31,6 +34,19 @@ def fsync_file(path: Path) -> None:
     """
     with path.open("r+b") as file:
         os.fsync(file.fileno())
+
+
+def start_writeback(path: str | Path) -> None:
+    """Ask Linux to start writing a file's dirty pages. Errors are left to the fsync.
+
+    It would otherwise collect gigabytes, and then stall every fsync on that disk, also the WAL's.
+    """
+    if sys.platform == "linux":
+        import ctypes  # noqa: PLC0415 - 3 ms that a short command need not spend
+
+        with suppress(OSError), open(path, "rb") as file:
+            whole = ctypes.c_int64(0), ctypes.c_int64(0)
+            ctypes.CDLL(None).sync_file_range(file.fileno(), *whole, _SYNC_FILE_RANGE_WRITE)
 
 
 def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:

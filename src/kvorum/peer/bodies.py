@@ -10,8 +10,10 @@ from typing import Final
 from kvorum.errors import DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.peer.checks import reject
+from kvorum.peer.chunks import ChunkDecoder
 from kvorum.peer.snapshots import SnapshotReceiver
 from kvorum.rpc.http.exchange import Exchange
+from kvorum.rpc.http.http1 import Http1Exchange
 from kvorum.rpc.http.messages import HttpResponse
 
 IDLE_ROUNDS: Final = 5
@@ -119,6 +121,8 @@ class SnapshotBody:
         self._round = self._loop.call_later(idle_s_max / IDLE_ROUNDS, self._end_round)
         receiver.on_written = partial(self._loop.call_soon_threadsafe, self._written)
         exchange.disable_timeout()
+        if isinstance(exchange, Http1Exchange):
+            exchange.decode_with(ChunkDecoder())
 
     def data(self, chunk: bytes, ended: bool) -> None:
         if self._over:

@@ -1,4 +1,4 @@
-"""A decoder of HTTP/1.1 chunked encoding, for peer streams.
+"""A decoder of HTTP/1.1 chunked encoding, for peer streams and snapshots.
 
 h11 takes twice as long, and a stream under load has thousands of chunks a second.
 

@@ -15,7 +15,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
+from kvorum.durable import start_writeback
+
 UNWRITTEN_BYTES_MAX: Final = 4 * 1024 * 1024
+WRITEBACK_BYTES: Final = 16 * 1024 * 1024
 
 
 class IncomingFile:
@@ -83,6 +86,8 @@ class IncomingFile:
             self.error = error
         self._written_bytes += len(data)
         self._on_written()
+        if self._written_bytes % WRITEBACK_BYTES < len(data):
+            start_writeback(self.path)
 
     def _raise_error(self) -> None:
         if self.error is not None:

@@ -17,7 +17,7 @@ from typing import Final, Self
 
 import lmdb
 
-from kvorum.durable import fsync_directory
+from kvorum.durable import fsync_directory, start_writeback
 from kvorum.errors import ConfigError
 from kvorum.storage.buckets import BUCKETS, MARKS, TABLES, Bucket
 from kvorum.storage.dirlock import FileLock
@@ -102,6 +102,7 @@ class BulkWriter:
         self._count += len(rows)
         if self._size >= COMMIT_BYTES or self._count >= COMMIT_ROWS:
             self._commit()
+            start_writeback(self.path)
             self._begin()
 
     def _put(self, bucket: Bucket, rows: Sequence[Row]) -> None:

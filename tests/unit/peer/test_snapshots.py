@@ -7,6 +7,8 @@ import errno
 import os
 import threading
 import time
+from itertools import pairwise
+from random import Random
 
 import pytest
 
@@ -22,6 +24,14 @@ from tests.unit.peer.sides import (
 )
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
 from tests.waiting import in_time
+
+SNAPSHOT_HEAD = (
+    b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\nX-Server-Version: 3.5.1\r\n"
+    b"X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: c1\r\n"
+)
+CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
+ENDINGS = (None, b"0\r\n\r\n", b"0\r\nTrailer: x\r\n\r\n", b"zz\r\n", b"1\r\nab\r\n0\r\n\r\n")
+"""What follows the chunks; None sends a Content-Length instead."""
 
 
 def snapshot(to: int = B) -> Message:
@@ -88,13 +98,47 @@ async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> Non
         writer.transport.abort()
 
 
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) -> None:
+    random = Random(seed)
+    async with Side(B) as b:
+        for _ in range(20):
+            database = random.randbytes(random.choice((0, 1, 1000, 600_000)))
+            body, ending = message_frames(snapshot()) + database, random.choice(ENDINGS)
+            if ending is None:
+                request = SNAPSHOT_HEAD + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
+            else:
+                chunks = map(chunk, pieces(random, body))
+                request = b"".join([SNAPSHOT_HEAD, CHUNKED, *chunks, ending])
+            reader, writer = await asyncio.open_connection("127.0.0.1", b.number)
+            for piece in pieces(random, request):
+                writer.write(piece)
+                await asyncio.sleep(0)
+            head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
+            if ending is None or ending.startswith(b"0"):
+                assert head.startswith(b"HTTP/1.1 204 ")
+                assert b.port.received.pop() == database
+            else:
+                assert head.startswith(b"HTTP/1.1 400 ")
+            # Stock would otherwise reuse a connection that is no longer parsed.
+            assert (b"connection: close" in head.lower()) == (ending is not None)
+            assert b.port.received == []
+            writer.transport.abort()
+            await wait_until(lambda: not b.files())
+
+
+def pieces(random: Random, data: bytes) -> list[bytes]:
+    cuts = {0, len(data), *random.choices(range(len(data)), k=random.randrange(8))}
+    cuts |= {len(data) - random.randrange(6)}
+    return [data[start:end] for start, end in pairwise(sorted(cuts))]
+
+
 async def begin_snapshot(side: Side) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Post a snapshot's message and a part of its database."""
     reader, writer = await asyncio.open_connection("127.0.0.1", side.number)
     writer.write(
-        b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\n"
-        b"X-Server-Version: 3.5.1\r\nX-Min-Cluster-Version: 3.0.0\r\n"
-        b"X-Etcd-Cluster-ID: c1\r\nTransfer-Encoding: chunked\r\n\r\n"
+        SNAPSHOT_HEAD
+        + CHUNKED
         + chunk(message_frames(snapshot()))
         + chunk(b"a part of the database")
     )

@@ -13,10 +13,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import h11
 
+from kvorum.errors import DecodeError
 from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
@@ -40,6 +41,14 @@ Closing immediately could make the client's kernel discard the response.
 """
 
 
+class BodyDecoder(Protocol):
+    """Decodes a chunked body. `feed` raises DecodeError, and ignores what follows the end."""
+
+    ended: bool
+
+    def feed(self, data: bytes) -> bytes: ...
+
+
 def _wants_websocket(request: HttpRequest) -> bool:
     return (
         request.header(b"upgrade").lower() == "websocket"
@@ -60,6 +69,9 @@ class Http1Connection:
         self._receiver: Receiver | None = None
         self._output: list[bytes] = []
         self._websocket: WebSocket | None = None
+        self._is_chunked = False
+        self._decoder: BodyDecoder | None = None
+        """Replaces h11 for the body of the last request."""
         self._deadline: asyncio.TimerHandle | None = None
         self._is_idle = True
         self._client_ended = False
@@ -89,6 +101,9 @@ class Http1Connection:
             self._websocket.receive(data)
             return
         if self._lingering:
+            return
+        if self._decoder is not None:
+            self._decode(self._decoder, data)
             return
         if self._machine.their_state not in {h11.IDLE, h11.SEND_BODY}:
             self._waiting_bytes += len(data)
@@ -144,9 +159,14 @@ class Http1Connection:
             loop = asyncio.get_running_loop()
             self._deadline = loop.call_later(wait_s, self._transport.abort)
 
+    def decode_with(self, decoder: BodyDecoder) -> None:
+        if self._is_chunked:
+            self._decoder = decoder
+
     def send_head(self, status: int, headers: HeaderList) -> None:
-        if self._machine.their_state is h11.SEND_BODY and not self._is_streaming():
-            headers = (*headers, ("connection", "close"))  # the rest of the request is not read
+        is_duplex = self._is_streaming() and self._decoder is None
+        if self._machine.their_state is h11.SEND_BODY and not is_duplex:
+            headers = (*headers, ("connection", "close"))  # h11 does not read the rest
         self._write(_response(status, headers))
 
     def send_body(self, data: bytes) -> None:
@@ -230,6 +250,9 @@ class Http1Connection:
         body: list[bytes] = []
         try:
             while not self._lingering:
+                if self._decoder is not None:
+                    self._decode(self._decoder, self._machine.trailing_data[0])
+                    return
                 event = self._machine.next_event()
                 if isinstance(event, h11.Data):
                     body.append(bytes(event.data))
@@ -251,6 +274,16 @@ class Http1Connection:
                 body.clear()
         except h11.RemoteProtocolError as error:
             self._reject(error)
+
+    def _decode(self, decoder: BodyDecoder, data: bytes) -> None:
+        if decoder.ended:
+            return
+        try:
+            body = decoder.feed(data)
+        except DecodeError as error:
+            self._reject(h11.RemoteProtocolError(str(error)))
+        else:
+            self._pass_on(body, ended=decoder.ended)
 
     def _catch_up(self) -> None:
         if not self._transport.is_closing():
@@ -292,6 +325,7 @@ class Http1Connection:
         if _wants_websocket(request) and self._router.takes_websocket(request):
             self._request = request  # upgraded once the request is complete
             return
+        self._is_chunked = bool(request.header(b"transfer-encoding"))  # h11 allows no other
         exchange = self._exchange = Http1Exchange(self, is_head=request.method == "HEAD")
         receiver = self._router.open(request, exchange)
         if self._exchange is exchange:
@@ -439,6 +473,14 @@ class Http1Exchange:
         self.is_stream = True
         if self._connection is not None:
             self._connection.expect_end(None)
+
+    def decode_with(self, decoder: BodyDecoder) -> None:
+        """Bypass h11, which copies each byte four times, if the body is chunked.
+
+        Call it when the request is opened. The connection closes after the response.
+        """
+        if self._connection is not None:
+            self._connection.decode_with(decoder)
 
     def detach(self) -> None:
         """Detach from a lost connection."""

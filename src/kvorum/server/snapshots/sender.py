@@ -24,6 +24,7 @@ from kvorum.errors import Code, StatusError, StoppedError, WireError
 from kvorum.golang.text import format_size
 from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
+from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.pool import (
     OpeningGate,
     failure_reason,
@@ -62,7 +63,7 @@ class SnapshotSource:
     def __init__(
         self,
         process: subprocess.Popen[bytes],
-        reader: asyncio.StreamReader,
+        reader: WorkerOutput,
         end: Callable[[], None],
         form: Format,
     ) -> None:
@@ -119,10 +120,7 @@ class SnapshotSource:
             return await self._complete()
         self._is_reading = True
         size = _chunk_bytes(self._form)
-        try:
-            chunk = await self._reader.readexactly(min(size, self._left) if is_sized else size)
-        except asyncio.IncompleteReadError as end:
-            chunk = end.partial
+        chunk = await self._reader.read(min(size, self._left) if is_sized else size)
         self._is_reading = False
         if not chunk:
             if is_sized or self._closing is not None or await self._wait_exit() != 0:
@@ -173,10 +171,10 @@ class SnapshotSource:
         return await self._loop.run_in_executor(None, self._process.wait)
 
     async def _exactly(self, size: int) -> bytes:
-        try:
-            return await self._reader.readexactly(size)
-        except asyncio.IncompleteReadError:
-            raise await self._failure() from None
+        data = await self._reader.read(size)
+        if len(data) < size:
+            raise await self._failure()
+        return data
 
     async def _failure(self) -> WireError:
         """Return the error for a worker that exited early."""

@@ -19,6 +19,7 @@ from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from kvorum.errors import Code, StatusError, StoppedError
+from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.worker import READY
 from kvorum.storage import Backend, CommitFailedError
 
@@ -51,7 +52,7 @@ class Worker(NamedTuple):
     """A running worker. Its owner closes `transport` and kills the process."""
 
     process: subprocess.Popen[bytes]
-    output: asyncio.StreamReader
+    output: WorkerOutput
     transport: asyncio.BaseTransport
     """The transport of `output`."""
 
@@ -68,6 +69,7 @@ async def start_worker(
     # again much later, when the number may belong to a WAL segment or the database.
     ours, written = socket.socketpair()
     with written:
+        written.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, output_bytes_max)
         process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
             # -P: never import from the working directory.
             [sys.executable, "-P", "-m", module, *arguments],
@@ -76,10 +78,10 @@ async def start_worker(
             stderr=subprocess.PIPE,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
         )
-    output = asyncio.StreamReader(limit=output_bytes_max)
+    output = WorkerOutput(2 * output_bytes_max)
     try:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: asyncio.StreamReaderProtocol(output), ours
+            lambda: output, ours
         )
     except BaseException:
         process.kill()
@@ -176,7 +178,7 @@ class DatabaseWorkers:
                 await self._end(process)
                 raise
         try:
-            output = await reader.read()
+            output = await reader.read(sys.maxsize)
             code = await loop.run_in_executor(None, process.wait)
             self._check(process, code)
         finally:
