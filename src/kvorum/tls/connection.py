@@ -19,6 +19,8 @@ COMMON_NAME: Final = "common_name"
 SSL_OBJECT: Final = "ssl_object"
 STEP_BYTES: Final = 2 * 1024 * 1024
 """A longer write is encrypted over several event loop iterations. This much takes 3 ms."""
+SLICE_BYTES: Final = 48 * 1024
+"""Encrypted at a time, so that OpenSSL's buffer stays in the CPU cache. It never shrinks."""
 
 
 class TlsConnection(asyncio.Transport, asyncio.Protocol):
@@ -122,11 +124,14 @@ class TlsConnection(asyncio.Transport, asyncio.Protocol):
 
     def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
         try:
-            records = self._tls.encrypt(data)
+            if len(data) <= SLICE_BYTES:
+                self._socket.write(self._tls.encrypt(data))
+            else:
+                view, starts = memoryview(data), range(0, len(data), SLICE_BYTES)
+                records = [self._tls.encrypt(view[at : at + SLICE_BYTES]) for at in starts]
+                self._socket.writelines(records)
         except OSError as error:
             self._fail(error)
-            return
-        self._socket.write(records)
 
     def _queue(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
         # `bytes` copies only what the caller might change.
