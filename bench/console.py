@@ -3,7 +3,8 @@
 The keys have values of 128 bytes, under 20 prefixes with 50 longer ones each. A writer sends 200
 puts a second on a fixed schedule, so a stall counts for every put that it delays. Its p99 is taken
 alone, while a user browses (a click a second, starting at the first level in each round), and while
-a search or the Space view reads all keys. These alternate, and the rounds are pooled.
+a search or the Space view runs, until it is cancelled at the end of the round. These alternate, and
+the rounds are pooled. At the end, each scan reads all keys once at full speed.
 
 The console has learned where keys are dense by then. What that costs, once, shows as the slowest
 put while the first level is opened.
@@ -13,10 +14,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import os
 import statistics
 import time
 from collections.abc import Callable
+from functools import partial
 from itertools import cycle, islice
 from random import Random
 
@@ -28,11 +31,12 @@ from kvorum.client import Client, op_put
 
 QUOTA = "--quota-backend-bytes=8589934592"
 PUTS_PER_S = 200
-ROUND_S = 10
+ROUND_S = 20
 PREFIXES_COUNT, SUBPREFIXES_COUNT = 20, 50
 TXN_KEYS = 125
 VALUE = b"v" * 128
 NAMES = [bytes(Random(seed).choices(range(97, 123), k=8)) for seed in range(SUBPREFIXES_COUNT)]
+SCANS = {"search": ("search", {"text": "no such key"}), "Space": ("usage", {"depth": 2})}
 
 
 async def fill(client: Client, count: int) -> None:
@@ -67,12 +71,23 @@ def browse(console: Console) -> None:
             chosen = next(prefixes)
 
 
-def search(console: Console) -> None:
-    console.call("search", text="no such key")
+def scan(name: str, rates: list[float], console: Console) -> None:
+    """Run a scan for one round, and note its keys per second."""
+    route, arguments = SCANS[name]
+    begun_s, scanned = time.monotonic(), 0
+    with console.open(f"/api/{route}", json.dumps(arguments).encode()) as response:
+        for line in response:
+            progress = json.loads(line)
+            assert "error" not in progress, progress
+            scanned = progress.get("scanned", scanned)
+            if time.monotonic() - begun_s > ROUND_S:
+                break
+    rates.append(scanned / (time.monotonic() - begun_s))
 
 
-def space(console: Console) -> None:
-    console.call("usage", depth=2)
+def scan_at_full_speed(name: str, console: Console) -> None:
+    route, arguments = SCANS[name]
+    console.call(route, fast=True, **arguments)
 
 
 async def put_latencies(
@@ -95,10 +110,10 @@ async def put_latencies(
 
 
 async def measure(target: str, console: Console, keys: int, rounds: int) -> dict[str, str]:
-    latencies: dict[Callable[[Console], None], list[float]] = {
-        work: [] for work in (idle, browse, search, space)
-    }
-    first_level = []
+    first_level: list[float] = []
+    rates: list[float] = []
+    works = {"idle": idle, "browsing": browse, **{n: partial(scan, n, rates) for n in SCANS}}
+    latencies: dict[str, list[float]] = {name: [] for name in works}
 
     def open_tree(_: Console) -> None:
         begun_s = time.monotonic()
@@ -111,29 +126,31 @@ async def measure(target: str, console: Console, keys: int, rounds: int) -> dict
         os.sync()
         opening = [max(await put_latencies(client, console, open_tree)) for _ in range(5)]
         for _ in range(rounds):
-            for work, found in latencies.items():
-                found.extend(await put_latencies(client, console, work))
-    p99_s = {work: statistics.quantiles(found, n=100)[98] for work, found in latencies.items()}
+            for name, work in works.items():
+                latencies[name] += await put_latencies(client, console, work)
+        fast = {
+            f"{name} at full speed": await put_latencies(
+                client, console, partial(scan_at_full_speed, name)
+            )
+            for name in SCANS
+        }
+    p99_s = {n: statistics.quantiles(found, n=100)[98] for n, found in (latencies | fast).items()}
+    alone_s = p99_s.pop("idle")
     return {
         "first level of the tree, slowest of 5": f"{max(first_level):.2f} s",
         "slowest put meanwhile": f"{1000 * max(opening):.0f} ms",
         "largest response": f"{console.largest_bytes / 1000:.0f} kB",
-        **{
-            f"{work.__name__}, all keys": f"{len(latencies[work]) / PUTS_PER_S / rounds:.1f} s"
-            for work in (search, space)
-        },
-        "p99 of puts, alone": f"{1000 * p99_s[idle]:.1f} ms",
-        **{
-            f"p99 during {work.__name__}, as a ratio": f"{p99_s[work] / p99_s[idle]:.2f}"
-            for work in (browse, search, space)
-        },
+        "keys scanned per second": f"{statistics.median(rates):,.0f}",
+        **{f"{name}, all keys": f"{len(found) / PUTS_PER_S:.0f} s" for name, found in fast.items()},
+        "p99 of puts, alone": f"{1000 * alone_s:.1f} ms",
+        **{f"p99 during {name}, as a ratio": f"{s / alone_s:.2f}" for name, s in p99_s.items()},
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", 1)[0])
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=4)
     given = parser.parse_args()
     columns = []
     for kind in (str(require_stock_36().etcd), "kvorum"):

@@ -249,7 +249,10 @@ def test_search_can_be_cancelled_and_leases_count_down(site: Site, tab: Tab) -> 
     tab.click("Cancel")
     tab.sees(".progress", "Cancelled")
     tab.page.unroute("**/api/search")
-    tab.click("Search")
+    tab.page.get_by_label("Full speed").check()
+    with tab.page.expect_request("**/api/search") as sent:
+        tab.click("Search")
+    assert sent.value.post_data_json["fast"] is True
     tab.sees(".progress", "1 match.")
     tab.lists(".matches li", ["/team/a/jobs/1"])
     lease = site.etcd.call(lambda client: client.leases.grant(1800)).ID

@@ -6,7 +6,7 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from contextlib import aclosing
-from itertools import pairwise, product
+from itertools import count, pairwise, product
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +17,7 @@ from kvorum.client.txn import Txn
 from kvorum.console.values import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
 from kvorum.ops.doctor.http_probes import HttpProbe
-from kvorum.ops.keys import browse, pager, reader
+from kvorum.ops.keys import browse, pager, reader, throttle
 from kvorum.ops.keys.browse import Browser, Child, Pace, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.ops.keys.pager import Range, is_in_range
@@ -37,6 +37,7 @@ class Keyspace:
         self.keys, self.requests = sorted(set(keys)), 0
         self.walks: list[int] = []
         self.granted = [prefix_range(b"")]
+        self.revision: Callable[[], int] = lambda: 2
         self.lags: Callable[[], bool] = lambda: False
         self.client: Any = SimpleNamespace(kv=self, maintenance=self)
 
@@ -64,9 +65,10 @@ class Keyspace:
         assert intersect(self.granted, (key, end)) == [(key, end)]
         first = bisect_left(self.keys, key)
         last = len(self.keys) if end == EVERYTHING_AFTER else bisect_left(self.keys, end)
-        self.walks.append(count := last - first)
+        self.walks.append(found := last - first)
         kvs = [KeyValue(key=one) for one in self.keys[first : min(last, first + limit)]]
-        return RangeResponse(header={"revision": 2}, kvs=kvs, count=count, more=count > limit)
+        header = {"revision": self.revision()}
+        return RangeResponse(header=header, kvs=kvs, count=found, more=found > limit)
 
 
 @pytest.fixture(autouse=True)
@@ -210,6 +212,39 @@ async def test_scans_take_turns_and_pause_in_proportion_to_the_work(
     space.walks = []
     await asyncio.gather(scan(), scan())
     assert 2 < sum(pauses) / browse.monotonic() <= 3  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+@pytest.mark.parametrize("throttled", [False, True])
+async def test_scans_together_keep_the_rate_limit_only_while_the_cluster_takes_writes(
+    monkeypatch: pytest.MonkeyPatch, is_written: bool, throttled: bool
+) -> None:
+    now_s, sleep = 0.0, asyncio.sleep
+
+    async def advance(seconds: float) -> None:
+        nonlocal now_s
+        until_s = now_s + seconds
+        await sleep(0)
+        now_s = max(now_s, until_s)
+
+    async def scan(browser: Browser, keys: list[bytes]) -> None:
+        found = browser.scan([prefix_range(b"")], throttled=throttled)
+        assert [kv.key async for kv in found] == keys
+
+    monkeypatch.setattr(browse, "monotonic", lambda: now_s)
+    monkeypatch.setattr(asyncio, "sleep", advance)
+    monkeypatch.setattr(throttle, "BURST_KEYS", 1000)
+    for seed in seeds(3):
+        random, now_s = Random(seed), 0.0
+        space = Keyspace(random.randbytes(4) for _ in range(random.randrange(4000, 8000)))
+        if is_written:
+            space.revision = count(2).__next__
+        browser, scans = Browser(space.client), random.randint(1, 3)
+        await asyncio.gather(*(scan(browser, space.keys) for _ in range(scans)))
+        # Neither the first page nor the last of each scan is waited for.
+        limited = scans * (len(space.keys) - 250) - throttle.BURST_KEYS - 250
+        least_s = limited / throttle.KEYS_PER_S
+        assert least_s <= now_s < 3 * least_s if is_written and throttled else now_s == 0
 
 
 def test_formatted_key_parses_back() -> None:

@@ -16,6 +16,7 @@ from kvorum.ops.doctor.activity import Activity
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
+from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import from_key_range, prefix_range
 
 Document = dict[str, Any]
@@ -83,10 +84,16 @@ class Call:
         readable = await readable_ranges(self.client, self.console.user, keys)
         return intersect(readable, from_key_range(self.key("start")))
 
+    def scan(self, ranges: list[Range], *, keys_only: bool) -> AsyncGenerator[KeyValue, None]:
+        """Yield the keys of `ranges`, throttled unless the argument `fast` is set."""
+        throttled = not self.flag("fast")
+        return self.console.browser.scan(ranges, keys_only=keys_only, throttled=throttled)
+
     @contextmanager
     def counting(self, ranges: list[Range]) -> Iterator[Callable[[], int | None]]:
         """Count keys in the background. The function returns their number, once it is known."""
-        task = asyncio.create_task(self.console.browser.count(ranges))
+        throttled = not self.flag("fast")
+        task = asyncio.create_task(self.console.browser.count(ranges, throttled=throttled))
         try:
             yield lambda: task.result() if task.done() else None
         finally:

@@ -58,7 +58,7 @@ async def search(call: Call) -> Documents:
     matches: list[str] = []
     following, due_s = None, 0.0
     with call.counting(ranges) as total:
-        async with aclosing(call.console.browser.scan(ranges, keys_only=not in_values)) as kvs:
+        async with aclosing(call.scan(ranges, keys_only=not in_values)) as kvs:
             async for kv in kvs:
                 if count == MATCHES_MAX or size > RESPONSE_BYTES:
                     following = format_key(kv.key)

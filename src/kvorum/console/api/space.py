@@ -39,7 +39,7 @@ async def usage(call: Call) -> Documents:
 
     async def scan() -> None:
         for keys in ranges:
-            kvs = call.console.browser.scan([keys])
+            kvs = call.scan([keys], keys_only=False)
             found = await usage_by_prefix(call.client, keys, prefix_of, history=history, kvs=kvs)
             for prefix, more in found.items():
                 add_usage(usages.setdefault(prefix, Usage()), more)

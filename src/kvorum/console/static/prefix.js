@@ -13,6 +13,7 @@ import {
   field,
   fill,
   form,
+  fullSpeed,
   go,
   h,
   href,
@@ -53,12 +54,13 @@ export function prefixPane(params, signal) {
   ];
 }
 
-function search({ prefix = "", text, values }, signal) {
+function search({ prefix = "", text, values, fast }, signal) {
   const fields = form(
     (chosen) => go(href("keys", chosen)),
     field("Prefix", textInput("prefix", prefix)),
     field("Contains", textInput("text", text)),
     checkbox("Search values too", "values", Boolean(values)),
+    fullSpeed(Boolean(fast)),
     h("button.primary", "Search"),
   );
   if (text === undefined)
@@ -71,7 +73,7 @@ function search({ prefix = "", text, values }, signal) {
         let last;
         for await (last of stream(
           "search",
-          { prefix, text, values: Boolean(values), start },
+          { prefix, text, values: Boolean(values), fast: Boolean(fast), start },
           running,
         )) {
           list.append(...last.matches.map((key) => h("li", keyLink(key))));

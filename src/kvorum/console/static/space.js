@@ -9,6 +9,7 @@ import {
   field,
   fill,
   form,
+  fullSpeed,
   go,
   h,
   href,
@@ -25,13 +26,13 @@ const MAP = { x: 0, y: 0, width: 1200, height: 420 };
 const HUES_COUNT = 8;
 
 export function space(main, params, signal) {
-  const { prefix = "", by = "prefix", depth = "2", history } = params;
+  const { prefix = "", by = "prefix", depth = "2", history, fast } = params;
   const result = h("div");
   const status = scan(signal, async (running, report) => {
     let last;
     for await (last of stream(
       "usage",
-      { prefix, by, depth: Number(depth), history: Boolean(history) },
+      { prefix, by, depth: Number(depth), history: Boolean(history), fast: Boolean(fast) },
       running,
     )) {
       if (!last.prefixes) report(last);
@@ -59,6 +60,7 @@ export function space(main, params, signal) {
         ),
         field("Depth", select("depth", { 1: "1", 2: "2", 3: "3", 4: "4" }, depth)),
         checkbox("Include history", "history", Boolean(history)),
+        fullSpeed(Boolean(fast)),
         h("button.primary", "Measure"),
       ),
       status,

@@ -35,6 +35,7 @@ export const empty = (...text) => h("p.empty", ...text);
 export const field = (label, input) => h("label.field", h("span", label), input);
 export const checkbox = (label, name, checked) =>
   h("label.check", h("input", { type: "checkbox", name, checked }), label);
+export const fullSpeed = (checked) => checkbox("Full speed (may delay writes)", "fast", checked);
 export const textInput = (name, value, more) =>
   h("input.mono", { name, value, spellcheck: "false", autocomplete: "off", ...more });
 export const select = (name, options, chosen) =>

@@ -15,6 +15,7 @@ from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOps
 from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
 from kvorum.ops.keys.sizes import key_prefix
+from kvorum.ops.keys.throttle import PAGE_KEYS, Throttle
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
@@ -114,6 +115,7 @@ class Browser:
         self._client, self._shape = client, Shape(WINDOW_KEYS)
         self._turn = asyncio.Lock()
         self._round_trip_s = PAUSE_S_MAX
+        self._throttle = Throttle()
 
     async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child, None]:
         """Yield the children of a prefix within `ranges` in order, skipping the keys under each."""
@@ -130,16 +132,18 @@ class Browser:
                         yield child
                 pager.skip_to(start)
 
-    async def count(self, ranges: Sequence[Range]) -> int:
+    async def count(self, ranges: Sequence[Range], *, throttled: bool = False) -> int:
         get = partial(self._paced, await self._pace(), self._getter(keys_only=True))
+        get = self._throttled(get) if throttled else get
         return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
 
     async def scan(
-        self, ranges: Sequence[Range], *, keys_only: bool = False
+        self, ranges: Sequence[Range], *, keys_only: bool = False, throttled: bool = False
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
         pace = await self._pace()
         get = partial(self._paced, pace, self._getter(keys_only=keys_only))
+        get = self._throttled(get) if throttled else get
         for keys in ranges:
             async for page in (await self._pager(get, keys)).pages(pace.keys, SCAN_BYTES):
                 for kv in page.kvs:
@@ -159,6 +163,20 @@ class Browser:
             return page
 
         return get
+
+    def _throttled(self, get: Get) -> Get:
+        delay_s = 0.0
+
+        async def throttled(key: bytes, end: bytes, limit: int) -> RangeResponse:
+            nonlocal delay_s
+            if delay_s:
+                await asyncio.sleep(delay_s)
+                limit = min(limit, PAGE_KEYS)
+            page = await get(key, end, limit)
+            delay_s = self._throttle.delay_s(monotonic(), page.header.revision, len(page.kvs))
+            return page
+
+        return throttled
 
     async def _pace(self) -> Pace:
         return STOCK_PACE if await implementation_of(self._client) == STOCK else KVORUM_PACE

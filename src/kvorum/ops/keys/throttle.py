@@ -1,0 +1,36 @@
+"""The rate limit of long scans.
+
+Any read delays a write that arrives meanwhile, and on stock etcd its garbage triggers collections
+that delay more. So the writes' p99 only holds if scans run a small share of the time.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+KEYS_PER_S = 2_500
+BURST_KEYS = 10_000
+PAGE_KEYS = 100
+"""The page size while throttled, and the least that a page with keys counts as."""
+QUIET_S = 5.0
+"""A cluster without a write for this long is idle, and is scanned at full speed."""
+
+
+class Throttle:
+    """A token bucket of keys, shared by all scans. It applies only while the revision advances."""
+
+    def __init__(self) -> None:
+        self._revision = 0
+        self._written_s = -inf
+        self._full_s = -inf
+        """When the bucket is full again."""
+
+    def delay_s(self, now_s: float, revision: int, keys: int) -> float:
+        """Account for a page that was read at `revision`. Returns how long its scan must wait."""
+        if self._revision and revision > self._revision:
+            self._written_s = now_s
+        self._revision = revision
+        if not keys or now_s - self._written_s > QUIET_S:
+            return 0
+        self._full_s = max(self._full_s, now_s) + max(keys, PAGE_KEYS) / KEYS_PER_S
+        return max(0, self._full_s - now_s - BURST_KEYS / KEYS_PER_S)
