@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import urlencode
@@ -14,6 +15,7 @@ from urllib.parse import urlencode
 import pytest
 
 from kvorum import Etcd
+from kvorum.proto.ranges import prefix_range
 from tests.cluster import start_cluster
 from tests.console.conftest import MARKUP, PASSWORD, SECRET_KEY, Site, put_many
 from tests.console.running import CHROMIUM_FLAGS, Console, start_console
@@ -249,16 +251,30 @@ def test_search_can_be_cancelled_and_leases_count_down(site: Site, tab: Tab) -> 
     tab.click("Cancel")
     tab.sees(".progress", "Cancelled")
     tab.page.unroute("**/api/search")
-    tab.page.get_by_label("Full speed").check()
-    with tab.page.expect_request("**/api/search") as sent:
-        tab.click("Search")
-    assert sent.value.post_data_json["fast"] is True
+    tab.click("Search")
     tab.sees(".progress", "1 match.")
     tab.lists(".matches li", ["/team/a/jobs/1"])
     lease = site.etcd.call(lambda client: client.leases.grant(1800)).ID
     site.etcd.call(lambda client: client.kv.put(b"/leased", b"", lease=lease))
     tab.click("Leases", "link")
     tab.sees("tr", re.compile(rf"{lease:x}2\d min \d+ s30 min 0 s/leased"))
+
+
+def test_a_throttled_scan_says_so_and_restarts_at_full_speed(site: Site, tab: Tab) -> None:
+    stalling = (
+        "from kvorum.cli.kvorum import main; from kvorum.ops.keys import throttle as t;"
+        "t.BURST_KEYS, t.KEYS_PER_S, t.QUIET_S = 0, 0.001, 1e9; raise SystemExit(main())"
+    )
+    root = site.certificates.pair("root")
+    flags = [*site.flags, f"--cert={root.cert}", f"--key={root.key}"]
+    with start_console(*flags, program=[sys.executable, "-c", stalling]) as console:
+        assert console.call("search", prefix="/team/", text="/")["scanned"]  # idle, so unthrottled
+        put_many(site, [b"/many/%d" % number for number in range(100)])
+        tab.open(console, "space", prefix="/many/")
+        tab.sees(".progress", "Throttled to avoid delaying writes.")
+        tab.click("Restart at full speed")
+        tab.sees(".progress", re.compile(r"^100 keys, "))
+    site.etcd.call(lambda client: client.kv.delete(*prefix_range(b"/many/")))
 
 
 def test_space_groups_by_prefix_and_by_resource(

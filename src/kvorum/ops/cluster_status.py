@@ -163,7 +163,7 @@ class ClusterView:
                 f"{len(self.healthy)} of {len(self.voters)} voting members are healthy; quorum is "
                 f"{self.quorum}"
             )
-        elif self.alarms_error:
+        if self.alarms_error:
             problems.append(f"the alarms cannot be read: {self.alarms_error}")
         applied = max((member.applied_index for member in self.members), default=0)
         for other in self.members:

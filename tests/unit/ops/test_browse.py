@@ -245,6 +245,7 @@ async def test_scans_together_keep_the_rate_limit_only_while_the_cluster_takes_w
         limited = scans * (len(space.keys) - 250) - throttle.BURST_KEYS - 250
         least_s = limited / throttle.KEYS_PER_S
         assert least_s <= now_s < 3 * least_s if is_written and throttled else now_s == 0
+        assert browser.throttle.is_active == (is_written and throttled)
 
 
 def test_formatted_key_parses_back() -> None:

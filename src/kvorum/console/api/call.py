@@ -89,6 +89,10 @@ class Call:
         throttled = not self.flag("fast")
         return self.console.browser.scan(ranges, keys_only=keys_only, throttled=throttled)
 
+    def progress(self, scanned: int, total: int | None) -> Document:
+        throttled = self.console.browser.throttle.is_active and not self.flag("fast")
+        return {"scanned": scanned, "total": total, "throttled": throttled}
+
     @contextmanager
     def counting(self, ranges: list[Range]) -> Iterator[Callable[[], int | None]]:
         """Count keys in the background. The function returns their number, once it is known."""

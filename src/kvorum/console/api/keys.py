@@ -68,7 +68,7 @@ async def search(call: Call) -> Documents:
                     matches.append(format_key(kv.key))
                     count, size = count + 1, size + json_size(matches[-1])
                 if monotonic() >= due_s:
-                    yield {"matches": matches, "scanned": scanned, "total": total()}
+                    yield {"matches": matches, **call.progress(scanned, total())}
                     matches, due_s = [], monotonic() + PROGRESS_S
         last = {"scanned": scanned, "total": total() if following else scanned, "next": following}
     yield {"matches": matches, **last}

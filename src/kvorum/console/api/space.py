@@ -48,7 +48,7 @@ async def usage(call: Call) -> Documents:
     try:
         with call.counting(ranges) as total:
             while not scanning.done():
-                yield {"scanned": min(scanned, total() or scanned), "total": total()}
+                yield call.progress(min(scanned, total() or scanned), total())
                 await asyncio.wait([scanning], timeout=PROGRESS_S)
         scanning.result()
     finally:

@@ -13,7 +13,6 @@ import {
   field,
   fill,
   form,
-  fullSpeed,
   go,
   h,
   href,
@@ -60,7 +59,6 @@ function search({ prefix = "", text, values, fast }, signal) {
     field("Prefix", textInput("prefix", prefix)),
     field("Contains", textInput("text", text)),
     checkbox("Search values too", "values", Boolean(values)),
-    fullSpeed(Boolean(fast)),
     h("button.primary", "Search"),
   );
   if (text === undefined)

@@ -35,7 +35,6 @@ export const empty = (...text) => h("p.empty", ...text);
 export const field = (label, input) => h("label.field", h("span", label), input);
 export const checkbox = (label, name, checked) =>
   h("label.check", h("input", { type: "checkbox", name, checked }), label);
-export const fullSpeed = (checked) => checkbox("Full speed (may delay writes)", "fast", checked);
 export const textInput = (name, value, more) =>
   h("input.mono", { name, value, spellcheck: "false", autocomplete: "off", ...more });
 export const select = (name, options, chosen) =>
@@ -181,19 +180,26 @@ export function scan(signal, work) {
   const cancelled = new AbortController();
   const bar = h("progress", { "aria-label": "Progress" });
   const text = h("span", "Reading keys…");
+  const faster = h("span");
+  const notice = [
+    "Throttled to avoid delaying writes. ",
+    button("Restart at full speed", () => go(`${location.hash.replace(/^[^?]*$/, "$&?")}&fast=on`)),
+  ];
   const element = h(
     "div.progress",
     { role: "status" },
     bar,
     text,
     button("Cancel", () => cancelled.abort()),
+    faster,
   );
   let done = "0 keys";
-  const report = ({ scanned, total }) => {
+  const report = ({ scanned, total, throttled }) => {
     done =
       total === null ? plural(scanned, "key") : `${number(scanned)} of ${plural(total, "key")}`;
     if (total !== null) Object.assign(bar, { max: total || 1, value: scanned });
     text.textContent = done;
+    if (Boolean(throttled) !== faster.hasChildNodes()) fill(faster, throttled && notice);
   };
   work(AbortSignal.any([signal, cancelled.signal]), report).then(
     (result) => fill(element, result),

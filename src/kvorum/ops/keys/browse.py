@@ -115,7 +115,7 @@ class Browser:
         self._client, self._shape = client, Shape(WINDOW_KEYS)
         self._turn = asyncio.Lock()
         self._round_trip_s = PAUSE_S_MAX
-        self._throttle = Throttle()
+        self.throttle = Throttle()
 
     async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child, None]:
         """Yield the children of a prefix within `ranges` in order, skipping the keys under each."""
@@ -173,7 +173,7 @@ class Browser:
                 await asyncio.sleep(delay_s)
                 limit = min(limit, PAGE_KEYS)
             page = await get(key, end, limit)
-            delay_s = self._throttle.delay_s(monotonic(), page.header.revision, len(page.kvs))
+            delay_s = self.throttle.delay_s(monotonic(), page.header.revision, len(page.kvs))
             return page
 
         return throttled

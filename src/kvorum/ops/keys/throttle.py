@@ -24,13 +24,20 @@ class Throttle:
         self._written_s = -inf
         self._full_s = -inf
         """When the bucket is full again."""
+        self.is_active = False
+        """Whether the last page with keys made its scan wait."""
 
     def delay_s(self, now_s: float, revision: int, keys: int) -> float:
         """Account for a page that was read at `revision`. Returns how long its scan must wait."""
         if self._revision and revision > self._revision:
             self._written_s = now_s
         self._revision = revision
-        if not keys or now_s - self._written_s > QUIET_S:
+        if now_s - self._written_s > QUIET_S:
+            self.is_active = False
+            return 0
+        if not keys:
             return 0
         self._full_s = max(self._full_s, now_s) + max(keys, PAGE_KEYS) / KEYS_PER_S
-        return max(0, self._full_s - now_s - BURST_KEYS / KEYS_PER_S)
+        delay_s = max(0, self._full_s - now_s - BURST_KEYS / KEYS_PER_S)
+        self.is_active = delay_s > 0
+        return delay_s
