@@ -133,7 +133,7 @@ class Browser:
                 pager.skip_to(start)
 
     async def count(self, ranges: Sequence[Range], *, throttled: bool = False) -> int:
-        get = partial(self._paced, await self._pace(), self._getter(keys_only=True))
+        get: Get = partial(self._paced, await self._pace(), self._getter(keys_only=True))
         get = self._throttled(get) if throttled else get
         return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
 
@@ -142,7 +142,7 @@ class Browser:
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
         pace = await self._pace()
-        get = partial(self._paced, pace, self._getter(keys_only=keys_only))
+        get: Get = partial(self._paced, pace, self._getter(keys_only=keys_only))
         get = self._throttled(get) if throttled else get
         for keys in ranges:
             async for page in (await self._pager(get, keys)).pages(pace.keys, SCAN_BYTES):
