@@ -89,6 +89,8 @@ def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
 ) -> None:
     leader = cluster.wait_leader()
     first, second = (index for index in range(3) if index != leader)
+    for index in range(3):  # a new cluster starts at 3.0.0
+        cluster.wait_version(index, OLD)
     with Writer(cluster.targets) as writer:
         wait_until(lambda: len(writer.acknowledged) > 10, "writes are acknowledged")
         check_health(cluster)

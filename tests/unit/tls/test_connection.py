@@ -95,7 +95,11 @@ async def test_what_is_sent_comes_back(certificates: Certificates) -> None:
 async def test_long_write_is_encrypted_in_steps_under_backpressure(
     certificates: Certificates, closes_at_once: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    steps, step = [], connection.TlsConnection._encrypt
     sizes, encrypt, pauses = [], Session.encrypt, []
+    monkeypatch.setattr(
+        connection.TlsConnection, "_encrypt", lambda c, d: steps.append(len(d)) or step(c, d)
+    )
     monkeypatch.setattr(connection, "STEP_BYTES", 100_000)
     monkeypatch.setattr(Session, "encrypt", lambda s, d: sizes.append(len(d)) or encrypt(s, d))
 
@@ -121,7 +125,7 @@ async def test_long_write_is_encrypted_in_steps_under_backpressure(
         assert await reader.read() == b"a" + BIG + b"z"
         writer.close()
     assert pauses[:2] == ["paused", len(BIG) + 2]
-    assert max(sizes) == connection.STEP_BYTES
+    assert (max(steps), max(sizes)) == (connection.STEP_BYTES, connection.SLICE_BYTES)
 
 
 async def test_bytes_may_come_one_by_one(certificates: Certificates) -> None:

@@ -198,7 +198,7 @@ async def test_a_reader_that_stands_still_holds_the_worker_up(
     await wait_until(waits)
     await asyncio.sleep(0)
     assert source.size_bytes > 8 * CHUNK_BYTES
-    assert len(source._reader._buffer) <= 2 * CHUNK_BYTES + (64 << 10)  # type: ignore[attr-defined]
+    assert source._reader._size <= 2 * CHUNK_BYTES + (64 << 10)
     assert len(await read_all(source)) == source.size_bytes
     await source.close()
 
