@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from kvorum.errors import CorruptionError, DecodeError
 from kvorum.proto.raftpb import Entry, HardState
@@ -39,6 +39,9 @@ ADVICE: Final = (
 UNEXPECTED_EOF: Final = "unexpected EOF"
 
 # Called with each record's type and data; raises DecodeError to reject it.
+READS_MAX: Final = 10
+
+T = TypeVar("T")
 Take = Callable[[int, bytes], None]
 # Called with a run of records. Returns False to receive them one by one.
 TakeRun = Callable[[Run], bool]
@@ -207,7 +210,23 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
     Raises:
         CorruptionError: the WAL is corrupt, or lacks `start`.
     """
-    return read_to_end(directory, start)[0].contents
+    return _confirmed(lambda: read_to_end(directory, start)[0].contents)
+
+
+def _confirmed(read: Callable[[], T]) -> T:
+    """Call `read`, and believe its CorruptionError only if the next call has the same.
+
+    To a reader, records that a running member appends meanwhile look like records after the end.
+    """
+    previous = ""
+    for _ in range(READS_MAX - 1):
+        try:
+            return read()
+        except CorruptionError as error:
+            if str(error) == previous:
+                raise
+            previous = str(error)
+    return read()
 
 
 Reading = tuple[ContentsCollector, WalEnd]
@@ -237,6 +256,10 @@ def valid_snapshot_entries(directory: Path, *, from_index: int | None = None) ->
     Raises:
         CorruptionError: the WAL is corrupt.
     """
+    return _confirmed(lambda: _read_snapshot_entries(directory, from_index))
+
+
+def _read_snapshot_entries(directory: Path, from_index: int | None) -> list[WalSnapshot]:
     collector = _SnapshotCollector()
     segments = all_segments(directory, ADVICE)
     if from_index is not None:
