@@ -26,7 +26,6 @@ The thread also samples the loop's stack to attribute the stall, at no cost to r
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 from collections.abc import Callable
 from types import FrameType
@@ -34,6 +33,7 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Message
+from kvorum.stacks import current_frames
 
 STALL_S_MAX: Final = 20.0
 """The longest stall that is bridged.
@@ -133,7 +133,7 @@ class HeartbeatThread:
             missed += 1
             if missed * self._interval_s > STALL_S_MAX:
                 continue
-            self._seen.append(stall_source(sys._current_frames().get(self._loop_thread)))
+            self._seen.append(stall_source(current_frames().get(self._loop_thread)))
             if missed >= MISSED_TICKS and not self._is_idle() and not self._stopping.is_set():
                 self._send(self._signs)
 
