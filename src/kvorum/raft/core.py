@@ -136,7 +136,7 @@ class Raft:
         self.term_start_index = 0
         self.pending_conf_index = 0
         self.uncommitted_bytes = 0
-        self.reads = ReadQueue()
+        self.reads = ReadQueue(self.id)
         self.early_reads: list[Message] = []
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
@@ -286,7 +286,7 @@ class Raft:
         self.pending_conf_index = 0
         self.term_start_index = 0
         self.uncommitted_bytes = 0
-        self.reads = ReadQueue()
+        self.reads = ReadQueue(self.id)
         self.early_reads = []
         self.tracker.restart(self.log.last_index)
 

@@ -45,7 +45,7 @@ def tick(raft: Raft) -> None:
             raft.leave_joint_if_due()
     if raft.heartbeat_elapsed >= raft.config.heartbeat_tick:
         raft.heartbeat_elapsed = 0
-        replication.broadcast_heartbeat(raft, raft.reads.newest_context())
+        replication.broadcast_heartbeat(raft, raft.reads.heartbeat_context())
 
 
 def step(raft: Raft, message: Message) -> None:
@@ -208,8 +208,8 @@ def _on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> 
     if progress.match < raft.log.last_index or progress.state is ProgressState.PROBE:
         replication.send_append(raft, message.from_, progress)
     if message.context and not raft.config.read_only_lease_based:
-        acks = raft.reads.acknowledge(message.from_, message.context)
-        _respond_to_confirmed_reads(raft, message.context, acks)
+        raft.reads.acknowledge(message.from_, message.context)
+        _respond_to_confirmed_reads(raft)
 
 
 def _on_snapshot_status(raft: Raft, message: Message, progress: Progress) -> None:
@@ -239,9 +239,7 @@ def config_switched(raft: Raft) -> None:
             replication.send_append(raft, member, progress, if_empty=False)
     if raft.lead_transferee not in raft.tracker.config.all_voters | {NO_MEMBER}:
         _abort_transfer(raft)
-    newest = raft.reads.newest_acks()
-    if newest is not None:
-        _respond_to_confirmed_reads(raft, *newest)
+    _respond_to_confirmed_reads(raft)
 
 
 # -- reads -----------------------------------------------------------------------------------
@@ -289,15 +287,13 @@ def _admit_read(raft: Raft, message: Message) -> None:
     if raft.reads.full:
         raft.emit(TraceKind.READ_DROPPED, sender=message.from_, reason="too many reads wait")
         return
-    context = message.entries[0].data or b""
-    raft.reads.add(context, message, raft.log.committed, raft.id)
-    replication.broadcast_heartbeat(raft, context)
+    raft.reads.add(message, raft.log.committed)
+    replication.broadcast_heartbeat(raft, raft.reads.heartbeat_context())
 
 
-def _respond_to_confirmed_reads(raft: Raft, context: bytes, acks: dict[int, bool]) -> None:
-    if raft.tracker.config.vote_result(acks) is VoteResult.WON:
-        for read in raft.reads.take_to(context):
-            _respond_to_read_index(raft, read.request, read.index)
+def _respond_to_confirmed_reads(raft: Raft) -> None:
+    for request, index in raft.reads.take_confirmed(raft.tracker.config):
+        _respond_to_read_index(raft, request, index)
 
 
 def _respond_to_read_index(raft: Raft, request: Message, index: int) -> None:

@@ -188,7 +188,8 @@ class RawNode:
         leader that is the only voter responds in the next Ready.
 
         Args:
-            context: returned with the result; must be unique among reads in flight.
+            context: returned with the result. Never repeat one in a cluster with stock members,
+                not even on a retry: their leader would confirm reads too early (see `readonly`).
         """
         raft = self.raft
         term = raft.term if raft.config.fewer_messages else 0

@@ -32,7 +32,7 @@ def broadcast_append(raft: Raft) -> None:
 
 
 def broadcast_heartbeat(raft: Raft, context: bytes | None) -> None:
-    """Send heartbeats. `context` identifies a read that awaits confirmation."""
+    """Send heartbeats. `context` identifies the reads that await confirmation."""
     for member, progress in raft.tracker.peers:
         # Cap it at match: the member may have lost the entries after that.
         commit = min(progress.match, raft.log.committed)

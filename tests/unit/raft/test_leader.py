@@ -371,18 +371,21 @@ def test_a_single_voter_answers_no_read_before_it_has_committed_in_its_term() ->
     assert node.reads() == {b"ctx": 4}
 
 
+def echo(heartbeat: Message) -> Message:
+    assert heartbeat.context
+    return Message(HEARTBEAT_RESP, 1, heartbeat.to, heartbeat.term, context=heartbeat.context)
+
+
 def test_a_read_is_answered_when_a_quorum_has_confirmed_the_leader() -> None:
     """Thesis 6.4."""
     node = replicating(1, 2, 3, 4, 5)
     node.read_index(b"ctx")
     beats = node.work()
-    assert [(m.type, m.to, m.context) for m in beats] == [
-        (HEARTBEAT, voter, b"ctx") for voter in (2, 3, 4, 5)
-    ]
-    node.answer(Message(HEARTBEAT_RESP, 1, 2, 1, context=b"ctx"))
-    node.answer(Message(HEARTBEAT_RESP, 1, 2, 1, context=b"ctx"))
+    assert [(m.type, m.to) for m in beats] == [(HEARTBEAT, voter) for voter in (2, 3, 4, 5)]
+    node.answer(echo(beats[0]))
+    node.answer(echo(beats[0]))
     assert node.reads() == {}
-    node.answer(Message(HEARTBEAT_RESP, 1, 3, 1, context=b"ctx"))
+    node.answer(echo(beats[1]))
     assert node.reads() == {b"ctx": 1}
     assert node.read_index_now() is None
 
@@ -391,9 +394,22 @@ def test_one_confirmation_answers_all_reads_before_it() -> None:
     node = replicating(1, 2, 3)
     for context in (b"a", b"b", b"c"):
         node.read_index(context)
-    node.work()
-    node.answer(Message(HEARTBEAT_RESP, 1, 2, 1, context=b"b"))
+    _, second, _ = [beat for beat in node.work() if beat.to == 2]
+    node.answer(echo(second))
     assert node.reads() == {b"a": 1, b"b": 1}
+
+
+def test_read_index_late_echo_of_repeated_request_confirms_no_newer_read() -> None:
+    """Etcd issue 20418."""
+    node = replicating(1, 2, 3, 4, 5)
+    request = Message(MessageType.READ_INDEX, 1, 2, entries=[Entry(data=b"repeated")])
+    beats = node.answer(request)
+    node.answer(echo(beats[2]))
+    assert [m.type for m in node.answer(echo(beats[3]))] == [MessageType.READ_INDEX_RESP]
+    node.read_index(b"newer")
+    node.answer(request)
+    assert node.answer(echo(beats[0])) + node.answer(echo(beats[1])) == []
+    assert node.reads() == {}
 
 
 def test_a_lost_round_is_made_up_for_by_the_next_heartbeat() -> None:
@@ -401,7 +417,8 @@ def test_a_lost_round_is_made_up_for_by_the_next_heartbeat() -> None:
     node.read_index(b"ctx")
     node.work()
     node.tick()
-    assert {m.context for m in node.work()} == {b"ctx"}
+    node.answer(echo(node.work()[0]))
+    assert node.reads() == {b"ctx": 1}
 
 
 def test_reads_wait_for_the_first_commit_of_the_term() -> None:
@@ -410,8 +427,8 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     node.read_index(b"ctx")
     assert node.work() == []
     sent = node.answer(Message(APP_RESP, 1, 2, 2, index=3))
-    assert [m.context for m in sent if m.type == HEARTBEAT] == [b"ctx", b"ctx"]
-    node.answer(Message(HEARTBEAT_RESP, 1, 2, 2, context=b"ctx"))
+    beat, _ = [m for m in sent if m.type == HEARTBEAT]
+    node.answer(echo(beat))
     assert node.reads() == {b"ctx": 3}
 
 
@@ -432,8 +449,8 @@ def test_a_learners_echo_confirms_nothing() -> None:
     node.answer(Message(MessageType.VOTE_RESP, 1, 2, 1))
     node.answer(Message(APP_RESP, 1, 2, 1, index=1))
     node.read_index(b"ctx")
-    node.work()
-    node.answer(Message(HEARTBEAT_RESP, 1, 3, 1, context=b"ctx"))
+    (beat,) = [m for m in node.work() if m.to == 3]
+    node.answer(echo(beat))
     assert node.reads() == {}
 
 

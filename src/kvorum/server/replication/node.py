@@ -86,13 +86,14 @@ class IndexWaiter(Protocol):
 
 
 class _Round:
-    """One ReadIndex request in flight: its waiters, and when it was last sent."""
+    """Reads that share a read index. The response to any of their requests serves them."""
 
-    __slots__ = ("requested_s", "waiters")
+    __slots__ = ("contexts", "requested_s", "waiters")
 
-    def __init__(self, waiters: list[IndexWaiter], requested_s: float) -> None:
+    def __init__(self, waiters: list[IndexWaiter]) -> None:
         self.waiters = waiters
-        self.requested_s = requested_s
+        self.contexts: list[bytes] = []
+        self.requested_s = 0.0
 
 
 class Node:
@@ -151,7 +152,7 @@ class Node:
         self._proposals: list[bytes] = []
         self._proposals_bytes = 0
         self._reads: list[IndexWaiter] = []
-        self._read_rounds: dict[bytes, _Round] = {}
+        self._read_round: _Round | None = None
         self.read_rounds = 0
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
@@ -248,8 +249,8 @@ class Node:
         """Advance the Raft clock by one heartbeat interval."""
         self.raw.tick()
         self.flush_state()
-        if self._read_rounds:
-            self._retry_read_index()
+        if self._read_round is not None:
+            self._retry_read_index(self._read_round)
         self._schedule()
 
     def flush_state(self) -> None:
@@ -316,7 +317,7 @@ class Node:
         """Stop the node. Pending requests are failed by their owners."""
         self._stopped = True
         self._reads.clear()
-        self._read_rounds.clear()
+        self._read_round = None
 
     # The loop.
 
@@ -333,8 +334,8 @@ class Node:
             # Everything queued since the last iteration or write forms one batch.
             if self._may_propose():
                 self._propose_queued()
-            if self._reads and not self._read_rounds:
-                self._request_read_index()
+            if self._reads and self._read_round is None:
+                self._start_read_round()
             self._drain()
         except Exception as error:
             self._end(error)
@@ -373,32 +374,35 @@ class Node:
         except ProposalDroppedError:
             self._pending.drop(batch)
 
-    def _request_read_index(self) -> None:
-        reads, self._reads = self._reads, []
-        # The leader keys the reads of all members by context, so it must be unique in the cluster.
+    def _start_read_round(self) -> None:
+        self._read_round = read_round = _Round(self._reads)
+        self._reads = []
         self.read_rounds += 1
+        self._request_read_index(read_round)
+
+    def _request_read_index(self, read_round: _Round) -> None:
+        # A stock leader keys the reads of all members by context, so each attempt needs its own.
         context = self.next_id().to_bytes(8, "big")
-        self._read_rounds[context] = _Round(reads, self._loop.time())
+        read_round.contexts.append(context)
+        read_round.requested_s = self._loop.time()
         self.raw.read_index(context)
 
     def _on_read_index(self, context: bytes, index: int) -> None:
-        read = self._read_rounds.pop(context, None)
-        if read is not None:
-            for waiter in read.waiters:
+        read_round = self._read_round
+        if read_round is not None and context in read_round.contexts:
+            self._read_round = None
+            for waiter in read_round.waiters:
                 waiter.indexed(index)
         if self._reads:
             self._schedule()
 
-    def _retry_read_index(self) -> None:
-        """Retry ReadIndex requests whose message or response may have been lost."""
-        now_s = self._loop.time()
-        for context, read in list(self._read_rounds.items()):
-            if all(waiter.is_over() for waiter in read.waiters):
-                # All waiters gave up. The tick goes on to reads that arrived meanwhile.
-                del self._read_rounds[context]
-            elif now_s - read.requested_s >= READ_RETRY_S:
-                read.requested_s = now_s
-                self.raw.read_index(context)
+    def _retry_read_index(self, read_round: _Round) -> None:
+        """Retry a ReadIndex request whose message or response may have been lost."""
+        if all(waiter.is_over() for waiter in read_round.waiters):
+            # All waiters gave up. The tick goes on to reads that arrived meanwhile.
+            self._read_round = None
+        elif self._loop.time() - read_round.requested_s >= READ_RETRY_S:
+            self._request_read_index(read_round)
 
     def _drain(self) -> None:
         """Process Ready after Ready until the core has none."""
@@ -414,9 +418,9 @@ class Node:
                 if ready.soft_state is not None:
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
-                    for read in self._read_rounds.values():
+                    if self._read_round is not None:
                         # Retry at the next tick: the old leader may be gone
-                        read.requested_s = -READ_RETRY_S
+                        self._read_round.requested_s = -READ_RETRY_S
                 others: list[Message] = []
                 append: Message | None = None
                 committed: Message | None = None
