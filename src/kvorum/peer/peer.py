@@ -60,7 +60,9 @@ class Remote:
         self._options = options
         self._log = log
         self._snapshot: asyncio.Task[None] | None = None
-        self._offers_lmdb = True
+        self._can_copy_lmdb = True
+        self._failures_in_a_row = 0
+        """Failed snapshot transfers since the last success."""
         self.pipeline = Pipeline(
             self.urls, options, removed=port.removed_from_cluster, done=self._posted
         )
@@ -105,14 +107,18 @@ class Remote:
         assert message.snapshot is not None
         index, started_s = message.snapshot.metadata.index, monotonic_s()
         self._log.info("sending database snapshot", snapshot_index=index, **fields)
+        # The receiver may reject the LMDB format (another byte order, say), which can look like any
+        # broken connection. So every third attempt is in bbolt.
+        offers_lmdb = self._can_copy_lmdb and self._failures_in_a_row % 3 < 2
         try:
             size_bytes = await send_snapshot(
-                message, self.urls, self._options, port, offers_lmdb=self._offers_lmdb
+                message, self.urls, self._options, port, offers_lmdb=offers_lmdb
             )
         except Exception as error:
             self.snapshot_failures += 1
+            self._failures_in_a_row += 1
             # liblmdb refuses to copy a file with leaked pages, whose rows are sound.
-            self._offers_lmdb &= isinstance(error, PeerError)
+            self._can_copy_lmdb &= isinstance(error, PeerError)
             self._log.warn(
                 "failed to send database snapshot", snapshot_index=index, error=error, **fields
             )
@@ -121,6 +127,7 @@ class Remote:
             await asyncio.sleep(self._options.limits.snapshot_retry_s)
             port.report_snapshot(self.id, ok=False)
         else:
+            self._failures_in_a_row = 0
             self.snapshots_s.observe(monotonic_s() - started_s)
             self._log.info(
                 "sent database snapshot", snapshot_index=index, bytes=size_bytes, **fields

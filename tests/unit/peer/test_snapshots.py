@@ -176,6 +176,17 @@ async def test_a_database_that_cannot_be_copied_as_lmdb_is_sent_as_bbolt() -> No
         assert a.port.snapshots == [(B, True), (B, False), (B, True)]
 
 
+async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
+    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
+        a.knows(b)
+        for count, is_rejected in enumerate((True, True, False, False), 1):
+            b.port.fails_with = OSError("another byte order") if is_rejected else None
+            a.transport.send([snapshot()])
+            await wait_until(lambda count=count: len(a.port.snapshots) == count)
+        assert a.port.sent_as_lmdb == [True, True, False, True]
+        assert [ok for _, ok in a.port.snapshots] == [False, False, True, True]
+
+
 async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
     """Raft sends the next one as soon as it hears that the last has not arrived."""
     async with Side(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:
