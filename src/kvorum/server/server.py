@@ -50,6 +50,7 @@ from kvorum.server.replication.heartbeat_thread import HeartbeatThread
 from kvorum.server.replication.node import Node, consensus_core
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
+from kvorum.server.replication.retention import LogRetention
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.replication.wal_thread import WalWriter
 from kvorum.server.snapshots.receiver import SnapshotInstaller
@@ -92,7 +93,8 @@ class EtcdServer:
         self._is_new = opened.is_new
         self._loop = asyncio.get_running_loop()
         self._timers: list[asyncio.TimerHandle] = []
-        self._was_leader = False
+        self._led_term = 0
+        """The term in which this member is the leader, or 0."""
 
         self.counters = counters = MemberCounters()
         self.slow = SlowRequests(options.warning_apply_duration_s, counters, log)
@@ -100,9 +102,8 @@ class EtcdServer:
         self.snapshot_sources = SnapshotSources(
             opened.backend, log, counters.db_snapshot_s, self._workers.gate
         )
-        self._snapshotter = SnapshotTrigger(
-            options, opened, retains_raft_log=self.snapshot_sources.retains_raft_log, log=log
-        )
+        self._retention = LogRetention(opened.storage, opened.backend.size_in_use)
+        self._snapshotter = SnapshotTrigger(options, opened, self._retention, log)
         ids = RequestIds(opened.member_id, secrets.randbits(COUNTER_BITS))
         self.proposals = Proposals(options, ids)
         self.state = State(
@@ -160,7 +161,14 @@ class EtcdServer:
         """Create the peer transport, membership, maintenance and the heartbeat thread."""
         options, state, node, log = self.options, self.state, self.node, self.log
         self.raft_api = RaftApi(
-            state, node, self.snapshot_sources, self.installer, removed=self._removed, log=log
+            state,
+            node,
+            self.snapshot_sources,
+            self.installer,
+            self._retention,
+            removed=self._removed,
+            failed=self._fail,
+            log=log,
         )
         self.transport: RaftTransport = NoPeers()
         queries = None
@@ -368,13 +376,13 @@ class EtcdServer:
         raft, state = self.node.raw.raft, self.state
         state.headers.set_term(raft.term)
         self.counters.note_leader(raft.lead)
-        is_leader, led = self.node.is_leader(), self._was_leader
-        self._was_leader = is_leader
-        if is_leader and not led:
+        before, self._led_term = self._led_term, raft.term if self.node.is_leader() else 0
+        if self._led_term > before:
             self.log.info(f"{hex_id(self.member_id)} became leader at term {raft.term}")
             state.lessor.promote(self.options.election_timeout_s)
+            self.maintenance.leases.on_elected()
             self.membership.publisher.start_version_monitor()
-        elif led and not is_leader:
+        elif self._led_term < before:
             state.lessor.demote()
         self.membership.leadership.note(raft.term)
         self._heartbeat_thread.renew()

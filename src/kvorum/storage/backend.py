@@ -91,8 +91,8 @@ class Backend:
         self._flushes = False  # set before a batch is submitted, cleared when it is settled
         self._refusal: Refusal | None = None
         self.is_closed = False
-        # Called on the owner's thread just before a batch is sealed. It writes the consistent index
-        # into the same transaction.
+        # Called on the owner's thread just before a batch is sealed. What it puts is in the same
+        # transaction.
         self.before_commit: Callable[[Backend], None] | None = None
         # Batches sealed, and batches committed. Batch N (`sealed_count` is N - 1 in its
         # `before_commit`) is committed once `settled_count` reaches N.

@@ -20,6 +20,7 @@ from kvorum.raft import APPEND_THREAD, APPLY_THREAD, MalformedMessageError
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
 from kvorum.server.replication.node import Node
+from kvorum.server.replication.retention import LogRetention
 from kvorum.server.snapshots.receiver import SnapshotInstaller
 from kvorum.server.snapshots.sender import SnapshotSource, SnapshotSources
 from kvorum.server.workers.snapshot import Format
@@ -58,7 +59,9 @@ class RaftApi:
     Args:
         sources: provides database snapshots for slow followers.
         installer: installs the database that a leader sends.
+        retention: keeps the Raft log for the receivers of snapshots.
         removed: called when a peer reports that this member was removed.
+        failed: called with a fatal error.
     """
 
     def __init__(
@@ -67,8 +70,10 @@ class RaftApi:
         node: Node,
         sources: SnapshotSources,
         installer: SnapshotInstaller,
+        retention: LogRetention,
         *,
         removed: Callable[[], None],
+        failed: Callable[[BaseException], None],
         log: Logger,
     ) -> None:
         self._member_id = state.member_id
@@ -79,7 +84,9 @@ class RaftApi:
         self._node = node
         self._sources = sources
         self._installer = installer
+        self._retention = retention
         self._removed = removed
+        self._failed = failed
         self._log = log
         self._receiving = asyncio.Lock()
 
@@ -157,10 +164,27 @@ class RaftApi:
         if the message has its index.
         """
         check_no_marker(self._installer.directory, _V2_ADVICE)
-        async with self._sources.for_member(Format.LMDB if lmdb else Format.BBOLT) as source:
-            # The marker may have appeared meanwhile
-            check_no_marker(self._installer.directory, _V2_ADVICE)
-            yield OutgoingSnapshot(source, _at(source, message))
+        assert message.snapshot is not None
+        requested_index = message.snapshot.metadata.index
+        with self._retention.transfer(requested_index):
+            source = await self._sources.open(form=Format.LMDB if lmdb else Format.BBOLT)
+            try:
+                # The marker may have appeared meanwhile
+                check_no_marker(self._installer.directory, _V2_ADVICE)
+                self._assert_reaches(source, requested_index)
+                yield OutgoingSnapshot(source, _at(source, message))
+            finally:
+                await source.close()
+
+    def _assert_reaches(self, source: SnapshotSource, index: int) -> None:
+        """Stop the member if its snapshot is too old: Raft would resend it forever."""
+        if source.consistent_index < index:
+            error = AssertionError(
+                f"Raft needs a snapshot at index {index}, but the database ends at"
+                f" {source.consistent_index}"
+            )
+            self._failed(error)  # the transport only logs errors
+            raise error
 
 
 def _at(source: SnapshotSource, message: Message) -> Message:

@@ -112,6 +112,9 @@ class ApplyLoop:
         if self._term != last.term:
             self._begin_term(last.term)
         progress.advance(last.index)
+        # Also if no other row changed: the database must reach every applied index, or a snapshot
+        # would end before the Raft log begins.
+        self._backend.put(META, CONSISTENT_INDEX, last.index.to_bytes(8, "big"))
         self._in_batch = False
         if first is last:
             end_all(answered)
@@ -179,14 +182,11 @@ class ApplyLoop:
         self._conf_applied(change, before, refusal)
 
     def _before_commit(self, backend: Backend) -> None:
-        """Write the consistent index in the same transaction as the changes it covers."""
+        """Check that the transaction ends with an entry, and write that entry's term."""
         if self._in_batch:
             # Apply failed and the member is stopping. A partial batch without its consistent index
             # would be applied twice after a restart.
             raise CommitFailedError("apply failed mid-batch; the WAL has the uncommitted changes")
-        index = self._applied.index
-        if index:
-            backend.put(META, CONSISTENT_INDEX, index.to_bytes(8, "big"))
         if self._term:
             backend.put(META, TERM, self._term.to_bytes(8, "big"))
-        self._snapshotter.sealing(index, self._term, self._cluster)
+        self._snapshotter.sealing(self._applied.index, self._term, self._cluster)

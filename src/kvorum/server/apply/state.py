@@ -173,12 +173,15 @@ class State:
     def usable_version(self) -> Version:
         return self.cluster.usable_version(self._options.version)
 
-    def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
+    def propose(
+        self, tag: bytes, request: Any, *, as_leader: bool = False
+    ) -> asyncio.Future[bytes]:
         """Propose a request of the member's own, rather than a client's bytes.
 
         Args:
             tag: the request's field tag, from `entries`.
             request: the message. The Future gets the encoded response.
+            as_leader: fail with NotLeaderError rather than forward it to another leader.
         """
         method, auth_fields = self.applier.own_method(tag), b""
         if self.auth.enabled:
@@ -191,7 +194,7 @@ class State:
                 entries.auth_header(*auth_info),
             )
         return self.proposals.propose(
-            tag, request.SerializeToString(), method, request, auth_fields
+            tag, request.SerializeToString(), method, request, auth_fields, as_leader=as_leader
         )
 
     def add_token(self, user: bytes, letters: bytes) -> bytes:

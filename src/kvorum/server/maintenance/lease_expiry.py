@@ -5,15 +5,18 @@ Revokes and checkpoints go through Raft, so all members drop a lease at the same
 expire together must not starve client writes.
 
 A leader that was paused (SIGSTOP, suspend) may have been deposed without knowing it. Its clients
-renewed with the new leader, so by its clock all leases have expired, and its revokes would be
-forwarded to that leader. So it confirms its leadership by ReadIndex before it revokes, and after a
-pause also before it renews. Stock renews without confirming.
+renewed with the new leader, so by its clock all leases have expired. So it confirms its leadership
+by ReadIndex before it revokes, and after a pause also before it renews. Stock renews without
+confirming.
 
-A leader's apply can also lag behind a quorum's, because it waits for the local disk. So an unknown
-lease is looked up again after catching up.
+A new leader must not renew a lease that an earlier one is revoking. So revokes and checkpoints are
+never forwarded, and a new leader applies its predecessors' entries before it renews.
+
+A leader's apply can also lag behind a quorum's, because it waits for the local disk. A follower may
+then have acknowledged a grant or a revoke, so the leader catches up before it renews.
 
 Source: docs/facts/client.md, "Limits" and "Leases"; etcd server (LeaseRenew, revokeExpiredLeases;
-etcd issue 15247).
+etcd issues 15247 and 20615).
 """
 
 from __future__ import annotations
@@ -52,8 +55,9 @@ class LeaseManager:
 
     Args:
         lessor: the leases.
-        propose: proposes a request of the member's own.
+        propose: proposes a request of the member's own, as the leader.
         is_confirmed_leader: returns whether leadership is certain without asking peers.
+        is_behind: returns whether committed entries wait to be applied.
         wait_linearizable: the linearizable read barrier. If this member is the leader afterwards,
             its leadership was confirmed.
     """
@@ -65,18 +69,20 @@ class LeaseManager:
         options: ServerOptions,
         *,
         is_confirmed_leader: Callable[[], bool],
+        is_behind: Callable[[], bool],
         wait_linearizable: Callable[[], Awaitable[None]],
     ) -> None:
         self._lessor = lessor
         self._propose = propose
         self._is_confirmed_leader = is_confirmed_leader
+        self._is_behind = is_behind
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
         self._stall_threshold_s = options.election_timeout_s
         self._timeout_s = options.request_timeout_s
         self._round_s = since_boot_s()
         self._resumed_s = 0.0
-        """When a round last detected a pause."""
+        """When this member was last elected, or a round detected a pause."""
         self._confirmed_s = 0.0
         """When the last successful leadership confirmation started."""
         self._in_flight = 0
@@ -91,7 +97,7 @@ class LeaseManager:
         """Propose the revokes and checkpoints that are due."""
         now_s = since_boot_s()
         if now_s - self._round_s > self._stall_threshold_s and not self._is_confirmed_leader():
-            self._resumed_s = now_s  # or it was just elected, which costs one more confirmation
+            self._resumed_s = now_s
         self._round_s = now_s
         revoking = self._revoking
         if revoking is not None and revoking.done():
@@ -104,6 +110,10 @@ class LeaseManager:
                 self._revoking = asyncio.ensure_future(self._revoke_if_leading())
         if self._checkpoints:
             self._checkpoint()
+
+    def on_elected(self) -> None:
+        """Require a confirmation before the next renewal."""
+        self._resumed_s = self._round_s = since_boot_s()
 
     def stop(self) -> None:
         self._stopped = True
@@ -138,14 +148,19 @@ class LeaseManager:
             raise NotLeaderError
         is_held_up = since_boot_s() - self._round_s > self._stall_threshold_s
         asks = (
-            is_held_up or self._resumed_s > self._confirmed_s or not self._lessor.exists(lease_id)
+            is_held_up
+            or self._resumed_s > self._confirmed_s
+            or self._is_behind()
+            or not self._lessor.exists(lease_id)
         )
         if asks and not self._is_confirmed_leader():
             return self._renew_if_leading(lease_id)
         return self._renew(lease_id)
 
     async def _renew_if_leading(self, lease_id: int) -> int:
-        await self._confirm_lead()
+        await self._confirm_unless_deposed()
+        while self._resumed_s > self._confirmed_s and self._lessor.is_leader:
+            await self._confirm_unless_deposed()  # another leader responded, before the election
         ttl_s = self._renew(lease_id)
         return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
@@ -166,6 +181,17 @@ class LeaseManager:
         await self._wait_linearizable()
         self._confirmed_s = max(self._confirmed_s, requested_s)
 
+    async def _confirm_unless_deposed(self) -> None:
+        """Like `_confirm_lead`, but give up with the leadership: the local disk may be stalled."""
+        confirming = asyncio.ensure_future(self._confirm_lead())
+        try:
+            while self._lessor.is_leader and not confirming.done():
+                await asyncio.wait((confirming,), timeout=END_POLL_S)
+            if confirming.done():
+                confirming.result()
+        finally:
+            confirming.cancel()
+
     def _renew(self, lease_id: int) -> int | Awaitable[int]:
         lessor = self._lessor
         try:
@@ -175,7 +201,14 @@ class LeaseManager:
                 return self._wait_end(lease_id)
             raise
         proposed = self.renewed()
-        return ttl_s if proposed is None else _after(proposed, ttl_s)
+        return ttl_s if proposed is None else self._after_reset(proposed, lease_id, ttl_s)
+
+    async def _after_reset(self, reset: asyncio.Future[bytes], lease_id: int, ttl_s: int) -> int:
+        """Return the TTL once the checkpoint reset is applied, unless a revoke came first."""
+        await asyncio.shield(reset)  # other renewals may share it
+        if not self._lessor.exists(lease_id):
+            raise LeaseNotFoundError
+        return ttl_s
 
     async def _wait_end(self, lease_id: int) -> int:
         """Wait until an expired lease is revoked: a new leader might still keep it."""
@@ -242,15 +275,6 @@ class LeaseManager:
         error = future.exception()
         # Revoked by a client meanwhile, or timed out, in which case it is retried.
         assert error is None or isinstance(error, LeaseNotFoundError | WireError), error
-
-
-async def _after(proposed: asyncio.Future[bytes], ttl_s: int) -> int:
-    """Return the TTL once the checkpoint reset is applied.
-
-    Other renewals may share the proposal, so cancellation must not reach it.
-    """
-    await asyncio.shield(proposed)
-    return ttl_s
 
 
 __all__ = ["ROUND_S", "LeaseManager"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvorum.clock import monotonic_ns, monotonic_s
@@ -75,9 +76,10 @@ class Maintenance:
         self._log = log
         self.leases = LeaseManager(
             state.lessor,
-            state.propose,
+            partial(state.propose, as_leader=True),
             options,
             is_confirmed_leader=lambda: node.read_index_nowait() is not None,
+            is_behind=lambda: state.applied.index < node.raw.committed,
             wait_linearizable=reads.wait_linearizable,
         )
         self.exports_on_shutdown = False

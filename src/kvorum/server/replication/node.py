@@ -23,7 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvorum.errors import StoppedError, TooManyRequestsError
+from kvorum.errors import NotLeaderError, StoppedError, TooManyRequestsError
 from kvorum.proto.raftpb import (
     ConfChange,
     ConfState,
@@ -108,7 +108,7 @@ class Node:
         apply: called with the committed entries, in order, exactly once.
         save_snapshot: makes a leader's snapshot durable; called on the WAL thread.
         restore: called afterwards, to replace the applied state with that snapshot.
-        role_changed: called when the leader or this member's role changes.
+        role_changed: called when the term, the leader or this member's role changes.
         failed: called with a fatal error, such as a failed write or a broken invariant. The node
             has stopped by then.
     """
@@ -143,6 +143,8 @@ class Node:
         self._restore = restore
         self.next_id = next_id
         self._role_changed = role_changed
+        self._term = 0
+        """The term that `role_changed` last saw."""
         self._pending = pending
         self._leaderless = False
         """Proposals have waited for a leader, so some may have timed out."""
@@ -151,6 +153,8 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._proposals: list[bytes] = []
         self._proposals_bytes = 0
+        self._leader_terms: dict[bytes, int] = {}
+        """Queued proposals that only this member may append, and the term in which it may."""
         self._reads: list[IndexWaiter] = []
         self._read_round: _Round | None = None
         self.read_rounds = 0
@@ -204,6 +208,14 @@ class Node:
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._pump)
+
+    def propose_as_leader(self, data: bytes) -> None:
+        """Like `propose`, for a decision that ends with this member's leadership.
+
+        It is never forwarded: its waiter fails with NotLeaderError instead.
+        """
+        self.propose(data)
+        self._leader_terms[data] = self.raw.raft.term
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a membership change.
@@ -366,13 +378,24 @@ class Node:
             # Do not write proposals whose clients already got a timeout.
             self._leaderless = False
             batch = [data for data in batch if self._pending.is_awaited(data)]
-            if not batch:
-                return
+        if self._leader_terms:
+            batch = self._without_deposed(batch)
+        if not batch:
+            return
         self._pending.mark_sent(batch, self.raw.raft.term)
         try:
             self.raw.propose_batch(batch)
         except ProposalDroppedError:
             self._pending.drop(batch)
+
+    def _without_deposed(self, batch: list[bytes]) -> list[bytes]:
+        """Fail and remove the proposals of a leadership that has ended."""
+        terms, self._leader_terms = self._leader_terms, {}
+        led_term = self.raw.raft.term if self.is_leader() else -1
+        deposed = {data for data, term in terms.items() if term != led_term}
+        for data in deposed:
+            self._pending.fail(data, NotLeaderError())
+        return [data for data in batch if data not in deposed]
 
     def _start_read_round(self) -> None:
         self._read_round = read_round = _Round(self._reads)
@@ -415,7 +438,8 @@ class Node:
             raw = self.raw
             while raw.has_ready():
                 ready = raw.ready()
-                if ready.soft_state is not None:
+                if ready.soft_state is not None or raw.raft.term != self._term:
+                    self._term = raw.raft.term
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
                     if self._read_round is not None:

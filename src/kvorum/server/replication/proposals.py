@@ -67,17 +67,20 @@ class Proposals:
         method: ApplyMethod,
         request: Any,
         auth_fields: bytes = b"",
+        *,
+        as_leader: bool = False,
     ) -> asyncio.Future[bytes]:
         """Propose a request. The Future gets the result of `method(request)` at apply.
 
-        `auth_fields` is the encoded auth header (`entries.auth_header`).
+        `auth_fields` is the encoded auth header (`entries.auth_header`). For `as_leader`, see
+        `Node.propose_as_leader`.
 
         Raises:
             RequestTooLargeError, TooManyRequestsError: nothing was proposed.
             StatusError: other members cannot parse the request, or are too old for it.
         """
         return self.propose_canonical(
-            tag, canonical(request, raw), method, request, auth_fields
+            tag, canonical(request, raw), method, request, auth_fields, as_leader=as_leader
         ).future()
 
     def propose_canonical(
@@ -88,6 +91,7 @@ class Proposals:
         request: Any,
         auth_fields: bytes = b"",
         original: bytes = b"",
+        as_leader: bool = False,
     ) -> Proposal:
         """Propose a canonically encoded request, without allocating a Future.
 
@@ -104,7 +108,10 @@ class Proposals:
             capabilities.needed_by(entries.decode(data)).require(self._version)
         if self.authorize is not None and not auth_fields:
             method = self.authorize(method)
-        self.node.propose(data)
+        if as_leader:
+            self.node.propose_as_leader(data)
+        else:
+            self.node.propose(data)
         proposal = Proposal(method, request, monotonic_s() + self._timeout_s)
         self.pending.add(data, proposal)
         return proposal

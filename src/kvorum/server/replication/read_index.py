@@ -133,6 +133,8 @@ class Reads:
                 known = self._node.raw.raft.lead != 0
                 self._slow.no_read_index(self._timeout_s, has_leader=known)
                 read.future.set_exception(RequestTimeoutError())
+        # A member that cannot apply would otherwise keep them all.
+        self._behind = [(index, read) for index, read in self._behind if not read.future.done()]
         self.long.expire(now_s)
 
     def deny_waiting(self) -> None:

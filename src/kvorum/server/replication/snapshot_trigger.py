@@ -17,7 +17,6 @@ Source: docs/facts/disk.md, "WAL replay" and "Raft snapshots".
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvorum.cluster.members import Cluster
@@ -27,7 +26,9 @@ from kvorum.proto.versions import Version
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
+from kvorum.server.replication.retention import LogRetention
 from kvorum.server.replication.wal_thread import WalJob
+from kvorum.storage.buckets import CONSISTENT_INDEX, META, encode_u64
 from kvorum.wal import WalSnapshot
 
 TRIMMED_SINCE: Final = Version(3, 6)
@@ -35,6 +36,8 @@ TRIMMED_SINCE: Final = Version(3, 6)
 """
 TRIM_ENTRIES: Final = 1_000
 """The fewest entries that are trimmed at once."""
+LAG_ENTRIES_MAX: Final = 10_000
+"""How many more entries a leader keeps for a slow follower: the default `--snapshot-count`."""
 
 
 class _Sealed(NamedTuple):
@@ -48,20 +51,10 @@ class _Sealed(NamedTuple):
 
 
 class SnapshotTrigger:
-    """Decides when to take a Raft snapshot, and takes it. Called on the event loop.
-
-    Args:
-        retains_raft_log: returns whether a member that is catching up needs the Raft log
-            uncompacted.
-    """
+    """Decides when to take a Raft snapshot, and takes it. Called on the event loop."""
 
     def __init__(
-        self,
-        options: ServerOptions,
-        opened: OpenedMember,
-        *,
-        retains_raft_log: Callable[[], bool],
-        log: Logger,
+        self, options: ServerOptions, opened: OpenedMember, retention: LogRetention, log: Logger
     ) -> None:
         self._options = options
         self._index = opened.snapshot_index
@@ -71,8 +64,11 @@ class SnapshotTrigger:
         self._storage = opened.storage
         self._backend = opened.backend
         self._log = log
-        self._retains_raft_log = retains_raft_log
+        self._retention = retention
         self._applied_index = 0
+        """0 until an entry is applied."""
+        self._compact_index = 0
+        """How far the newest snapshot allows the log to be compacted."""
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > TRIM_ENTRIES
         self._wanted = False
         self._leaves_log = False
@@ -82,24 +78,8 @@ class SnapshotTrigger:
         """The applied configuration."""
 
     def applied(self, index: int) -> None:
-        """Record the applied index and request a snapshot if one is due. Called once per batch."""
-        # A sealed snapshot resets the count to its own index, but only once it is durable.
-        if self._sealed is None and index - self._index > self._options.snapshot_count:
-            self._wanted = True
+        """Record the applied index. Called once per batch."""
         self._applied_index = index
-
-    def _trim(self, node: Node) -> None:
-        """Compact the in-memory Raft log between two snapshots."""
-        storage, index = self._storage, self._applied_index
-        keep_from = index - self._options.snapshot_catchup_entries
-        if node.is_leader():  # else a slow follower would be sent one snapshot after another
-            keep_from = min([keep_from, *node.matched().values()])
-        if keep_from - storage.first_index() < TRIM_ENTRIES or self._retains_raft_log():
-            return
-        # Stay below `index`: an on-disk snapshot may be taken there and must be the newer one.
-        if index - 1 > storage.snapshot().metadata.index:
-            storage.create_snapshot(index - 1, self.conf_state, None)
-        storage.compact(keep_from)
 
     def want(self, *, leave_log: bool = False) -> None:
         """Request a snapshot as soon as possible, regardless of the entry count.
@@ -110,33 +90,41 @@ class SnapshotTrigger:
         self._wanted = True
         self._leaves_log = self._leaves_log or leave_log
 
+    def _is_due(self) -> bool:
+        if self._sealed is not None or self._writing:
+            return False
+        count = self._applied_index - self._index
+        return count > (0 if self._wanted else self._options.snapshot_count)
+
     def sealing(self, index: int, term: int, cluster: Cluster) -> None:
-        """Capture a requested snapshot's metadata as the batch that covers `index` is sealed."""
-        if self._wanted and self._sealed is None and not self._writing and term:
-            self._wanted = False
+        """Capture a due snapshot's metadata as the batch that covers `index` is sealed."""
+        if self._is_due():
             self._backend.flush_batch()
             batch = self._backend.sealed_count + 1
             data, leaves_log = cluster.encode_v2(), self._leaves_log
             self._sealed = _Sealed(batch, index, term, self.conf_state, data, leaves_log)
+            self._wanted = self._leaves_log = False
 
     def restored(self, snapshot: Snapshot) -> None:
         """Reset after a leader's snapshot has replaced the state."""
-        self._wanted = False
+        self._wanted = self._leaves_log = False
         self._sealed = None
-        self._index = snapshot.metadata.index
+        self._index = self._applied_index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
 
     def advance(self, node: Node) -> None:
-        """Write the sealed snapshot once its batch is durable. Called every commit interval."""
+        """Compact the log, and take a due snapshot a step further. Called every commit interval."""
+        self._compact(node)
         sealed = self._sealed
-        if self._trims and sealed is None and not self._writing:
-            self._trim(node)
+        if self._is_due():
+            # It may have become due after the last entry's batch was sealed: start another.
+            self._backend.put(META, CONSISTENT_INDEX, encode_u64(self._applied_index))
         if sealed is None or self._backend.settled_count < sealed.batch:
             return
-        self._sealed = None
         if node.snapshots_in_flight():
-            return  # an older snapshot must not follow a leader's in the WAL
-        assert sealed.last_index >= self._index, (sealed.last_index, self._index)
+            return  # an older snapshot must not follow a leader's in the WAL; see `restored`
+        self._sealed = None
+        assert sealed.last_index > self._index, (sealed.last_index, self._index)
         self._writing = True
         self._index = sealed.last_index
         self._log.info("triggering snapshot", snapshot_index=sealed.last_index)
@@ -144,7 +132,7 @@ class SnapshotTrigger:
         node.flush_state()
         metadata = SnapshotMetadata(sealed.conf_state, sealed.last_index, sealed.term)
         snapshot = Snapshot(sealed.data, metadata)
-        node.disk.submit(WalJob(lambda: self._write(snapshot), lambda: self._written(sealed)))
+        node.disk.submit(WalJob(lambda: self._write(snapshot), lambda: self._written(sealed, node)))
 
     def _write(self, snapshot: Snapshot) -> None:
         """Save the snapshot and purge old files. Runs on the WAL thread."""
@@ -155,18 +143,41 @@ class SnapshotTrigger:
         self._wal.purge(self._options.max_wals)
         self._files.purge(self._options.max_snapshots)
 
-    def _written(self, sealed: _Sealed) -> None:
+    def _written(self, sealed: _Sealed, node: Node) -> None:
         self._writing = False
         if sealed.last_index <= self._storage.snapshot().metadata.index:
             return  # a leader's snapshot arrived meanwhile
         self._storage.create_snapshot(sealed.last_index, sealed.conf_state, sealed.data)
         self._log.info("saved snapshot to disk", snapshot_index=sealed.last_index)
         kept = 0 if sealed.leaves_log else self._options.snapshot_catchup_entries
-        keep_from = sealed.last_index - kept
-        if keep_from > self._storage.first_index() and not self._retains_raft_log():
-            self._storage.compact(keep_from)
-            self._leaves_log = self._leaves_log and not sealed.leaves_log
-            self._log.info("compacted Raft logs", compact_index=keep_from)
+        self._compact_index = max(self._compact_index, sealed.last_index - kept)
+        self._compact(node)
+
+    def _compact(self, node: Node) -> None:
+        """Compact the in-memory Raft log, as far as followers that catch up allow."""
+        storage = self._storage
+        index = self._retention.limit(self._compact_index)
+        if index >= storage.first_index():
+            storage.compact(index)
+            self._log.info("compacted Raft logs", compact_index=index)
+        if self._trims and self._sealed is None and not self._writing:
+            self._trim(node)
+
+    def _trim(self, node: Node) -> None:
+        """Compact the in-memory Raft log between two snapshots."""
+        storage = self._storage
+        # Stay below the applied index: an on-disk snapshot may be taken there, and must be newer.
+        snapshot_index = self._applied_index - 1
+        index = min(snapshot_index, self._applied_index - self._options.snapshot_catchup_entries)
+        if node.is_leader():  # else a slow follower would be sent one snapshot after another
+            oldest = max(index - LAG_ENTRIES_MAX, storage.first_index() - 1)
+            index = min([index, *(match for match in node.matched().values() if match >= oldest)])
+        index = self._retention.limit(index)
+        if index - storage.first_index() < TRIM_ENTRIES:
+            return
+        if snapshot_index > storage.snapshot().metadata.index:
+            storage.create_snapshot(snapshot_index, self.conf_state, None)
+        storage.compact(index)
 
 
 __all__: Final = ["SnapshotTrigger"]

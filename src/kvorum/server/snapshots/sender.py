@@ -15,8 +15,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from typing import Final
 
 from kvorum.clock import monotonic_s
@@ -45,11 +44,6 @@ PACE_BYTES: Final = 1024 * 1024
 PACE_S: Final = 60.0
 """A reader that takes less than `PACE_BYTES` in this time is dropped, unless it is waiting."""
 assert MEMBER_CHUNK_BYTES <= PACE_BYTES, "a reader that takes one chunk would count as too slow"
-LOG_RETENTION_S: Final = 30.0
-"""How long the Raft log stays uncompacted after a snapshot, so that its receiver can catch up.
-
-Source: etcd (releaseDelayAfterSnapshot).
-"""
 _MODULE: Final = "kvorum.server.workers.snapshot"
 
 
@@ -215,9 +209,6 @@ class SnapshotSources:
         self._open: set[SnapshotSource] = set()
         self._clients: set[object] = set()
         """The occupied client slots."""
-        self._members = 0
-        """The number of followers that are receiving a snapshot."""
-        self._log_retained_until_s = 0.0
         self._stopped = False
 
     async def open_for_client(self) -> SnapshotSource:
@@ -239,24 +230,6 @@ class SnapshotSources:
         except BaseException:
             self._clients.discard(place)
             raise
-
-    @asynccontextmanager
-    async def for_member(self, form: Format) -> AsyncIterator[SnapshotSource]:
-        """Open a snapshot for a follower, and retain the Raft log for its catch-up."""
-        self._members += 1
-        try:
-            source = await self.open(form=form)
-            try:
-                yield source
-            finally:
-                await source.close()
-        finally:
-            self._members -= 1
-            self._log_retained_until_s = monotonic_s() + LOG_RETENTION_S
-
-    def retains_raft_log(self) -> bool:
-        """Return whether a follower that is catching up needs the Raft log uncompacted."""
-        return self._members > 0 or monotonic_s() < self._log_retained_until_s
 
     async def open(
         self, ended: Callable[[], None] | None = None, form: Format = Format.SNAPSHOT

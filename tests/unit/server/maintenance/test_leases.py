@@ -173,6 +173,7 @@ def kept(
             log.propose,
             options_of(tmp_path, lease_checkpoint=True),
             is_confirmed_leader=lambda: False,
+            is_behind=lambda: False,
             wait_linearizable=log.wait_linearizable,
         )
         yield keeper, lessor, log

@@ -1,4 +1,4 @@
-"""Snapshots and the log they allow to be thrown away."""
+"""Raft snapshots, log compaction and WAL purging on a single member."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from kvorum.proto.raftpb import ConfChange, ConfChangeType
 from kvorum.server.bootstrap import open_member
 from kvorum.server.replication import snapshot_trigger
 from kvorum.server.server import EtcdServer
+from kvorum.server.workers.pool import wait_committed
 from kvorum.wal import SnapshotFiles, Wal
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -26,6 +27,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
+from tests.unit.server.memory_cluster import fail_transactions
 
 SMALL: dict[str, Any] = {"snapshot_count": 50, "snapshot_catchup_entries": 10, "max_snapshots": 2}
 
@@ -81,15 +83,35 @@ async def test_a_snapshot_needs_no_further_write(tmp_path: Path) -> None:
         assert server._snapshotter._index == server.state.applied.index
 
 
-async def test_what_is_applied_until_a_snapshot_is_down_asks_for_no_second(tmp_path: Path) -> None:
+async def test_snapshot_in_progress_makes_no_second_one_due(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         snapshotter, index = server._snapshotter, server.state.applied.index + 51
         snapshotter.applied(index)
-        assert snapshotter._wanted
+        assert snapshotter._is_due()
         snapshotter.sealing(index, 1, server.state.cluster)
         snapshotter.applied(index + 1)
-        assert not snapshotter._wanted
+        assert not snapshotter._is_due()
         snapshotter.restored(server.node._storage.snapshot())  # it was none
+
+
+async def test_snapshot_count_counts_entries_that_change_no_row(tmp_path: Path) -> None:
+    async with running(tmp_path, **SMALL) as server:
+        await put(server, b"last change")
+        await wait_committed(server.state.backend, lambda: False)
+        await fail_transactions(server, 60)
+        await eventually(lambda: server.node._storage.first_index() > 40)
+        assert files_of(tmp_path)
+
+
+async def test_snapshot_due_during_the_previous_one_needs_no_further_entry(tmp_path: Path) -> None:
+    async with running(tmp_path, **SMALL) as server:
+        snapshotter, backend = server._snapshotter, server.state.backend
+        snapshotter.advance = lambda node: None
+        for _ in range(2):
+            await put_many(server, 60)
+            await wait_committed(backend, lambda: False)
+        del snapshotter.advance
+        await eventually(lambda: snapshotter._index == server.state.applied.index)
 
 
 async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not_get_it(
@@ -181,3 +203,16 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
         assert files_of(tmp_path) == []
         await put_many(server, 400, b"more/")
         await eventually(lambda: files_of(tmp_path))
+
+
+async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot_trigger, "TRIM_ENTRIES", 5)
+    monkeypatch.setattr(snapshot_trigger, "LAG_ENTRIES_MAX", 100, raising=False)
+    async with running(tmp_path, **{**SMALL, "snapshot_count": 10**9}) as server:
+        server.node.transport = SimpleNamespace(send=lambda _: None)
+        server.node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
+        await put_many(server, 200)
+        storage = server.node._storage
+        await eventually(lambda: storage.last_index() - storage.first_index() <= 15)

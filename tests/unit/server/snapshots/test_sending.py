@@ -18,7 +18,7 @@ import pytest
 
 from kvorum.errors import Code, StatusError, StoppedError
 from kvorum.logs.logger import Logger
-from kvorum.proto.raftpb import Message, MessageType
+from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.server.snapshots import sender as snapshot_sending
 from kvorum.server.snapshots.sender import (
     CHUNK_BYTES,
@@ -193,7 +193,8 @@ async def test_a_reader_that_stands_still_holds_the_worker_up(
     (worker,) = children()
 
     def waits() -> bool:
-        return Path(f"/proc/{worker}/wchan").read_text() in {"pipe_write", "anon_pipe_write", "0"}
+        state = Path(f"/proc/{worker}/stat").read_text().rpartition(") ")[2][0]
+        return source._reader._size >= 2 * CHUNK_BYTES and state == "S"
 
     await wait_until(waits)
     await asyncio.sleep(0)
@@ -221,7 +222,7 @@ async def test_clients_do_not_keep_a_member_from_being_sent_the_database(tmp_pat
     async with running(tmp_path / "data") as server:
         for _ in range(CLIENTS_MAX):
             await server.api.snapshot()
-        message = Message(MessageType.SNAP, to=2, from_=server.member_id)
+        message = Message(MessageType.SNAP, to=2, from_=server.member_id, snapshot=Snapshot())
         async with server.raft_api.snapshot_bytes(message) as database:
             assert sum([len(piece) async for piece in database]) == database.size_bytes
 
