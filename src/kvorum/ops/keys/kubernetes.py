@@ -8,11 +8,19 @@ from __future__ import annotations
 import base64
 import copy
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvorum.ops.keys.kubernetes_schema import MAGIC, UnknownFields, as_text, decode_object, to_json
+from kvorum.ops.keys.kubernetes_schema import (
+    MAGIC,
+    UNKNOWN,
+    UnknownFields,
+    as_text,
+    decode_object,
+    to_json,
+)
 from kvorum.ops.plural import pluralize
 
 ENCRYPTED: Final = b"k8s:enc:"
@@ -42,7 +50,8 @@ _DELETION_FINALIZERS: Final = (
 _NOT_SERVED: Final = ("apiextensions.k8s.io/v1beta1", "apiregistration.k8s.io/v1beta1")
 """The API server stores these versions, and accepts only v1."""
 _JOB_UID_LABELS: Final = ("controller-uid", "batch.kubernetes.io/controller-uid")
-_SECRET_FIELDS: Final = ("data", "stringData")
+_SHOWN_OF_SECRET: Final = ("apiVersion", "kind", "metadata", "type", "immutable")
+_SECRET_KIND: Final = re.compile(rb'"kind"\s*:\s*"Secret"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +106,9 @@ def is_secret(value: bytes) -> bool:
     if b"Secret" not in value:
         return False
     document = _parse(value)
-    return value.startswith(MAGIC) if document is None else document.get("kind") == "Secret"
+    if document is not None:
+        return document.get("kind") == "Secret"
+    return value.startswith(MAGIC) or (value.startswith(b"{") and bool(_SECRET_KIND.search(value)))
 
 
 def decode(value: bytes) -> dict[str, Any]:
@@ -132,7 +143,7 @@ def _is_too_deep(value: Any, depth: int) -> bool:
 
 
 def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
-    """Hide the data of a secret, also where kubectl has left a copy of it."""
+    """Hide a Secret's data, unknown fields and annotations, where tools keep copies of the data."""
     metadata = document.get("metadata")
     if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
         for entry in metadata["managedFields"]:
@@ -140,13 +151,18 @@ def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
                 entry.pop("fieldsV1", None)  # long and unreadable
     if document.get("kind") != "Secret":
         return document
-    for name in _SECRET_FIELDS:
-        if isinstance(document.get(name), dict):
-            document[name] = {key: Hidden(value) for key, value in document[name].items()}
-    annotations = metadata.get("annotations") if isinstance(metadata, dict) else None
-    if isinstance(annotations, dict) and LAST_APPLIED in annotations:
-        annotations[LAST_APPLIED] = Hidden(annotations[LAST_APPLIED])
+    for name in document.keys() - _SHOWN_OF_SECRET:
+        document[name] = _hide_values(document[name])
+    if isinstance(metadata, dict):
+        for name in metadata.keys() & {"annotations", UNKNOWN}:
+            metadata[name] = _hide_values(metadata[name])
     return document
+
+
+def _hide_values(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: Hidden(child) for name, child in value.items()}
+    return None if value is None else Hidden(value)
 
 
 def _bytes_as_text(value: Any) -> Any:

@@ -32,7 +32,7 @@ VALUE_CHARS: Final = 200
 
 kubernetes_flag = flag("kubernetes", BOOL, False, "decode keys and values as Kubernetes objects")
 show_secrets_flag = flag(
-    "show-secrets", BOOL, False, "with --kubernetes: also show the data of Secrets"
+    "show-secrets", BOOL, False, "with --kubernetes: also show the data and annotations of Secrets"
 )
 
 
