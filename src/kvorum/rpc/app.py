@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import Protocol
-from weakref import WeakSet
+from typing import Final, Protocol
 
 from kvorum.errors import WireError
 from kvorum.logs.logger import Logger
 from kvorum.proto.fast_path import FAST_PARSERS
 from kvorum.rpc.grpc.auth import Callers
+from kvorum.rpc.grpc.calls import UnaryMethod
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.grpc.routing import GrpcApp, StreamMethods, UnaryMethods
 from kvorum.rpc.grpc.tracing import Tracer
@@ -29,9 +30,11 @@ from kvorum.rpc.services import (
 )
 from kvorum.rpc.services.watch_batches import Batcher
 from kvorum.server.concurrency.interface import ConcurrencyClient
+from kvorum.server.concurrency.queue import Queues
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.interfaces.clients import (
     AuthServer,
+    Caller,
     CallerResolver,
     ClusterServer,
     GatedApi,
@@ -44,6 +47,12 @@ from kvorum.server.interfaces.clients import (
     StatusSource,
     WatchServer,
 )
+
+UNGATED: Final = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/LeaseGrant")
+"""The hot path, which bypasses the gate while authentication is disabled.
+
+Should it be enabled while such a call waits, a read is denied by its queue and a write by apply.
+"""
 
 
 class ClientServer(
@@ -64,6 +73,10 @@ class ClientServer(
 
     def local_client(self) -> ConcurrencyClient:
         """Return the in-process client for this caller's locks and elections."""
+        ...
+
+    def cleanup_client(self) -> ConcurrencyClient:
+        """Return one that acts as the caller's user, even after the caller's token has ended."""
         ...
 
 
@@ -89,35 +102,31 @@ def client_services(
         by_certificate: authenticate a client without a token by its certificate's common name.
     """
     metrics = metrics or CallMetrics()
-    all_sessions: WeakSet[Sessions] = WeakSet()
-
-    def unary(server: ClientServer) -> UnaryMethods:
-        client = server.local_client()
-        sessions = Sessions(client)
-        all_sessions.add(sessions)
-        return {
-            **kv.methods(server),
-            **lease.methods(server),
-            **cluster.methods(server),
-            **maintenance.methods(server),
-            **auth.methods(server),
-            **health.methods(server),
-            **insight.methods(metrics),
-            **lock.methods(client, sessions),
-            **election.methods(client, sessions),
-        }
-
+    queues = Queues(server.local_client())
+    services = _unary_services(metrics, queues)
+    service_of = {path: service for service in services for path in service(server)}
     batcher = Batcher()
     streams = partial(_streams, config, log, batcher)
 
+    def unary(api: ClientServer, path: str) -> UnaryMethod:
+        return service_of[path](api)[path][1]
+
     def stop(error: WireError) -> None:
         batcher.flush()
-        for sessions in all_sessions:
-            sessions.stop(error)
+        queues.end(error)
 
+    # These serve while authentication is disabled. It may be enabled while a call waits.
+    anonymous = server if callers is None else callers.api(partial(Caller, b""))
+    methods = {
+        path: (kind, api.access.guarded(path, method))
+        for service in services
+        for api in (server, anonymous)
+        for path, (kind, method) in service(api).items()
+        if api is server or not path.startswith(UNGATED)
+    }
     app = GrpcApp(
-        unary(server),
-        streams(server),
+        methods,
+        streams(anonymous),
         has_leader=server.has_leader,
         size_max=config.message_bytes_max,
         config=config,
@@ -133,6 +142,28 @@ def client_services(
         known = Callers(callers, unary, streams, by_certificate=by_certificate)
         app.authenticate(callers.users, known)
     return app
+
+
+def _unary_services(
+    metrics: CallMetrics, queues: Queues
+) -> list[Callable[[ClientServer], UnaryMethods]]:
+    """Return a builder for each service, so that a new token pays only for the one it calls."""
+
+    def concurrency(server: ClientServer) -> UnaryMethods:
+        client = server.local_client()
+        sessions = Sessions(client, server.cleanup_client(), queues)
+        return {**lock.methods(client, sessions), **election.methods(client, sessions)}
+
+    return [
+        kv.methods,
+        lease.methods,
+        cluster.methods,
+        maintenance.methods,
+        auth.methods,
+        health.methods,
+        lambda _: insight.methods(metrics),
+        concurrency,
+    ]
 
 
 def _streams(

@@ -1,7 +1,7 @@
 """Puts every method behind its caller's authorization gate, while authentication is enabled.
 
-The caller is authenticated once for a unary call, and on every check for a stream, whose token may
-expire meanwhile. Each user's unary methods are built once and cached.
+A method is bound to the caller's token, not to its user: the gate resolves the token at every
+check, because it may end while the call waits. Unary methods are cached by token.
 
 Source: docs/facts/client.md, "gRPC metadata" and "Users and roles".
 """
@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
-from kvorum.server.interfaces.clients import AuthGate, AuthState, Caller, CallerResolver, GatedApi
+from kvorum.server.interfaces.clients import AuthGate, AuthState, CallerResolver, GatedApi
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
@@ -25,8 +26,10 @@ BEARER: Final = b"Bearer "
 GATEWAY_HEADER: Final = b"grpcgateway-accept"
 """Header by which stock etcd recognizes its gateway, whose certificate is not the client's."""
 
-CALLERS_MAX: Final = 1000
-"""Users whose methods are cached, at 15 KB each."""
+METHODS_MAX: Final = 10_000
+"""Cached methods, each bound to one token, at 3 KB each."""
+CACHED_TOKEN_BYTES_MAX: Final = 4096
+"""A client can lengthen a simple token at will."""
 HELD_MAX: Final = 100
 """Messages that a stream may queue while this member catches up with the Raft log."""
 
@@ -48,14 +51,15 @@ class Callers(Generic[ApiT]):
 
     Args:
         port: authenticates callers and provides their API.
-        unary, streams: build the methods for an API object, by path.
+        unary: builds the unary method at a path for an API object.
+        streams: builds the streaming methods for an API object, by path.
         by_certificate: authenticate a client without a token by its certificate's common name.
     """
 
     def __init__(
         self,
         port: CallerResolver[ApiT],
-        unary: Callable[[ApiT], Mapping[str, tuple[Any, UnaryMethod]]],
+        unary: Callable[[ApiT, str], UnaryMethod],
         streams: Callable[[ApiT], Mapping[str, tuple[Any, StreamMethod]]],
         *,
         by_certificate: bool,
@@ -64,7 +68,7 @@ class Callers(Generic[ApiT]):
         self._port = port
         self._unary = unary
         self._streams = streams
-        self._methods: dict[Caller, Mapping[str, UnaryMethod]] = {}
+        self._methods: OrderedDict[tuple[str, bytes | None, bytes], UnaryMethod] = OrderedDict()
 
     def user(self, headers: Headers, common_name: bytes) -> bytes:
         """Return the name of the authenticated user, or empty if there is none."""
@@ -80,34 +84,31 @@ class Callers(Generic[ApiT]):
         """
         token = token_of(headers)
         name = self._name(headers, common_name)
-        caller = self._port.caller(token, name)
-        if caller.is_known or not self._port.is_to_come(token):
-            return self._method(path, caller)
+        method = self._methods.get((path, token, name))
+        if method is not None:
+            return method
+        api = self._api(token, name)
+        method = api.access.guarded(path, self._unary(api, path))
+        if not self._port.caller(token, name).is_known:
+            return partial(self._after_login, method) if self._port.is_to_come(token) else method
+        if len(token or b"") <= CACHED_TOKEN_BYTES_MAX:
+            if len(self._methods) >= METHODS_MAX:
+                self._methods.popitem(last=False)
+            self._methods[path, token, name] = method
+        return method
 
-        async def later(request: Any, raw: bytes) -> Any:
-            await self._port.wait_linearizable()
-            caller = self._port.caller(token, name)
-            response = self._method(path, caller)(request, raw)
-            return await response if inspect.isawaitable(response) else response
+    async def _after_login(self, method: UnaryMethod, request: Any, raw: bytes) -> Any:
+        await self._port.wait_linearizable()
+        response = method(request, raw)
+        return await response if inspect.isawaitable(response) else response
 
-        return later
-
-    def _method(self, path: str, caller: Caller) -> UnaryMethod:
-        methods = self._methods.get(caller)
-        if methods is None:
-            if len(self._methods) >= CALLERS_MAX:
-                self._methods.clear()
-            api = self._port.api(lambda: caller)
-            methods = self._methods[caller] = {
-                rpc: api.access.guarded(rpc, method)
-                for rpc, (_, method) in self._unary(api).items()
-            }
-        return methods[path]
+    def _api(self, token: bytes | None, name: bytes) -> ApiT:
+        return self._port.api(partial(self._port.caller, token, name))
 
     def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
         """Return the streaming method at `path`, bound to the caller."""
         token, name = token_of(headers), self._name(headers, common_name)
-        api = self._port.api(lambda: self._port.caller(token, name))
+        api = self._api(token, name)
         method = self._streams(api)[path][1]
         is_late = not self._port.caller(token, name).is_known and self._port.is_to_come(token)
         login = self._port.wait_linearizable if is_late else None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from kvorum.auth.simple_token import index_of
@@ -12,6 +13,9 @@ from kvorum.server.api.parts import MemberParts
 from kvorum.server.interfaces.clients import Caller
 
 UNKNOWN: Final = Caller(b"", is_known=False)
+
+_known: Final = lru_cache(maxsize=1024)(Caller)
+"""Every check needs a `Caller`, and looking one up is cheaper than building it."""
 
 
 class Authenticator:
@@ -26,14 +30,14 @@ class Authenticator:
 
     def caller(self, token: bytes | None, common_name: bytes) -> Caller:
         if token is None:
-            return Caller(common_name)
+            return _known(common_name)
         if self._signed is not None:
             auth_info = self._signed.info(token)
             if auth_info is None or self._state.auth.is_logged_out(*auth_info):
                 return UNKNOWN
-            return Caller(*auth_info)
+            return _known(*auth_info)
         user = self._state.tokens.user(token)
-        return UNKNOWN if user is None else Caller(user)
+        return UNKNOWN if user is None else _known(user)
 
     def is_to_come(self, token: bytes | None) -> bool:
         index = None if token is None or self._signed is not None else index_of(token)

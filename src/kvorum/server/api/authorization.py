@@ -2,15 +2,17 @@
 
 Every route (gRPC, the gateway, locks and elections) passes a request through
 `guarded` or `admits` before its method runs, so a denied request reads nothing and is never
-proposed. `rbac_policy` lists what each RPC requires.
+proposed. `rbac_policy` lists what each RPC requires. A request that waits is checked again
+afterwards, and every check resolves the caller's token anew.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol, final
 
 from kvorum.auth import ANONYMOUS, AuthInfo
@@ -25,7 +27,7 @@ from kvorum.errors import (
 )
 from kvorum.mvcc.watch.stream import Refusal
 from kvorum.proto import entries
-from kvorum.proto.rpc_pb2 import RangeRequest, WatchCreateRequest
+from kvorum.proto.rpc_pb2 import TxnRequest, WatchCreateRequest
 from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.rbac_policy import RANGE, TXN, WATCH, LongCheck, rule_of
@@ -63,6 +65,10 @@ class Access(AuthGate, Protocol):
 
     def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None: ...
 
+    def without_token(self) -> Access:
+        """Return the access of the caller's user, which outlasts the caller's token."""
+        ...
+
     def check(self, path: str, request: Any) -> None:
         """Raise a WireError unless the users and roles applied so far permit the request."""
         ...
@@ -89,6 +95,9 @@ class OpenAccess:
     def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
         return None
 
+    def without_token(self) -> Access:
+        return self
+
     def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
         return method
 
@@ -113,7 +122,7 @@ class CallerAccess:
     """Enforces one caller's RBAC permissions and adds the auth header to its proposals.
 
     Args:
-        caller: called for each check, because the token of a stream may expire.
+        caller: resolves the token. Called for each check, because a token can end at any time.
     """
 
     def __init__(self, parts: MemberParts, caller: Callable[[], Caller]) -> None:
@@ -127,6 +136,8 @@ class CallerAccess:
         self.rules = parts.state.store.rules
         self._parts = parts
         self._caller = caller
+        self._auth_info = ANONYMOUS
+        """The last result of `auth_info`. Comparing is cheaper than building another."""
 
     # The caller: see `rbac_policy.Subject`.
 
@@ -136,7 +147,10 @@ class CallerAccess:
             raise InvalidAuthTokenError
         if not user:
             return ANONYMOUS
-        return AuthInfo(user, self.auth.revision if revision is None else revision)
+        identity = user, self.auth.revision if revision is None else revision
+        if identity != self._auth_info:
+            self._auth_info = AuthInfo(*identity)
+        return self._auth_info
 
     def user(self) -> AuthInfo:
         auth_info = self.auth_info()
@@ -150,9 +164,15 @@ class CallerAccess:
             raise AuthOldRevisionError
         return auth_info
 
+    def without_token(self) -> Access:
+        return CallerAccess(self._parts, partial(Caller, self._caller().user))
+
     # The gate: see `AuthGate`.
 
     def guarded(self, path: str, method: Callable[..., Any]) -> Callable[..., Any]:
+        if rule_of(path).is_rechecked:
+            method = partial(self._rechecked, path, method)
+
         async def after_catching_up(request: Any, *raw: bytes) -> Any:
             await self.admit(path, request)
             response = method(request, *raw)
@@ -164,6 +184,17 @@ class CallerAccess:
             return asyncio.ensure_future(after_catching_up(request, *raw))
 
         return call
+
+    async def _rechecked(
+        self, path: str, method: Callable[..., Awaitable[bytes]], request: Any, *raw: bytes
+    ) -> bytes:
+        try:
+            response = await method(request, *raw)
+        except WireError:
+            self.check(path, request)  # "not found" is information too
+            raise
+        self.check(path, request)
+        return response
 
     def admits(self, path: str, request: Any) -> bool:
         rule = rule_of(path)
@@ -177,7 +208,7 @@ class CallerAccess:
             if isinstance(error, _TRANSIENT) and self._may_lag(request):
                 return False
             raise rule.denial(error, self.options.version) from None
-        return not rule.is_linearizable
+        return not (rule.is_linearizable or (rule.catches_up and self._may_lag(request)))
 
     def _may_lag(self, request: Any) -> bool:
         """Return whether an acknowledged grant may not have been applied here yet."""
@@ -241,27 +272,27 @@ class CallerAccess:
         )
 
     def _read(self, serializable: bool, respond: Respond, request: Any) -> ReadResponse:
-        """Read, and check again if users or roles change while the read waits."""
-        admitted_at = self.auth.revision
+        """Read, and check again after each wait: for the read index, and for the scheduler."""
+        admitted_at = self.auth.revision if self.auth.enabled else 0
+        is_waiting = False
 
         def check_again() -> None:
-            if self.auth.revision != admitted_at:
-                self.check(RANGE if isinstance(request, RangeRequest) else TXN, request)
+            if self.auth.revision == admitted_at:
+                self.auth_info()  # the roles are the same, but the token may have expired
+            else:
+                self.check(TXN if isinstance(request, TxnRequest) else RANGE, request)
 
         def checked(request: Any) -> bytes | LongRead:
-            check_again()
+            if is_waiting:
+                check_again()
             response = respond(request)
             if isinstance(response, LongRead):
-                begin = response.begin
-
-                def checked_begin() -> Any:
-                    check_again()
-                    return begin()
-
-                response.begin = checked_begin
+                response.check = check_again
             return response
 
-        return self._parts.reads.read(serializable, checked, request)
+        response = self._parts.reads.read(serializable, checked, request)
+        is_waiting = True
+        return response
 
     def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
         try:

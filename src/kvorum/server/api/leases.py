@@ -7,9 +7,10 @@ from collections.abc import Awaitable
 
 from kvorum.errors import LeaseNotFoundError, NotLeaderError
 from kvorum.proto import entries
-from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
+from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
+from kvorum.server.api.rbac_policy import LEASE_KEEP_ALIVE
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.interfaces.clients import LeaseTtl, Response
 from kvorum.server.workers.steps import in_steps, sorted_in_steps
@@ -57,6 +58,8 @@ class LeasesApi:
             return await self._renew_at_leader(lease_id)
 
     async def _renew_at_leader(self, lease_id: int) -> int:
+        # It may have been queued behind other renewals since the gate admitted it.
+        self._access.check(LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(ID=lease_id))
         try:
             return await self._leader_forwarder.lease_renew(lease_id)
         except LeaseNotFoundError:

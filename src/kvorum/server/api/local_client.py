@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.server.api.rbac_policy import DELETE_RANGE, LEASE_GRANT, LEASE_REVOKE, RANGE, TXN
 
 if TYPE_CHECKING:
@@ -23,3 +24,7 @@ class LocalClient:
         self.new_watch_stream = api.new_watch_stream
         self.header = api.header
         self.wait_linearizable = api.wait_linearizable
+        self._check = api.access.check
+
+    def check_range(self, key: bytes, range_end: bytes) -> None:
+        self._check(RANGE, RangeRequest(key=key, range_end=range_end))

@@ -13,6 +13,7 @@ from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
+from kvorum.server.api.rbac_policy import ALARM, SNAPSHOT
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE
 from kvorum.server.interfaces.clients import Response
@@ -31,6 +32,7 @@ class MaintenanceApi:
         self._options = parts.options
         self._state = parts.state
         self._node = parts.node
+        self._access = access
         self._propose = access.propose
         self._reads = parts.reads
         self._maintenance = parts.maintenance
@@ -60,6 +62,7 @@ class MaintenanceApi:
 
     async def _active_alarms(self, request: AlarmRequest) -> bytes:
         await self._reads.wait_linearizable()
+        self._access.check(ALARM, request)
         return self._state.applier.alarm(request)
 
     def active_alarms(self) -> list[str]:
@@ -69,7 +72,13 @@ class MaintenanceApi:
     # The database.
 
     async def snapshot(self) -> SnapshotSource:
-        return await self._snapshots.open_for_client()
+        source = await self._snapshots.open_for_client()
+        try:
+            self._access.check(SNAPSHOT, None)  # it has what was written while it was opened
+        except WireError:
+            await source.close()
+            raise
+        return source
 
     def snapshot_version(self) -> str:
         return self._storage_version() if self._options.version >= STORAGE_VERSION_SINCE else ""

@@ -60,8 +60,12 @@ class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     def local_client(self) -> ConcurrencyClient:
         return LocalClient(self)
 
+    def cleanup_client(self) -> ConcurrencyClient:
+        return LocalClient(MemberApi(self._parts, self.access.without_token()))
+
     async def member_promote(self, member_id: int, token: str = "") -> None:
-        if not self.access.is_open and not self._parts.node.is_leader():
+        is_checked = self._parts.state.auth.enabled and not self.access.is_open
+        if is_checked and not self._parts.node.is_leader():
             token = await self._root_token()
         await super().member_promote(member_id, token)
 

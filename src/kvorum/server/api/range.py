@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import AnswerTooLargeError, WireError
+from kvorum.errors import AnswerTooLargeError, UserEmptyError, WireError
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_inline
@@ -41,6 +41,7 @@ class RangeReader:
         self, state: State, reads: Reads, slow: SlowRequests, counters: MemberCounters
     ) -> None:
         self._store = state.store
+        self._auth = state.auth
         self._headers = state.headers
         self._applier = state.applier
         self._reads = reads
@@ -134,7 +135,13 @@ class RangeReader:
             request,
             sum(range_keys(store, one) for one in ranges),
             lambda: (self._headers.at(store.revision), read(store, request)),
+            None if self._auth.enabled else self._check_auth_is_disabled,
         )
+
+    def _check_auth_is_disabled(self) -> None:
+        """Deny a queued read that bypassed the gate, if authentication was enabled since."""
+        if self._auth.enabled:
+            raise UserEmptyError
 
 
 def _reads_few_single_keys(request: TxnRequest) -> bool:

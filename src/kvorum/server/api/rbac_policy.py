@@ -36,6 +36,9 @@ TXN: Final = "/etcdserverpb.KV/Txn"
 WATCH: Final = "/etcdserverpb.Watch/Watch"
 LEASE_GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 LEASE_REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
+LEASE_KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
+SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
+ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 MEMBER_PROMOTE: Final = "/etcdserverpb.Cluster/MemberPromote"
 
 
@@ -76,6 +79,10 @@ class Rule(NamedTuple):
     """Converts a denial to the emulated version's error."""
     is_linearizable: bool = False
     """Check only after this member has caught up: stock checks these RPCs through Raft."""
+    catches_up: bool = False
+    """Catch up first if there is a leader: apply cannot tell that the caller's token has ended."""
+    is_rechecked: bool = False
+    """A read that may wait: check again before its response is released."""
     is_in_band: bool = False
     """The method reports a denial in a response, so it calls the check itself."""
     check_in_steps: Callable[[Subject, Any], Awaitable[None]] | None = None
@@ -229,8 +236,10 @@ def _as_maintenance(error: WireError, version: Version) -> WireError:
 _DENY: Final = Rule(_deny)
 _ANYONE: Final = Rule(_anyone)
 _USER: Final = Rule(_user)
-_ROOT: Final = Rule(_root)
-_ROOT_READ: Final = Rule(_root, is_linearizable=True)
+_USER_READ: Final = Rule(_user, is_rechecked=True)
+_ROOT: Final = Rule(_root, catches_up=True)
+_ROOT_READ: Final = Rule(_root, is_linearizable=True, is_rechecked=True)
+_MAINTENANCE_READ: Final = Rule(_root, _as_maintenance, is_rechecked=True)
 _MAINTENANCE: Final = Rule(_root, _as_maintenance)
 
 POLICY: Final[Mapping[str, Rule]] = {
@@ -243,35 +252,35 @@ POLICY: Final[Mapping[str, Rule]] = {
     WATCH: Rule(_watch, is_in_band=True),
     LEASE_GRANT: _USER,
     LEASE_REVOKE: Rule(_lease_write),
-    "/etcdserverpb.Lease/LeaseKeepAlive": Rule(_lease_write),
-    "/etcdserverpb.Lease/LeaseTimeToLive": Rule(_lease_time_to_live),
-    "/etcdserverpb.Lease/LeaseLeases": _USER,  # the method checks the keys of each lease
-    "/etcdserverpb.Cluster/MemberList": _USER,
-    "/etcdserverpb.Cluster/MemberAdd": Rule(_member_add),
+    LEASE_KEEP_ALIVE: Rule(_lease_write),
+    "/etcdserverpb.Lease/LeaseTimeToLive": Rule(_lease_time_to_live, is_rechecked=True),
+    "/etcdserverpb.Lease/LeaseLeases": _USER_READ,  # the method checks the keys of each lease
+    "/etcdserverpb.Cluster/MemberList": _USER_READ,
+    "/etcdserverpb.Cluster/MemberAdd": Rule(_member_add, catches_up=True),
     "/etcdserverpb.Cluster/MemberRemove": _ROOT,
     "/etcdserverpb.Cluster/MemberUpdate": _ROOT,
     MEMBER_PROMOTE: _ROOT,
-    "/etcdserverpb.Maintenance/Alarm": Rule(_alarm),
+    ALARM: Rule(_alarm, catches_up=True),
     "/etcdserverpb.Maintenance/Status": _USER,
     "/etcdserverpb.Maintenance/MoveLeader": _ROOT,
     "/etcdserverpb.Maintenance/Downgrade": _ROOT,
     "/etcdserverpb.Maintenance/Defragment": _MAINTENANCE,
-    "/etcdserverpb.Maintenance/Hash": _MAINTENANCE,
-    "/etcdserverpb.Maintenance/HashKV": _MAINTENANCE,
-    "/etcdserverpb.Maintenance/Snapshot": _MAINTENANCE,
+    "/etcdserverpb.Maintenance/Hash": _MAINTENANCE_READ,
+    "/etcdserverpb.Maintenance/HashKV": _MAINTENANCE_READ,
+    SNAPSHOT: _MAINTENANCE,
     "/etcdserverpb.Auth/Authenticate": _ANYONE,
     "/etcdserverpb.Auth/AuthEnable": _ROOT,
     "/etcdserverpb.Auth/AuthDisable": _ROOT,
     "/etcdserverpb.Auth/AuthStatus": _ROOT_READ,
     "/etcdserverpb.Auth/UserAdd": _ROOT,
-    "/etcdserverpb.Auth/UserGet": Rule(_user_get, is_linearizable=True),
+    "/etcdserverpb.Auth/UserGet": Rule(_user_get, is_linearizable=True, is_rechecked=True),
     "/etcdserverpb.Auth/UserList": _ROOT_READ,
     "/etcdserverpb.Auth/UserDelete": _ROOT,
     "/etcdserverpb.Auth/UserChangePassword": _ROOT,
     "/etcdserverpb.Auth/UserGrantRole": _ROOT,
     "/etcdserverpb.Auth/UserRevokeRole": _ROOT,
     "/etcdserverpb.Auth/RoleAdd": _ROOT,
-    "/etcdserverpb.Auth/RoleGet": Rule(_role_get, is_linearizable=True),
+    "/etcdserverpb.Auth/RoleGet": Rule(_role_get, is_linearizable=True, is_rechecked=True),
     "/etcdserverpb.Auth/RoleList": _ROOT_READ,
     "/etcdserverpb.Auth/RoleDelete": _ROOT,
     "/etcdserverpb.Auth/RoleGrantPermission": _ROOT,
@@ -289,6 +298,6 @@ POLICY: Final[Mapping[str, Rule]] = {
     "/grpc.health.v1.Health/Check": _ANYONE,
     "/grpc.health.v1.Health/List": _ANYONE,
     "/grpc.health.v1.Health/Watch": _ANYONE,
-    "/kvorum.Insight/Busiest": _MAINTENANCE,
+    "/kvorum.Insight/Busiest": _MAINTENANCE_READ,
     "/kvorum.Migration/ExportOnShutdown": _MAINTENANCE,
 }

@@ -39,7 +39,10 @@ Turn = asyncio.Future[bool]
 
 @final
 class Queues:
-    """A member's wait queues. Each exists while it has waiters."""
+    """A member's wait queues. Each exists while it has waiters.
+
+    They read as the member, because all callers share them. `Sessions` authorizes each waiter.
+    """
 
     def __init__(self, server: ConcurrencyClient) -> None:
         self._server = server

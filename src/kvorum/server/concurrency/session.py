@@ -6,7 +6,8 @@ Cancelling a call does not stop its proposal in flight, so that write is undone 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,7 +25,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvorum.server.concurrency.interface import ConcurrencyClient, key_of, send_txn
+from kvorum.server.concurrency.interface import ConcurrencyClient, key_of, prefix_end, send_txn
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
 
@@ -47,15 +48,20 @@ class Entered:
 
 
 class Sessions:
-    """Creates and deletes participants' keys."""
+    """Creates and deletes the keys of one caller.
 
-    def __init__(self, server: ConcurrencyClient) -> None:
+    Args:
+        server: acts as the caller.
+        cleanup: undoes what an abandoned call wrote. The caller's token may have ended by then.
+        queues: shared by all callers.
+    """
+
+    def __init__(
+        self, server: ConcurrencyClient, cleanup: ConcurrencyClient, queues: Queues
+    ) -> None:
         self._server = server
-        self._queues = Queues(server)
-
-    def stop(self, error: WireError) -> None:
-        """Fail all waiters at shutdown, which deletes their keys."""
-        self._queues.end(error)
+        self._cleanup = cleanup
+        self._queues = queues
 
     async def enter(self, prefix: bytes, lease: int, value: bytes) -> Entered:
         """Create the key of a lease, unless it exists.
@@ -106,31 +112,47 @@ class Sessions:
         return lease_of(await _see_through(granted, lambda raw: self.revoke(lease_of(raw))))
 
     async def wait_first(self, prefix: bytes, entered: Entered) -> bool:
-        """Wait until all older keys are deleted. On any failure, delete the caller's key.
+        """Wait until all older keys are deleted. A failure deletes the caller's key.
+
+        A denial does not, as in stock: the caller may log in again and keep its place, or already
+        hold the lock through another call with the same lease.
 
         Returns:
             Whether it had to wait.
 
         Raises:
             SessionExpiredError: the caller's key was deleted.
-            WireError: a read failed.
+            WireError: a read failed, or the caller is no longer authorized.
         """
         server = self._server
-        try:
+        with self._deleted_on_failure(entered):
             turn = self._queues.wait(prefix, entered.key, entered.created)
             waited = not turn.done()
             if not await turn:
                 raise SessionExpiredError
-            if waited:
-                # First according to the local state. Confirm with a linearizable read.
-                await server.wait_linearizable()
-                kv = await key_of(server, entered.key)
-                if kv is None or kv.create_revision != entered.created:
-                    raise SessionExpiredError
+            if not waited:
+                return False
+            # First according to the local state. Confirm with a linearizable read.
+            await server.wait_linearizable()
+        try:
+            server.check_range(prefix, prefix_end(prefix))
+        except WireError:
+            if entered.own_lease:  # the caller never learns its ID
+                self.revoke(entered.lease)
+            raise
+        with self._deleted_on_failure(entered):
+            kv = await key_of(server, entered.key)
+            if kv is None or kv.create_revision != entered.created:
+                raise SessionExpiredError
+        return True
+
+    @contextmanager
+    def _deleted_on_failure(self, entered: Entered) -> Iterator[None]:
+        try:
+            yield
         except BaseException:
             self.delete_key(entered)
             raise
-        return waited
 
     def delete_key(self, entered: Entered) -> None:
         """Delete the key in the background, unless it was recreated since."""
@@ -139,12 +161,12 @@ class Sessions:
             return
         delete = RequestOp(request_delete_range=DeleteRangeRequest(key=entered.key))
         request = TxnRequest(compare=[created_at(entered.key, entered.created)], success=[delete])
-        _forget(lambda: send_txn(self._server, request))
+        _forget(lambda: send_txn(self._cleanup, request))
 
     def revoke(self, lease: int) -> None:
         """Revoke an unneeded lease in the background."""
         request = LeaseRevokeRequest(ID=lease)
-        _forget(lambda: self._server.lease_revoke(request, request.SerializeToString()))
+        _forget(lambda: self._cleanup.lease_revoke(request, request.SerializeToString()))
 
 
 def created_at(key: bytes, revision: int) -> Compare:

@@ -98,9 +98,11 @@ class LongRead:
         keys: the number of keys that it visits, according to the index.
         begin: called when it is scheduled; returns the response header and the steps. An exception
             becomes the read's result.
+        check: called before `begin`; raises a WireError if the caller may not read any more. Equal
+            reads share one `begin`, but each has its own check.
     """
 
-    __slots__ = ("begin", "keys", "reads", "request")
+    __slots__ = ("begin", "check", "keys", "reads", "request")
 
     def __init__(
         self,
@@ -108,11 +110,13 @@ class LongRead:
         request: Any,
         keys: int,
         begin: Callable[[], tuple[bytes, Steps]],
+        check: Callable[[], None] | None = None,
     ) -> None:
         self.reads = reads
         self.request = request
         self.keys = keys
         self.begin = begin
+        self.check = check
 
     def start(self, client: object) -> asyncio.Future[LongResponse]:
         """Queue the read. Cancel the Future to abandon it.
@@ -164,7 +168,8 @@ class _Job:
         self.lane = lane
         """The lane that its memory is charged to."""
         self.has_few_keys = lane[1]
-        self.futures: list[asyncio.Future[LongResponse]] = []
+        self.futures: dict[asyncio.Future[LongResponse], Callable[[], None] | None] = {}
+        """The waiters, each with its `LongRead.check`."""
         self.requested_s = now_s
         self.moved_s = now_s
         """The time of its last step."""
@@ -177,6 +182,15 @@ class _Job:
     def is_over(self) -> bool:
         """Whether it has no waiter left."""
         return all(future.done() for future in self.futures)
+
+    def check_waiters(self) -> None:
+        """Fail the waiters that may not read any more."""
+        for future, check in self.futures.items():
+            if check is not None and not future.done():
+                try:
+                    check()
+                except Exception as error:
+                    future.set_exception(error)
 
     def fail(self, error: Exception) -> None:
         for future in self.futures:
@@ -240,7 +254,7 @@ class ReadScheduler:
             queue[job] = None
             self._lanes.setdefault(job, []).append(lane)
         future: asyncio.Future[LongResponse] = self._loop.create_future()
-        job.futures.append(future)
+        job.futures[future] = read.check
         self._schedule()
         return future
 
@@ -365,13 +379,16 @@ class ReadScheduler:
             del self._lane_bytes[lane]
 
     def _step(self, job: _Job) -> None:
+        # If a leader's snapshot has replaced the store, restart on the newer state.
+        begins = job.steps is None or job.reloads != self._store.reloads
+        if begins:
+            job.check_waiters()
         if job.is_over:
             self._leave(job)
             return
         job.moved_s = monotonic_s()
         try:
-            if job.steps is None or job.reloads != self._store.reloads:
-                # A leader's snapshot has replaced the store: restart on the newer state.
+            if begins or job.steps is None:
                 self._drop(job)
                 job.reloads = self._store.reloads
                 job.head, job.steps = job.read.begin()

@@ -45,6 +45,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.concurrency.election import Elections
 from kvorum.server.concurrency.mutex import Mutexes
 from kvorum.server.concurrency.observer import observe
+from kvorum.server.concurrency.queue import Queues
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
@@ -60,7 +61,8 @@ class Locking:
     def __init__(self, server: EtcdServer) -> None:
         self.server = server
         self.api = server.api
-        self.sessions = Sessions(self.api)
+        client = self.api.local_client()
+        self.sessions = Sessions(client, client, Queues(client))
         self.mutexes = Mutexes(self.api, self.sessions)
         self.elections = Elections(self.api, self.sessions)
 
@@ -470,7 +472,7 @@ async def test_who_waits_when_the_member_stops_is_told_and_leaves_no_key(locking
     await locking.lock(b"l", await locking.grant(1))
     task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
     await waits(task, locking, 2)
-    locking.sessions.stop(StoppedError())
+    locking.sessions._queues.end(StoppedError())
     with pytest.raises(StoppedError):
         await task
     with pytest.raises(StoppedError):
