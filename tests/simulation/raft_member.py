@@ -68,6 +68,8 @@ class Member:
 
     def _trace(self, event: TraceEvent) -> None:
         if event.kind is TraceKind.BECAME_LEADER:
+            stored_term = self.disk.visible.initial_state()[0].term
+            assert stored_term == event.term, f"{self.id} could win term {event.term} twice"
             self._checks.became_leader(self.node)
 
     # -- work ----------------------------------------------------------------------------

@@ -26,6 +26,7 @@ _quick = settings(
 @_quick
 @given(seed=_SEEDS)
 @example(seed=64)  # a restart from a snapshot brought entries back that a newer leader had replaced
+@example(seed=66)  # a candidate became the leader before its term was durable
 def test_a_cluster_under_faults_stays_safe_and_recovers(seed: int) -> None:
     """Checked all along: figure 3 of the Raft paper, and linearizable reads (`raft_checks`)."""
     cluster = RaftCluster(seed)

@@ -56,6 +56,8 @@ def _count_vote(raft: Raft, message: Message) -> None:
     elif result is VoteResult.WON:
         if raft.role is StateRole.PRE_CANDIDATE:
             campaign(raft, Campaign.ELECTION)
-        else:
+        elif raft.id in tracker.votes:
+            # Its own vote arrives once the term is durable. Leading before that, it could crash,
+            # win the same term again, and write other entries with the same term and index.
             raft.become_leader()
             replication.broadcast_append(raft)

@@ -196,6 +196,19 @@ def test_one_voter_elects_itself_but_only_when_its_vote_is_stored() -> None:
     assert member.role is StateRole.LEADER
 
 
+def test_election_won_before_the_own_vote_is_durable_waits_for_it() -> None:
+    """After a crash the member could win the same term again, and reuse its indexes."""
+    member = Node(storage_of(), async_storage_writes=True)
+    member.campaign()
+    (write,) = (m for m in member.ready().messages if m.type == MessageType.STORAGE_APPEND)
+    for voter in (2, 3):
+        member.step(Message(VOTE_RESP, 1, voter, 1))
+    assert (member.role, member.has_ready()) == (StateRole.CANDIDATE, False)
+    for response in write.responses:
+        member.step(response)
+    assert member.role is StateRole.LEADER
+
+
 def test_a_member_votes_for_one_candidate_in_a_term() -> None:
     """5.2: also when it is asked again, and after a restart."""
     member = node()
