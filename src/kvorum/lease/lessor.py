@@ -121,6 +121,7 @@ class Lessor:
             inf if checkpoint_interval_s is None else checkpoint_interval_s
         )
         self._retry_s = retry_s
+        self._promoted_at = self._extension_s = 0.0
         self._granted_total = self._revoked_total = self._renewed_total = 0
         self.ttls_s = Histogram(TTL_SECONDS)
         """The TTLs of granted leases."""
@@ -208,6 +209,9 @@ class Lessor:
             now = self._clock()
             if lease.remaining_s and lease.expiry - now > lease.remaining_s:
                 self._resets[lease_id] = None  # renewed while the checkpoint was in flight
+            elif not lease.remaining_s and lease.expiry < self._promoted_at + lease.ttl:
+                # The previous leader's reset: `promote` went by a checkpoint that was outdated.
+                lease.expiry = self._promoted_at + lease.ttl + self._extension_s
             self._plan_checkpoint(lease, now)
 
     # On the leader.
@@ -219,7 +223,8 @@ class Lessor:
         """
         self.is_leader = True
         self._resets.clear()
-        now = self._clock()
+        self._promoted_at = now = self._clock()
+        self._extension_s = extend_s
         for lease in self._leases.values():
             lease.expiry = now + (lease.remaining_s or lease.ttl) + extend_s
         if len(self._leases) >= REVOKES_PER_S_MAX:

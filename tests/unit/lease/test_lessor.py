@@ -582,3 +582,28 @@ def test_a_lease_whose_last_key_goes_takes_no_more_memory_than_before() -> None:
         b.lessor.detach(1, b"k")
         b.lessor.detach(1, b"k")
         assert lease.keys is None
+
+
+def test_checkpoint_reset_applied_after_promotion_restores_the_full_ttl() -> None:
+    """The old leader acknowledged a renewal, and failed before the others applied its reset."""
+    with bench(leader=False) as b:
+        b.lessor.grant(1, 1000)
+        b.lessor.checkpoint(1, 10)
+        b.lessor.promote(1)
+        b.lessor.checkpoint(1, 0)
+        assert b.remaining(1) == 1001
+        b.clock.advance(1000)
+        assert b.lessor.expired(10) == []
+        b.clock.advance(1)
+        assert b.lessor.expired(10) == [1]
+
+
+def test_demoted_lessor_schedules_no_checkpoint_and_no_expiry() -> None:
+    with bench() as b:
+        b.lessor.grant(1, 1000)
+        b.lessor.demote()
+        b.lessor.grant(2, 1000)
+        b.lessor.checkpoint(1, 900)
+        b.clock.advance(400)
+        assert b.lessor.due_checkpoints() == []
+        assert b.lessor.statistics().heap_entries == 0
