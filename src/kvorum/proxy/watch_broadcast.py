@@ -99,6 +99,13 @@ class Receiver:
         """Whether the "created" response has been sent."""
         self.feed: Feed | None = None
 
+    def is_beyond(self, revision: int) -> bool:
+        """Return whether progress at `revision` would make the client resume too early.
+
+        A shared feed can be behind this watch's start revision, or the events that it has had.
+        """
+        return self.next_revision > revision + 1
+
 
 class WatchClient(Protocol):
     """The interface of a client's Watch stream that the feeds use."""
@@ -195,6 +202,8 @@ class Feed:
         self.next_revision = max(self.next_revision, response.header.revision + 1)
         message = response.SerializeToString()
         for receiver in tuple(self.receivers):
+            if receiver.is_beyond(response.header.revision):
+                continue
             receiver.next_revision = max(receiver.next_revision, self.next_revision)
             if receiver.wants_progress:
                 receiver.client.send(receiver, message + id_field(receiver.watch_id))

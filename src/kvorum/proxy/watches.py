@@ -46,8 +46,7 @@ class Watches:
                 self._leave(receiver)
                 self._call.send(frame(canceled(self._header(), id_field(receiver.watch_id))))
         elif kind == "progress_request":
-            self._progress = {}
-            self._feeds.request_progress()
+            self._request_progress()
 
     def half_closed(self) -> None:
         """Keep the stream open: the client still receives events."""
@@ -77,6 +76,10 @@ class Watches:
         )
         self._feeds.begin(receiver)
 
+    def _request_progress(self) -> None:
+        self._progress = {}
+        self._feeds.request_progress()
+
     def _free_id(self) -> int:
         while self._next_id in self._receivers:
             self._next_id += 1
@@ -105,12 +108,15 @@ class Watches:
 
     def on_progress(self, receiver: Receiver, response: WatchResponse) -> None:
         """Send a progress response once all of the stream's watches have reported."""
-        if self._progress is None:
+        if self._progress is None or receiver.is_beyond(response.header.revision):
             return
         self._progress[receiver.watch_id] = response.header.revision
         if self._progress.keys() >= self._receivers.keys():
             reply = WatchResponse(header=response.header, watch_id=FOR_ALL)
-            reply.header.revision = min(self._progress.values())
+            reply.header.revision = revision = min(self._progress.values())
+            if any(other.is_beyond(revision) for other in self._receivers.values()):
+                self._request_progress()  # a feed that reported earlier has sent events since
+                return
             self._progress = None
             self._call.send(frame(reply.SerializeToString()))
 

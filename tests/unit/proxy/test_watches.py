@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from random import Random
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
+from kvorum.client.watcher import Watcher
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
+from kvorum.proxy import watch_broadcast
 from kvorum.proxy.watch_broadcast import Feed, Receiver, Topic, WatchMetrics
 from kvorum.proxy.watches import Watches
 from kvorum.rpc.grpc.frames import HEAD_BYTES
@@ -63,3 +66,114 @@ async def test_a_feed_that_crashes_fails_its_receivers() -> None:
     )
     await asyncio.wait([feed.task])
     assert isinstance(failure.result().__cause__, ZeroDivisionError)
+
+
+class Upstream:
+    """Real feeds, and the member's side of their stream."""
+
+    def __init__(self) -> None:
+        caller: Any = SimpleNamespace(transport=None, requires_leader=False)
+        self.feeds = watch_broadcast.Feeds(caller, None, WatchMetrics())
+        self.feeds._stream = cast("Any", self)
+        self.watchers: list[Watcher] = []
+        self.is_progress_requested = False
+        self.revision = 1
+
+    def watch(self, request: WatchCreateRequest) -> Watcher:
+        watcher = Watcher(cast("Any", self), request)
+        watcher.on_created(self._response(created=True))
+        self.watchers.append(watcher)
+        return watcher
+
+    def forget(self, watcher: Watcher) -> None:
+        self.watchers.remove(watcher)
+
+    def on_drained(self, _: Watcher) -> None: ...
+
+    def request_progress(self) -> None:
+        self.is_progress_requested = True
+
+    def _response(self, **fields: Any) -> WatchResponse:
+        return WatchResponse(header=ResponseHeader(revision=self.revision), **fields)
+
+    def put(self, key: bytes) -> None:
+        self.revision += 1
+        event = {"kv": {"key": key, "mod_revision": self.revision}}
+        for watcher in self.watchers:
+            if watcher.keys[0] == key:
+                watcher.on_response(self._response(events=[event]))
+
+    def send_progress(self) -> None:
+        """Send the periodic and the requested notifications, never before a start revision."""
+        started = [w for w in self.watchers if w.next_revision <= self.revision + 1]
+        for watcher in started:
+            watcher.on_response(self._response())
+        if self.is_progress_requested and started == self.watchers:
+            self.is_progress_requested = False
+            for watcher in started:
+                watcher.on_progress(self._response(watch_id=-1))
+
+
+async def run_feeds() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_progress_on_shared_feeds_never_precedes_a_start_or_an_event(seed: int) -> None:
+    """A client resumes after the revision that it was told last, and would get old events."""
+    rng, upstream, keys = Random(seed), Upstream(), (b"a", b"b")
+    call: Any = Call()
+    watches = Watches(upstream.feeds, call)
+    starts: list[int] = []
+    for _ in range(200):
+        action = rng.choices(["create", "put", "request", "progress", "run"], [1, 8, 6, 8, 6])[0]
+        if action == "create":
+            starts.append(upstream.revision + rng.choice([1, 1, 8]))
+            create = WatchCreateRequest(
+                key=rng.choice(keys), start_revision=starts[-1], progress_notify=True
+            )
+            watches.message(WatchRequest(create_request=create))
+        elif action == "put":
+            upstream.put(rng.choice(keys))
+        elif action == "request":
+            watches.message(WatchRequest(progress_request={}))
+        elif action == "progress":
+            upstream.send_progress()
+        else:
+            await run_feeds()
+    for _ in range(8):
+        upstream.put(b"a")
+    await run_feeds()
+    watches.message(WatchRequest(progress_request={}))
+    for _ in range(3):  # a buffered older response may have to be requested again
+        await run_feeds()
+        upstream.send_progress()
+    await run_feeds()
+    watches.closed()
+    await run_feeds()
+
+    resumes_at: dict[int, int] = {}
+    for response in call.sent:
+        if response.created:
+            resumes_at[response.watch_id] = starts[response.watch_id]
+            continue
+        events = response.events
+        revision = events[-1].kv.mod_revision if events else response.header.revision
+        for watch_id in resumes_at if response.watch_id == -1 else [response.watch_id]:
+            assert revision + (not events) >= resumes_at[watch_id], response
+            resumes_at[watch_id] = revision + 1
+    assert [r.header.revision for r in call.sent if r.watch_id == -1][-1] == upstream.revision
+
+
+async def test_cancel_of_an_unknown_watch_leaves_the_stream_working() -> None:
+    upstream = Upstream()
+    call: Any = Call()
+    watches = Watches(upstream.feeds, call)
+    watches.message(WatchRequest(cancel_request={"watch_id": 7}))
+    watches.message(WatchRequest(create_request={"key": b"a"}))
+    await run_feeds()
+    watches.message(WatchRequest(cancel_request={"watch_id": 0}))
+    await run_feeds()
+    assert [(one.created, one.canceled) for one in call.sent] == [(True, False), (False, True)]
+    assert upstream.watchers == []
