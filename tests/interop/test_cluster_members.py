@@ -12,7 +12,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import Cluster, is_kvorum, start_cluster, wait_for
 from tests.robustness.calls import Calls
 from tests.runbook.commands import OURS, etcdctl
-from tests.servers import Server
+from tests.servers import Server, free_port
 from tests.stock import require_stock_35
 
 HEALTHY_S = 60.0
@@ -204,6 +204,21 @@ def test_a_learner_joins_is_promoted_and_a_removed_member_stops_for_good(
         cluster.wait_equal_hashes()
 
         wait_removed(cluster, index, member_id)
+
+
+def test_update_of_a_learner_keeps_it_a_learner_on_an_old_stock_member() -> None:
+    """Before 3.5.31 and 3.6.12, stock takes the role from the update too."""
+    flags = ["--strict-reconfig-check=false"]
+    with start_cluster(["kvorum", "stock3.5"], flags=flags) as cluster:
+        ours, theirs = (f"--endpoints={endpoint}" for endpoint in cluster.endpoints)
+        first, second = (f"--peer-urls=http://127.0.0.1:{free_port()}" for _ in range(2))
+        member_id = etcdctl(ours, "member", "add", "new", "--learner", first).stdout.split()[1]
+        assert etcdctl(ours, "member", "update", member_id, second).returncode == 0
+        assert etcdctl(theirs, "put", "applied", "v").returncode == 0
+        for endpoint in (ours, theirs):
+            rows = etcdctl(endpoint, "member", "list").stdout.splitlines()
+            (row,) = (row for row in rows if second.partition("=")[2] in row)
+            assert row.endswith("true"), endpoint
 
 
 def check_learner_refuses(member: Server) -> None:

@@ -298,9 +298,15 @@ def remove_change(request_id: int, member_id: int) -> ConfChange:
     return _change(ConfChangeType.REMOVE_NODE, request_id, member_id, None)
 
 
-def update_change(request_id: int, member_id: int, peer_urls: Iterable[str]) -> ConfChange:
-    """Build the configuration change that updates a member's peer URLs."""
-    context = {"id": member_id, "peerURLs": list(peer_urls)}
+def update_change(
+    request_id: int, member_id: int, peer_urls: Iterable[str], *, is_learner: bool = False
+) -> ConfChange:
+    """Build the configuration change that updates a member's peer URLs.
+
+    It repeats the member's role, which stock before 3.5.31 and 3.6.12 overwrites (etcd PR 21736).
+    """
+    role = {"isLearner": True} if is_learner else {}
+    context = {"id": member_id, "peerURLs": list(peer_urls), **role}
     return _change(ConfChangeType.UPDATE_NODE, request_id, member_id, context)
 
 

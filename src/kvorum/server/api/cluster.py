@@ -47,6 +47,9 @@ class ClusterApi:
 
     async def member_update(self, member_id: int, peer_urls: Sequence[str]) -> None:
         check_url_count(peer_urls)
+        member = self._state.cluster.member(member_id)
+        if member is None or member.is_learner:
+            await self._reads.wait_linearizable()  # the change repeats the member's current role
         await self._membership.reconfiguration.update(member_id, peer_urls)
 
     async def member_promote(self, member_id: int, token: str = "") -> None:

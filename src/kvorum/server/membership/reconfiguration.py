@@ -149,7 +149,11 @@ class Reconfiguration:
         Stock accepts any text here, and crashes when it applies an invalid URL.
         """
         urls = checked_urls(peer_urls)
-        await self._change(lambda request_id: update_change(request_id, member_id, urls))
+        member = self._cluster.member(member_id)
+        is_learner = member is not None and member.is_learner
+        await self._change(
+            lambda request_id: update_change(request_id, member_id, urls, is_learner=is_learner)
+        )
 
     async def promote(self, member_id: int) -> None:
         """Promote a learner. Call it on the leader, which alone knows the learner's progress.
@@ -173,8 +177,8 @@ class Reconfiguration:
 
     def _is_in_sync(self, member_id: int) -> bool:
         matched = self._port.matched()
-        ours, theirs = matched.get(self._own_id, 0), matched.get(member_id, 0)
-        return theirs * 100 >= ours * READY_PERCENT
+        # Not the leader's own index: one that has removed itself has none.
+        return matched.get(member_id, 0) * 100 >= max(matched.values()) * READY_PERCENT
 
     def applied(self, change: ConfChange, before: Member | None, error: Exception | None) -> None:
         """Complete a committed change. Called from apply.

@@ -244,6 +244,14 @@ async def test_a_learner_is_promoted_when_it_has_nine_tenths_of_the_log(
     assert promoted.is_learner is not ready
 
 
+async def test_promote_on_a_leader_that_removed_itself_needs_a_learner_in_sync(make: Make) -> None:
+    """Such a leader has no match index of its own to compare with."""
+    member = make(voter(2), voter(3), learner(4))
+    member.match = {2: 1000, 3: 1000, 4: 0}
+    with pytest.raises(LearnerNotReadyError):
+        await member.reconfiguration.promote(4)
+
+
 async def test_only_a_learner_is_promoted(make: Make) -> None:
     member = make(*THREE, voter(4, started=False))
     member.match = {1: 1000, 2: 1000}
