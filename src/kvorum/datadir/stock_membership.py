@@ -3,7 +3,7 @@
 Up to 3.5, the `members` bucket and `confState` are unreliable: 3.5.1 never overwrites a row, and a
 directory restored by 3.4 has another cluster's. The source of truth is the v2 store: the JSON in
 the latest Raft snapshot, plus the later configuration changes and published attributes in the WAL.
-From 3.6 on (`storageVersion` exists) it is the database.
+From 3.6 on (`storageVersion` exists) it is the database, if its members agree with Raft's.
 
 Entries after the consistent index are applied later, by normal startup.
 
@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.cluster import v2requests, v2store
+from kvorum.cluster.ids import hex_id
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.v2data import V2Data
@@ -24,7 +25,7 @@ from kvorum.errors import ConfigError, DecodeError, WireError
 from kvorum.proto import entries
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
-from kvorum.proto.raftpb import ConfChange, ConfState, Entry, EntryType, Snapshot
+from kvorum.proto.raftpb import ConfChange, ConfChangeType, ConfState, Entry, EntryType, Snapshot
 from kvorum.proto.versions import Version, parse_version
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import Row
@@ -102,6 +103,7 @@ def read_state(
     state = StockState(cluster, rows, V2Data(None if snapshot is None else snapshot.data))
     if database_rows is not None:
         cluster.restore()
+        _check_roles(cluster, snapshot, log_entries)
     elif snapshot is not None:
         cluster.replace_with(v2store.decode(snapshot.data or b""))
         _check_configuration(snapshot.metadata.conf_state, cluster.conf_state())
@@ -138,6 +140,30 @@ def _check_configuration(raft: ConfState, members: ConfState) -> None:
             f" {_ids(raft.learners)}) is not that of its members (voters {_ids(members.voters)},"
             f" learners {_ids(members.learners)})"
         )
+
+
+def _check_roles(cluster: Cluster, snapshot: Snapshot | None, log_entries: list[Entry]) -> None:
+    """Reject a stored member whose role neither the snapshot nor a later entry has given it.
+
+    Stock has left rows of removed members, and made an updated learner a voter in its row alone
+    (etcd PRs 20995 and 21736). Its Raft ignores the rows, but Kvorum's quorum would follow them.
+    """
+    start = ConfState() if snapshot is None else snapshot.metadata.conf_state
+    voters, learners = set(start.voters), set(start.learners)
+    for entry in log_entries:
+        if entry.type == EntryType.CONF_CHANGE and entry.data:
+            change = ConfChange.decode(entry.data)
+            if change.type == ConfChangeType.ADD_NODE:
+                voters.add(change.node_id)
+            elif change.type == ConfChangeType.ADD_LEARNER_NODE:
+                learners.add(change.node_id)
+    for member in cluster.members():
+        if member.id not in (learners if member.is_learner else voters):
+            name, role = hex_id(member.id), "learner" if member.is_learner else "voter"
+            raise DecodeError(
+                f"the database lists {name} as a {role}, but Raft does not; nothing was changed. "
+                f"Start the etcd that wrote it, and run `etcdctl member remove {name}`"
+            )
 
 
 def _ids(numbers: list[int]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 from kvorum.auth import AuthStore
 from kvorum.cluster import v2store
 from kvorum.cluster.member import Member
-from kvorum.cluster.members import add_change, remove_change, update_change
+from kvorum.cluster.members import add_change, promote_change, remove_change, update_change
 from kvorum.cluster.versions import DowngradeError
 from kvorum.datadir.import_etcd import (
     IMPORT_TEMP_NAME,
@@ -438,3 +439,47 @@ def test_the_log_of_an_adopted_directory_is_left_as_it_was(stock: StockDirectory
     assert [(e.index, e.data) for e in contents.entries] == [
         (e.index, e.data) for e in stock.entries
     ]
+
+
+@pytest.mark.parametrize("snapshot_at", [0, 2])
+@pytest.mark.parametrize(
+    ("in_raft", "in_row"),
+    [("learner", "voter"), ("voter", "learner"), (None, "voter"), (None, "learner")],
+)
+def test_import_of_36_with_a_member_row_that_contradicts_raft_is_refused(
+    stock: StockDirectory, in_raft: str | None, in_row: str, snapshot_at: int
+) -> None:
+    """Stock has left such rows. This member would count other quorums than its peers."""
+    if in_raft is None:
+        stock.put(b"a", b"")
+    else:
+        stock.change(add_change(0, replace(OTHER, is_learner=in_raft == "learner")))
+        conf = stock.snapshot_conf
+        (conf.learners if in_raft == "learner" else conf.voters).append(OTHER.id)
+    stock.snapshot_at = snapshot_at
+    stored = (OWN, replace(OTHER, is_learner=in_row == "learner"))
+    stock.rows = {
+        MEMBERS: {member_key(member.id): member.encode() for member in stored},
+        META: {STORAGE_VERSION: b"3.6.0"},
+    }
+    stock.write()
+    before = stock.files()
+    with pytest.raises(CorruptionError, match=f"lists a2 as a {in_row}.*member remove a2"):
+        opened(stock)
+    assert_untouched(stock, before)
+
+
+def test_import_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirectory) -> None:
+    stock.snapshot_at = stock.change(add_change(0, replace(OTHER, is_learner=True)))
+    stock.snapshot_conf.learners.append(OTHER.id)
+    stock.change(promote_change(0, OTHER.id))
+    stock.rows = {
+        MEMBERS: {member_key(member.id): member.encode() for member in (OWN, OTHER)},
+        META: {STORAGE_VERSION: b"3.6.0"},
+    }
+    stock.write()
+    member = opened(stock)
+    try:
+        assert member.storage.initial_state()[1].voters == [OWN.id, OTHER.id]
+    finally:
+        member.close()
