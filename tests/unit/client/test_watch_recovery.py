@@ -283,3 +283,18 @@ async def test_cache_with_one_endpoint_leaves_a_stream_without_a_leader() -> Non
         member.outgoing.put_nowait(NoLeaderError())
         await until(lambda: len(member.created) == 2)
         assert (member.created[1].start_revision, cache.revision) == (51, 50)
+
+
+async def test_watch_on_an_unavailable_member_backs_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    delays_s: list[float] = []
+    next_delay_s = retry.Backoff.next_delay_s
+
+    def record(backoff: retry.Backoff) -> float:
+        delays_s.append(next_delay_s(backoff))
+        return 0.0
+
+    monkeypatch.setattr(retry.Backoff, "next_delay_s", record)
+    async with Client(f"127.0.0.1:{free_port()}") as client:
+        client.watch(b"k")
+        await until(lambda: len(delays_s) >= 5)
+    assert delays_s[4] > 2 * delays_s[0] > 0

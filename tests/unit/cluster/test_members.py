@@ -83,6 +83,12 @@ def test_members_added_promoted_updated_and_removed_survive_a_restart(
     assert state(reread(cluster, backend)) == state(cluster)
 
 
+def test_promotion_survives_a_restart(cluster: Cluster, backend: Backend) -> None:
+    do(cluster, add_change(5, LEARNER))
+    do(cluster, promote_change(6, LEARNER.id))
+    assert LEARNER.id in reread(cluster, backend).conf_state().voters
+
+
 def test_a_promoted_learner_keeps_what_it_published(cluster: Cluster) -> None:
     do(cluster, add_change(1, LEARNER))
     cluster.set_attributes(LEARNER.id, "c", ["http://c:2"])

@@ -113,3 +113,18 @@ def test_a_learner_becomes_a_voter_and_learners_go(tmp_path: Path) -> None:
 def test_a_member_that_its_own_log_does_not_know_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="not in the membership recorded in its own WAL"):
         forced(tmp_path, [add(1, OTHER)], commit=1)
+
+
+def test_force_with_a_learner_only_in_the_stored_configuration_removes_it(tmp_path: Path) -> None:
+    entries = [Entry(term=2, index=1, data=b"x")]
+    known = ConfState(voters=[OWN], learners=[THIRD])
+    _, added, _ = forced(tmp_path, entries, commit=1, known=known, applied=1)
+    assert added == [(2, ConfChangeType.REMOVE_NODE, THIRD)]
+
+
+def test_force_with_the_database_ahead_of_the_commit_index_appends_after_it(tmp_path: Path) -> None:
+    """Removals at an index that is applied already would be skipped."""
+    entries = [add(1, OWN), add(2, OTHER), Entry(term=2, index=3, data=b"x")]
+    known = ConfState(voters=[OWN, OTHER])
+    state, added, _ = forced(tmp_path, entries, commit=2, known=known, applied=3)
+    assert (added, state.commit) == ([(4, ConfChangeType.REMOVE_NODE, OTHER)], 4)

@@ -288,3 +288,11 @@ def test_a_member_that_is_asked_to_campaign_does_so_without_pre_vote() -> None:
         (MessageType.VOTE, 2, b"CampaignTransfer"),
         (MessageType.VOTE, 2, b"CampaignTransfer"),
     ]
+
+
+def test_snapshot_with_this_member_only_among_the_outgoing_voters_is_restored() -> None:
+    member = node(1)
+    joint = ConfState(voters=[2, 3], voters_outgoing=[1, 2])
+    snapshot = Snapshot(b"state", SnapshotMetadata(joint, 9, 5))
+    member.answer(Message(MessageType.SNAP, 1, 2, 7, snapshot=snapshot))
+    assert member.raft.log.applied == 9

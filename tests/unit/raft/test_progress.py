@@ -153,3 +153,13 @@ def test_a_new_term_forgets_everything() -> None:
     assert (known.match, known.next, known.state) == (0, 21, PROBE)
     assert not known.paused
     assert not known.recent_active
+
+
+def test_window_after_a_change_of_state_has_all_its_bytes_again() -> None:
+    known = Progress(1, Inflights(10, 100), is_learner=False, recent_active=True)
+    known.become_replicate()
+    known.sent(1, 100, 0)
+    assert known.inflights.full
+    known.become_probe()
+    known.become_replicate()
+    assert (known.inflights.bytes_total, known.inflights.full) == (0, False)

@@ -625,3 +625,44 @@ def test_the_text_form_of_a_response_names_its_parts() -> None:
         m.put(b"k", b"2")
         assert [text(response) for response in client.responses][-1] == "0: +k@3<1 at 3"
         assert header_of(3) in client.messages[-1]
+
+
+# --- restarts and counts
+
+
+@pytest.mark.parametrize("restarts", ["never", "before", "during", "after"])
+def test_watch_from_the_compact_revision_gets_all_its_deletes(restarts: str) -> None:
+    with member() as m:
+        for key in (b"a", b"b", b"c"):
+            m.put(key)
+        revision = m.delete(b"a", b"z")
+        if restarts == "before":
+            m.store.reload(m.store.backend)
+        m.store.compact(revision)
+        m.store.step_compaction(1)
+        if restarts == "during":
+            m.store.reload(m.store.backend)
+        while m.store.step_compaction():
+            pass
+        if restarts == "after":
+            m.store.reload(m.store.backend)
+        client = synced(m, b"a", b"z", start_revision=revision)
+        m.catch_up()
+        assert client.take_texts() == ["0: -a@5 -b@5 -c@5 at 5"]
+
+
+def test_statistics_after_compaction_cancel_and_close_count_a_watcher_once() -> None:
+    with member() as m:
+        for _ in range(3):
+            m.put(b"k")
+        other, client = synced(m), synced(m, start_revision=2)
+        m.compact(4)
+        m.catch_up()
+        client.cancel(0)
+        client.cancel(0)
+        assert client.stream.behind_count == 0
+        client.stream.close()
+        statistics = m.hub.statistics()
+        assert (statistics.watchers, statistics.unsynced, statistics.stalled) == (1, 0, 0)
+        m.put(b"k")
+        assert other.take_texts() == ["0: +k@5 at 5"]

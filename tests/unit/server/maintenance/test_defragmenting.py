@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -17,6 +18,7 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key
+from kvorum.storage.online_defrag import Rewrite
 from tests.rows import hash_all
 from tests.unit.server.members import eventually
 
@@ -206,3 +208,23 @@ def test_a_start_defragments_from_a_threshold_on(backend: Backend) -> None:
     defragment_at_start(backend, free, stdlib_logger())
     assert backend.size() - backend.size_in_use() < free
     assert backend.range(KEY, b"", None) == rows
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("step", ["open_copy", "flush", "install"])
+async def test_defragment_on_a_full_disk_fails_and_leaves_a_working_database(
+    backend: Backend, defragmenter: Defragmenter, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    rows = backend.range(KEY, b"", None)
+    with monkeypatch.context() as patch:
+        patch.setattr(Rewrite, step, fail)
+        with pytest.raises(StatusError, match="No space left"):
+            await defragmenter.defragment()
+    assert not list(backend.path.parent.glob("db.tmp*"))
+    backend.put(META, b"k", b"goes on")
+    backend.commit()
+    await defragmenter.defragment()
+    assert (backend.range(KEY, b"", None), backend.get(META, b"k")) == (rows, b"goes on")
