@@ -22,7 +22,10 @@ _ORIGINAL: Final = "_original"
 
 
 class Alias:
-    """A read-only attribute that returns the attribute `target` of the same object."""
+    """A read-only attribute that returns the attribute `target` of the same object.
+
+    Not for a method: `create_autospec` would take its `self` for an argument.
+    """
 
     def __init__(self, target: str) -> None:
         self.target = target

@@ -130,8 +130,11 @@ class KeepAlive:
             await self._arrived.wait()
         return self._error
 
+    async def wait_over(self) -> WireError:
+        """Alias of `wait_done`."""
+        return await self.wait_done()
+
     is_over = Alias("is_done")
-    wait_over = Alias("wait_done")
 
     def cancel(self) -> None:
         """Stop renewing the lease. It is not revoked, and expires after its TTL."""

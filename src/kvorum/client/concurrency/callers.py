@@ -2,17 +2,32 @@
 
 The task that calls `acquire()` need not be the one that runs the coroutine: before Python 3.12,
 `asyncio.wait_for` creates another. So the public methods are plain functions that record their
-caller and return a coroutine.
+caller and return a coroutine. They are marked as coroutine functions, for mocks and decorators.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import inspect
+import sys
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from kvorum.client.concurrency.claims import Claim, Task
+
+FunctionT = TypeVar("FunctionT", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+def coroutine_function(function: FunctionT) -> FunctionT:
+    """Make `iscoroutinefunction` true of a plain function that returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    # 3.11 has no marker. It creates coroutines by an instruction, so the flag only describes.
+    code = function.__code__
+    function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
+    return function
 
 
 def calling_task() -> Task | None:

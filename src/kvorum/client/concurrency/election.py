@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Coroutine
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, Any
 
-from kvorum.client.concurrency.callers import Callers, calling_task
+from kvorum.client.concurrency.callers import Callers, calling_task, coroutine_function
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
@@ -43,6 +43,7 @@ class Election:
         self.created = 0
         """Create revision of this session's key, or 0 if it is not a candidate."""
 
+    @coroutine_function
     def campaign(self, value: bytes) -> Coroutine[Any, Any, None]:
         """Become a candidate with `value`, and wait without a timeout until elected.
 
@@ -97,6 +98,7 @@ class Election:
             await self._end_claim(created)
             raise NotElectionLeaderError
 
+    @coroutine_function
     def resign(self, *, timeout_s: float | None = None) -> Coroutine[Any, Any, None]:
         """Give up leadership. After a timeout or cancellation, this completes in the background.
 

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Self
 
-from kvorum.client.concurrency.callers import Callers, calling_task
+from kvorum.client.concurrency.callers import Callers, calling_task, coroutine_function
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
 from kvorum.client.concurrency.queue import key_of
 from kvorum.client.errors import LockLostError
@@ -83,6 +83,7 @@ class Mutex:
             if self._raise_if_lost:
                 raise LockLostError
 
+    @coroutine_function
     def acquire(self) -> Coroutine[Any, Any, None]:
         """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
 
@@ -98,6 +99,7 @@ class Mutex:
             self._claim = claim = await self._claims.acquire(self._name, b"", caller)
         self.created, self.revision = claim.created, claim.header.revision
 
+    @coroutine_function
     def release(self) -> Coroutine[Any, Any, None]:
         """Release the lock. If the call is cancelled, the release completes in the background.
 

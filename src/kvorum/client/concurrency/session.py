@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final, Self
 
-from kvorum.aliases import Alias
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.election import Election
 from kvorum.client.concurrency.mutex import Mutex
@@ -74,7 +73,9 @@ class Session:
             return ClientClosedError()
         return await self._kept.wait_done()
 
-    wait_over = Alias("wait_done")
+    async def wait_over(self) -> WireError:
+        """Alias of `wait_done`."""
+        return await self.wait_done()
 
     async def close(self) -> None:
         """Revoke the lease, deleting its keys. If no member is reachable, it expires instead."""
