@@ -27,7 +27,7 @@ from urllib.request import ProxyHandler, build_opener
 RECORDED = Path(__file__).resolve().parents[1] / "tests" / "compat" / "public_api.txt"
 
 Interface = dict[str, list[str]]
-"""`kind name` → its details: arguments, flags or labels."""
+"""`kind name` → its details: arguments, flags or labels; of a `call`, what calling gives."""
 
 MODULES: dict[str, tuple[str, ...]] = {
     "kvorum": (),
@@ -61,6 +61,11 @@ PROTOCOL_METHODS = {
     *("__aenter__", "__aexit__", "__aiter__", "__anext__", "__await__"),
     *("__enter__", "__exit__", "__iter__", "__len__", "__getitem__"),
 }
+CALL_KINDS = {
+    "coroutine": inspect.iscoroutinefunction,
+    "generator": inspect.isgeneratorfunction,
+    "async-generator": inspect.isasyncgenfunction,
+}
 EMULATED_VERSIONS = ("3.2", "3.6", "3.7")
 HTTP_PATHS = (
     *("/config/local/log", "/debug/pprof/", "/debug/vars", "/health"),
@@ -79,6 +84,9 @@ def find_breaks(recorded: Interface, current: Interface) -> list[str]:
             breaks.append(f"{name} is gone")
         elif name.startswith("python "):
             breaks += [f"{name}: {text}" for text in _compare_arguments(details, current[name])]
+        elif name.startswith("call "):
+            if details != current[name]:
+                breaks.append(f"{name}: {details[0]} has become {current[name][0]}")
         else:
             # A command also has the flags of the commands above it.
             words = name.split()
@@ -152,6 +160,14 @@ def _describe(name: str, value: Any) -> Entries:
         yield from _members(name, value)
     else:
         yield name, _arguments(value)
+        yield from _call_kind(name, value)
+
+
+def _call_kind(name: str, function: Any) -> Entries:
+    """Mocks and decorators ask `inspect`, so returning a coroutine is not the same as being one."""
+    if inspect.isroutine(function) and callable(function):
+        kind = next((kind for kind, is_kind in CALL_KINDS.items() if is_kind(function)), "plain")
+        yield name.replace("python", "call", 1), [kind]
 
 
 def _members(name: str, cls: type) -> Entries:
@@ -165,6 +181,7 @@ def _members(name: str, cls: type) -> Entries:
                 function = getattr(value, "__func__", value)
                 is_method = not isinstance(value, staticmethod)
                 yield f"{name}.{member}", _arguments(function, is_method=is_method)
+                yield from _call_kind(f"{name}.{member}", function)
     if issubclass(cls, BaseException):
         # Programs catch an error by its base classes too.
         yield (

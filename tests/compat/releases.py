@@ -23,6 +23,7 @@ class Release:
     has_auth: bool = True
     has_backup_store: bool = True
     has_saved_index: bool = True
+    has_lineages: bool = True
     folder: Path = ROOT
 
     def extract(self, folder: Path) -> Release:
@@ -70,6 +71,8 @@ RELEASES = (
         has_auth=False,
         has_backup_store=False,
         has_saved_index=False,
+        has_lineages=False,
     ),
-    Release("eaea29ac893312b386e715a33b38009b00ee44d4"),
+    Release("eaea29ac893312b386e715a33b38009b00ee44d4", has_lineages=False),
+    Release("6b488abe18c4253c6f9f9ab11a703b34f3773cc1"),
 )

@@ -29,6 +29,8 @@ async def test_fixture(etcd):
     async with Client([etcd]) as client:
         await client.kv.put(b"key")
 """
+CONTINUED_PAGES = ("guide.md", "testing.md")
+"""Their blocks are one program."""
 EXAMPLES = {
     "backup.py": (["{folder}", "{endpoint}"], r".*/etcd-.*\.db"),
     "election.py": (["one", "{endpoint}"], "one leads"),
@@ -48,7 +50,7 @@ def server() -> Iterator[Server]:
 
 def run_block(code: str, server: Server, folder: Path) -> None:
     """Run a block of Python from a page, with local addresses and paths in place of its own."""
-    if re.search(r"^\S.*\bawait\b", code, re.MULTILINE):
+    if re.search(r"^(\S.*\bawait\b|await\b|async with\b)", code, re.MULTILINE):
         code = AROUND_FRAGMENT.format(textwrap.indent(code, " " * 8))
     embeds_member = "Member(" in code
     code = re.sub(
@@ -56,12 +58,16 @@ def run_block(code: str, server: Server, folder: Path) -> None:
         lambda _: f"127.0.0.1:{free_port()}" if embeds_member else server.target,
         code.replace("/var/lib/", ""),
     )
+    code = re.sub(r"\b10\.0\.0\.\d+", server.target, code)
     arguments = ["test_block.py"]
     if "@pytest.fixture" in code:
         code += USE_FIXTURE
+    if "def test_" in code:
         arguments = ["-m", "pytest", "--asyncio-mode=auto", "--basetemp=tmp", *arguments]
     elif "async def main" in code and "asyncio.run" not in code:
         code += "\nimport asyncio\nasyncio.run(main())\n"
+    if "from_env" in code:
+        code = f"import os\nos.environ['ETCDCTL_ENDPOINTS'] = {server.target!r}\n{code}"
     folder.mkdir()
     if "TlsOptions" in code:
         certificates = Certificates(folder / "pki")
@@ -77,12 +83,11 @@ def test_python_blocks_of_readme_and_docs_run(
     release: Release, server: Server, tmp_path: Path
 ) -> None:
     pages = [release.folder / "README.md", *sorted(release.folder.glob("docs/**/*.md"))]
-    blocks = [
-        code
-        for page in pages
-        if page.parent.name != "internals"
-        for code in re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
-    ]
+    blocks = []
+    for page in pages:
+        if page.parent.name != "internals":
+            codes = re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
+            blocks += ["\n".join(codes)] if page.name in CONTINUED_PAGES else codes
     assert len(blocks) >= 3
     for number, code in enumerate(blocks):
         run_block(code, server, tmp_path / str(number))

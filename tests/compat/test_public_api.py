@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+from unittest.mock import create_autospec
+
 import pytest
 from tools.public_api import find_breaks, list_python_names, parse_interface
 
+from kvorum.client import KeepAlive, Session
 from kvorum.embed import Config
 from tests.compat.releases import ROOT, TODAY, Release
 
 TOOL = ROOT / "tools" / "public_api.py"
+SUPERSEDED = {
+    "db80e84": [
+        f"call kvorum.client.Client.{name}: plain has become async-generator"
+        for name in ("kv.range_stream", "maintenance.snapshot")
+    ],
+    "6b488ab": [
+        f"call kvorum.client.{name}: plain has become coroutine"
+        for name in ("Election.campaign", "Election.resign", "Mutex.acquire", "Mutex.release")
+    ],
+}
+"""Where a release disagrees with `eaea29a`, which stands. Their results are used the same way."""
 
 
 def test_recorded_interface_is_still_there() -> None:
@@ -19,7 +33,9 @@ def test_python_names_of_each_release_are_still_there(release: Release) -> None:
     """This holds even if a line is deleted from the recorded list."""
     released = parse_interface(release.python(TOOL, "--python"))
     assert "python kvorum.client.Client.kv.put" in released
-    assert find_breaks(released, dict(list_python_names())) == []
+    assert released["call kvorum.client.Client.kv.put"]
+    expected = SUPERSEDED.get(release.commit[:7], [])
+    assert find_breaks(released, dict(list_python_names())) == expected
 
 
 def test_server_version_is_an_alias_of_version() -> None:
@@ -36,6 +52,9 @@ def test_server_version_is_an_alias_of_version() -> None:
         ("metric m: gauge label", "metric m: gauge", ["metric m: label is gone"]),
         ("command a b: --x", "command a: --x\ncommand a b", []),
         ("command a: --x", "command a\ncommand a b: --x", ["command a: --x is gone"]),
+        ("call f: plain", "call f: plain", []),
+        ("call f: coroutine", "call f: plain", ["call f: coroutine has become plain"]),
+        ("call f: plain", "call f: generator", ["call f: plain has become generator"]),
         ("python f: a * b", "python f: a= c= b= * d=", []),
         ("python f: a b=", "python f: a", ["python f: argument b is gone"]),
         ("python f: a b=", "python f: a c= b=", ["python f: argument b has moved"]),
@@ -48,3 +67,8 @@ def test_comparison_accepts_additions_and_reports_breaks(
     recorded: str, current: str, expected: list[str]
 ) -> None:
     assert find_breaks(parse_interface(recorded), parse_interface(current)) == expected
+
+
+@pytest.mark.parametrize("kind", [KeepAlive, Session])
+async def test_old_method_name_can_be_mocked(kind: type) -> None:
+    await create_autospec(kind, instance=True).wait_over()

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -216,6 +216,40 @@ def test_backup_store_restores_whole(written: Written, tmp_path: Path) -> None:
     if store.exists():
         TODAY.run("kvorum", "restore", f"--store={store}", f"--data-dir={data_dir}")
         check_served(data_dir, written.release, written.at_stop)
+
+
+def test_backup_store_keeps_its_lineages(release: Release, tmp_path: Path) -> None:
+    """Today's code restores each lineage of a release, and continues the last one."""
+    if not release.has_lineages:
+        return
+    store, anonymous = tmp_path / "store", replace(release, has_auth=False)
+    store.mkdir()
+
+    def backup(version: Release, *flags: str) -> str:
+        return version.run("kvorum", "backup", f"--store={store}", *flags)
+
+    def lineages(version: Release) -> list[dict[str, Any]]:
+        return json.loads(backup(version, "--list", "--output=json"))["lineages"]
+
+    with contextlib.ExitStack() as stack:
+        expected = []
+        for prefix in (b"wiped", b"current"):
+            server = stack.enter_context(start_server(env=release.variables))
+            asyncio.run(write_first(server.target, anonymous, 100))
+            asyncio.run(write_history(server.target, anonymous, prefix))
+            backup(release, "--once", f"--endpoints={server.target}")
+            expected.append(contents_at(server.target, anonymous))
+        released = lineages(release)
+        for lineage, listed, contents in zip(released, lineages(TODAY), expected, strict=True):
+            assert listed.items() >= lineage.items()
+            data_dir = tmp_path / lineage["id"]
+            flags = f"--store={store}", f"--lineage={lineage['id']}", f"--data-dir={data_dir}"
+            TODAY.run("kvorum", "restore", *flags)
+            check_served(data_dir, anonymous, contents)
+        asyncio.run(write_history(server.target, anonymous, b"later"))
+        backup(TODAY, "--once", f"--endpoints={server.target}")
+    counts = [(lineage["id"], len(lineage["backups"])) for lineage in lineages(TODAY)]
+    assert counts == [(released[0]["id"], 1), (released[1]["id"], 2)]
 
 
 @contextlib.contextmanager
