@@ -90,8 +90,16 @@ def test_every_caller_hears_what_stock_35_says_but_where_that_is_a_hole() -> Non
     check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))
 
 
+def with_fixed_watch_id(told: object) -> object:
+    """Since 3.5.6 a denied watch has the ID -1, because 0 may be that of another watch."""
+    if isinstance(told, tuple) and told[:3] == (0, True, True) and "denied" in told[-1]:
+        return (-1, *told[1:])
+    return told
+
+
 def check_only_holes_differ(ours: Answers, old: Answers, newest: Answers) -> None:
     """We answer as stock 3.5.1 (`old`), and where that has a hole, as stock 3.6 (`newest`)."""
+    old = {cell: with_fixed_watch_id(told) for cell, told in old.items()}
     found = differences(ours, old)
     assert {cell: told for cell, told in found.items() if not cell[0].startswith(CLOSED)} == {}
     # What 3.5.1 lets through is refused, and in the words of the release that does.

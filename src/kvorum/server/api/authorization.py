@@ -300,7 +300,7 @@ class CallerAccess:
         except WireError as error:
             # 3.5 has one cancel reason for all denials
             if self.options.version.cluster == Version(3, 5):
-                return Refusal(_status_text(PermissionDeniedError()), request.watch_id)
+                return Refusal(_status_text(PermissionDeniedError()))
             return Refusal(_status_text(error))
         return None
 

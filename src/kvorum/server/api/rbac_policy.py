@@ -2,8 +2,8 @@
 
 A rule reads the request, users and roles, and the keys of a lease; never the key-value store. The
 rules are those of stock 3.6 for every emulated version: 3.4 and 3.5.1 lack several of them
-(docs/internals/threat-model.md). As in stock, a malformed request is reported before a missing
-permission.
+(docs/internals/threat-model.md). Only AuthStatus differs: it is open to all since 3.7. As in stock,
+a malformed request is reported before a missing permission.
 
 Source: responses of stock 3.4.23, 3.5.1 and 3.6.16 (`tests/interop/auth_matrix.py`).
 """
@@ -216,6 +216,13 @@ def _alarm(subject: Subject, request: Any) -> None:
     (_user if request.action == AlarmRequest.GET else _root)(subject, request)
 
 
+def _auth_status(subject: Subject, request: Any) -> None:
+    if subject.options.version < Version(3, 7):
+        _root(subject, request)
+    else:
+        subject.auth_info()  # anyone may ask, but not with an invalid token
+
+
 def _user_get(subject: Subject, request: Any) -> None:
     if request.name != subject.auth_info().user:
         _root(subject, request)
@@ -271,7 +278,7 @@ POLICY: Final[Mapping[str, Rule]] = {
     "/etcdserverpb.Auth/Authenticate": _ANYONE,
     "/etcdserverpb.Auth/AuthEnable": _ROOT,
     "/etcdserverpb.Auth/AuthDisable": _ROOT,
-    "/etcdserverpb.Auth/AuthStatus": _ROOT_READ,
+    "/etcdserverpb.Auth/AuthStatus": Rule(_auth_status, is_linearizable=True, is_rechecked=True),
     "/etcdserverpb.Auth/UserAdd": _ROOT,
     "/etcdserverpb.Auth/UserGet": Rule(_user_get, is_linearizable=True, is_rechecked=True),
     "/etcdserverpb.Auth/UserList": _ROOT_READ,
