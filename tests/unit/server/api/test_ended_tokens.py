@@ -10,6 +10,7 @@ import pytest
 
 from kvorum.errors import (
     InvalidAuthTokenError,
+    NotLeaderError,
     PermissionDeniedError,
     UserEmptyError,
     WireError,
@@ -299,6 +300,43 @@ async def test_equal_long_reads_are_authorized_separately(tmp_path, monkeypatch)
             await member.change("auth_user_revoke_role", revoke)
         denied = PermissionDeniedError.text
         assert await member.finish(tasks) == [denied, None, denied]
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "owner", "wait"),
+    [
+        (AUTH + "UserAdd", {"name": b"new", "password": b"x"}, "credentials", "hash_password"),
+        ("/etcdserverpb.Maintenance/Snapshot", {}, "snapshots", "open_for_client"),
+        ("/etcdserverpb.Maintenance/Hash", {}, "maintenance", "hash_database"),
+    ],
+)
+async def test_call_is_denied_if_its_token_ends_during_background_work(
+    tmp_path, monkeypatch, path, fields, owner, wait
+):
+    async with member_with(tmp_path, monkeypatch) as member:
+        part = getattr(member.server.callers._parts, owner)
+        work = getattr(part, wait)
+
+        async def overtaken(*arguments):
+            await happen(member, "password change", b"bob")
+            return await work(*arguments)
+
+        monkeypatch.setattr(part, wait, overtaken)
+        with pytest.raises(WireError, match="invalid auth token"):
+            await member.call(await member.log_in(b"bob"), path, fields)
+
+
+async def test_queued_renewal_is_not_forwarded_after_its_token_ended(tmp_path, monkeypatch):
+    def renew_on_follower(lease_id):
+        raise NotLeaderError
+
+    async with member_with(tmp_path, monkeypatch) as member:
+        callers, token = member.server.callers, await member.log_in(b"bob")
+        monkeypatch.setattr(member.server.maintenance.leases, "renew", renew_on_follower)
+        renewal = callers.api(lambda: callers.caller(token, b"")).lease_renew(1)
+        await happen(member, "password change", b"bob")
+        with pytest.raises(InvalidAuthTokenError):
+            await renewal
 
 
 async def test_denied_lock_waiter_keeps_its_place_as_in_stock(tmp_path, monkeypatch):
