@@ -16,7 +16,7 @@ Source: docs/facts/client.md, "Watches"; IDs and the order of checks as in stock
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple, final
+from typing import TYPE_CHECKING, final
 
 from kvorum.errors import CompactedError, TooManyRequestsError
 from kvorum.mvcc.watch import response
@@ -45,14 +45,8 @@ TOO_MANY_FILTERS_REASON = "mvcc: watcher has too many filters"
 _FILTER_FLAGS = {WatchCreateRequest.NOPUT: NO_PUT, WatchCreateRequest.NODELETE: NO_DELETE}
 
 
-class Refusal(NamedTuple):
-    """The cancel reason of a denied watch, and the ID in its response."""
-
-    reason: str
-    watch_id: int = response.NO_WATCH_ID
-
-
-WatchAuthorizer = Callable[[WatchCreateRequest], Refusal | None]
+WatchAuthorizer = Callable[[WatchCreateRequest], str | None]
+"""Returns the cancel reason of a denied watch, or None."""
 
 
 def permit(_: WatchCreateRequest) -> None:
@@ -157,13 +151,14 @@ class WatchStream:
             elif not self._send_parts(parts):
                 self.is_blocked = True
 
-    def _refuse(self, reason: str, watch_id: int = response.NO_WATCH_ID) -> None:
-        self.reply(response.refused(self._hub.header(), reason, response.id_field(watch_id)))
+    def _refuse(self, reason: str) -> None:
+        id_part = response.id_field(response.NO_WATCH_ID)
+        self.reply(response.refused(self._hub.header(), reason, id_part))
 
     def _create(self, request: WatchCreateRequest) -> None:
         refusal = self._authorize(request)
         if refusal is not None:
-            return self._refuse(*refusal)
+            return self._refuse(refusal)
         if request.start_revision < 0 and self._hub.refuses_negative_start:
             return self._refuse(CompactedError.text)
         key, end = request.key or b"\0", request.range_end

@@ -25,7 +25,6 @@ from kvorum.errors import (
     WireError,
     status_of,
 )
-from kvorum.mvcc.watch.stream import Refusal
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import TxnRequest, WatchCreateRequest
 from kvorum.proto.versions import Version
@@ -63,7 +62,7 @@ class Access(AuthGate, Protocol):
     propose_canonical: ProposeCanonical
     read: Read
 
-    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None: ...
+    def watch_refusal(self, request: WatchCreateRequest) -> str | None: ...
 
     def without_token(self) -> Access:
         """Return the access of the caller's user, which outlasts the caller's token."""
@@ -92,7 +91,7 @@ class OpenAccess:
         self.propose_canonical: ProposeCanonical = parts.proposals.propose_canonical
         self.read: Read = parts.reads.read
 
-    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
+    def watch_refusal(self, request: WatchCreateRequest) -> str | None:
         return None
 
     def without_token(self) -> Access:
@@ -294,14 +293,14 @@ class CallerAccess:
         is_waiting = True
         return response
 
-    def watch_refusal(self, request: WatchCreateRequest) -> Refusal | None:
+    def watch_refusal(self, request: WatchCreateRequest) -> str | None:
         try:
             self.check(WATCH, request)
         except WireError as error:
             # 3.5 has one cancel reason for all denials
             if self.options.version.cluster == Version(3, 5):
-                return Refusal(_status_text(PermissionDeniedError()))
-            return Refusal(_status_text(error))
+                return _status_text(PermissionDeniedError())
+            return _status_text(error)
         return None
 
 
