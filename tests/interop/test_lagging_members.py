@@ -63,14 +63,27 @@ def write_far_ahead(cluster: Cluster) -> None:
         calls.compact(calls.revision() - 10)
 
 
+def is_compacted(cluster: Cluster, index: int) -> bool | None:
+    """Whether the log of the first member does not reach back to `index`."""
+    indexes = _COMPACTED.findall(cluster.members[0].log_text())
+    return True if indexes and int(indexes[-1]) > index else None
+
+
 def wait_compacted(cluster: Cluster, index: int) -> None:
-    """Return once the log of the first member does not reach back to `index`."""
+    problem = f"the log is not compacted beyond {index}"
+    wait_for(lambda: is_compacted(cluster, index), PASS_S, problem)
 
-    def beyond() -> bool | None:
-        found = _COMPACTED.findall(cluster.members[0].log_text())
-        return True if found and int(found[-1]) > index else None
 
-    wait_for(beyond, PASS_S, f"the log is not compacted beyond {index}")
+def outrun_last_member(cluster: Cluster) -> None:
+    """Write until the stopped member needs a snapshot. After one, the log is retained for 30 s."""
+    index = cluster.status(0).raftIndex
+    behind = KVORUM_BEHIND if is_kvorum(cluster.kinds[0]) else STOCK_BEHIND
+
+    def write_more() -> bool | None:
+        put_quickly(cluster.targets[0], b"more%d" % next(_numbers), behind)
+        return is_compacted(cluster, index)
+
+    wait_for(write_more, PASS_S, f"the log is not compacted beyond {index}", pause_s=1.0)
 
 
 _COMPACTED = re.compile(r'compacted [rR]aft logs?(?: at |","compact-index":)(\d+)')
@@ -284,14 +297,7 @@ def test_a_receiver_killed_at_any_point_gets_the_database_in_the_end(
             )
             time.sleep(patience_s * rng.uniform(0.5, 1.5))  # not a wait: the point of the kill
             cluster.kill(LAST)
-            if had_snapshot(cluster, LAST):
-                # It has it now; get further ahead for the next try.
-                put_quickly(
-                    cluster.targets[0],
-                    b"more%d" % next(_numbers),
-                    KVORUM_BEHIND if is_kvorum(kinds[0]) else STOCK_BEHIND,
-                )
-                cluster.members[LAST].log_path.unlink()
+            outrun_last_member(cluster)  # it may have stored the snapshot
         cluster.restart(LAST)
         cluster.wait_equal_hashes()
         assert not leftovers(cluster)
