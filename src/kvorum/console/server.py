@@ -15,6 +15,7 @@ import uvicorn
 from kvorum.cluster.urls import join_host_port, split_host_port
 from kvorum.console.api.call import Console
 from kvorum.console.app import create_app
+from kvorum.console.connections import Connections
 from kvorum.console.guard import HEADERS, Guard
 from kvorum.errors import ConfigError
 from kvorum.resolving import is_wildcard, listening_socket, resolve
@@ -108,7 +109,7 @@ async def serve(
         on_ready(
             f"{scheme}://{join_host_port(listener.host, bound.getsockname()[1])}/#token={token}"
         )
-        await _Server(config, stopping).serve([bound])
+        await _Server(config, stopping, bound).serve([])
 
 
 def _bind(listener: Listener) -> socket.socket:
@@ -126,15 +127,26 @@ def _bind(listener: Listener) -> socket.socket:
 
 
 class _Server(uvicorn.Server):
-    """Stops on an event, and leaves signals to the caller."""
+    """Accepts through `Connections`, stops on an event, and leaves signals to the caller."""
 
-    def __init__(self, config: uvicorn.Config, stopping: asyncio.Event) -> None:
+    def __init__(
+        self, config: uvicorn.Config, stopping: asyncio.Event, bound: socket.socket
+    ) -> None:
         super().__init__(config)
         self._stopping = stopping
+        self._bound = bound
+        self._connections = Connections(config, self.server_state)
+
+    async def main_loop(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            accepting = tasks.create_task(self._connections.accept_from(self._bound))
+            await super().main_loop()
+            accepting.cancel()
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
         yield
 
     async def on_tick(self, counter: int) -> bool:
+        self._connections.drop_idle()
         return await super().on_tick(counter) or self._stopping.is_set()
