@@ -115,6 +115,14 @@ groups:
     annotations:
       summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
       description: Renew it with `kvorum pki renew`; the member reloads it without a restart.
+  - alert: KvorumTlsReloadFailed
+    expr: kvorum_tls_reload_failed{job=~".*etcd.*"} == 1
+    for: 2m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $labels.instance }} cannot reload {{ $labels.path }}.'
+      description: Replace the file; the server log says what is wrong. An invalid CA file or CRL rejects all new connections, and an invalid key pair leaves the old one in use.
   - alert: KvorumRefusesLargeReads
     expr: increase(kvorum_long_reads_rejected_total{job=~".*etcd.*"}[15m]) > 0
     for: 5m

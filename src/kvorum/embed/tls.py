@@ -19,6 +19,7 @@ from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.server.metrics.family import Values
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
+from kvorum.tls.reload import reload_metrics
 
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsClient, TlsServer
@@ -129,12 +130,13 @@ class Security:
             self._expiry_timer.cancel()
 
     def values(self) -> Values:
-        """Return the certificates' expiry times as metrics."""
+        """Return the certificates' expiry times and the failed reloads as metrics."""
         return {
             "kvorum_certificate_expiration_timestamp_seconds": {
                 (cert.common_name, cert.source): cert.valid_until.timestamp()
                 for cert in self._certificates()
-            }
+            },
+            **reload_metrics(state for side in self._sides for state in side.reloads()),
         }
 
     def _certificates(self) -> Iterator[Certificate]:

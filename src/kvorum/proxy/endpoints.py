@@ -12,8 +12,9 @@ Source: observed on stock 3.5.1 and 3.6.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from http.client import HTTPException
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.methods import RANGE
@@ -32,13 +33,20 @@ from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.server.metrics.family import Values
+from kvorum.tls.reload import reload_metrics
+
+if TYPE_CHECKING:
+    from kvorum.tls.contexts import TlsServer
 
 REQUEST_TIMEOUT_S: Final = 5.0
 METRICS_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class ProxyEndpoints:
-    """The proxy's HTTP handler. `tls` is used for connections to the members."""
+    """The proxy's HTTP handler. `tls` is used for connections to the members.
+
+    `servers` are the TLS contexts of its listeners.
+    """
 
     def __init__(
         self,
@@ -50,9 +58,11 @@ class ProxyEndpoints:
         log: Logger,
         *,
         pprof: bool,
+        servers: Collection[TlsServer] = (),
     ) -> None:
         self._transport = transport
         self._tls = tls
+        self._servers = servers
         self._cache = cache
         self._watches = watches
         self._log = log
@@ -79,6 +89,7 @@ class ProxyEndpoints:
     def _values(self) -> Values:
         watches, cache = self._watches, self._cache
         return {
+            **reload_metrics(state for server in self._servers for state in server.reloads()),
             "etcd_grpc_proxy_cache_hits_total": cache.hits,
             "etcd_grpc_proxy_cache_keys_total": len(cache),
             "etcd_grpc_proxy_cache_misses_total": cache.misses,

@@ -89,6 +89,7 @@ class Proxy:
             services.watches,
             log,
             pprof=options.pprof,
+            servers={listener.server for listener in secured.values()},
         )
         self._listeners = [
             Listener(

@@ -16,6 +16,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
+from kvorum.tls.names import clipped
+
 _FATAL: Final = 2
 _GO_TEXTS: Final = {
     "unknown ca": "unknown certificate authority",
@@ -36,10 +38,10 @@ class Alert(IntEnum):
 
 
 class RejectedError(PermissionError):
-    """The peer's certificate was rejected."""
+    """The peer's certificate was rejected. The text is safe to log, whatever it quotes."""
 
     def __init__(self, reason: str, alert: Alert = Alert.BAD_CERTIFICATE) -> None:
-        super().__init__(reason)
+        super().__init__(clipped(reason))
         self.alert = alert
 
 
@@ -48,18 +50,31 @@ def plain_record(alert: Alert) -> bytes:
     return b"\x15\x03\x03\x00\x02" + bytes((_FATAL, alert))
 
 
-def encrypted_record(alert: Alert, cipher_suite: str, secret: bytes) -> bytes:
-    """Return an alert for TLS 1.3, as the first record under a traffic secret."""
+class TrafficKey:
+    """Protects the TLS 1.3 records of one direction, from the first under a traffic secret."""
 
-    def derive(label: bytes, size: int) -> bytes:
-        digest = hashes.SHA384() if cipher_suite.endswith("SHA384") else hashes.SHA256()
-        info = bytes((0, size, len(label))) + label + b"\0"
-        return HKDFExpand(digest, size, info).derive(secret)
+    def __init__(self, cipher_suite: str, secret: bytes) -> None:
+        def derive(label: bytes, size: int) -> bytes:
+            digest = hashes.SHA384() if cipher_suite.endswith("SHA384") else hashes.SHA256()
+            info = bytes((0, size, len(label))) + label + b"\0"
+            return HKDFExpand(digest, size, info).derive(secret)
 
-    key = derive(b"tls13 key", 16 if "AES_128" in cipher_suite else 32)
-    cipher = AESGCM(key) if "AES" in cipher_suite else ChaCha20Poly1305(key)
-    header = b"\x17\x03\x03\x00\x13"  # 3 bytes of content and 16 of the tag
-    return header + cipher.encrypt(derive(b"tls13 iv", 12), bytes((_FATAL, alert, 0x15)), header)
+        key = derive(b"tls13 key", 16 if "AES_128" in cipher_suite else 32)
+        self._cipher = AESGCM(key) if "AES" in cipher_suite else ChaCha20Poly1305(key)
+        self._iv = int.from_bytes(derive(b"tls13 iv", 12))
+        self._records = 0
+
+    def decrypt(self, header: bytes, body: bytes) -> bytes:
+        """Return the content of the next record. Raises InvalidTag."""
+        content = self._cipher.decrypt((self._iv ^ self._records).to_bytes(12), body, header)
+        self._records += 1
+        return content
+
+    def alert_record(self, alert: Alert) -> bytes:
+        """Return an alert as the first record."""
+        header = b"\x17\x03\x03\x00\x13"  # 3 bytes of content and 16 of the tag
+        content = bytes((_FATAL, alert, 0x15))
+        return header + self._cipher.encrypt(self._iv.to_bytes(12), content, header)
 
 
 def failure_text(reason: str) -> str:

@@ -5,12 +5,18 @@ from __future__ import annotations
 import io
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from kvorum.tls.handshakes import RECORD_BYTES_MAX
 
-if TYPE_CHECKING:
-    from kvorum.tls.session import Session
+
+class Session(Protocol):
+    """The methods of `session.Session` that a socket needs."""
+
+    def handshake(self, data: bytes) -> bool: ...
+    def take_output(self) -> bytes: ...
+    def encrypt(self, data: bytes) -> bytes: ...
+    def decrypt(self, data: bytes) -> tuple[bytes, bool]: ...
 
 
 class TlsSocket:

@@ -8,11 +8,11 @@ Source: etcd client/pkg/transport; checked against 3.5.1 and 3.6.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Container, Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from OpenSSL import SSL
@@ -22,59 +22,94 @@ from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.blocks import system_certificates
 from kvorum.tls.ciphers import CIPHER_SUITES, DEFAULT_CIPHERS
 from kvorum.tls.der import KEY_USAGE, Cert
-from kvorum.tls.files import check_pair, load_pair, revoked_serials
+from kvorum.tls.files import KeyPair, check_pair, read_pair, revoked_serials
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.inspection import Certificate, inspect
 from kvorum.tls.names import PeerIdentity
 from kvorum.tls.pem import read_chain, read_key
 from kvorum.tls.reload import Reloaded
-from kvorum.tls.session import Session, defer_verification, prefer_elliptic_curves
+from kvorum.tls.session import Session, defer_verification, prefer_elliptic_curves, select_protocol
 from kvorum.tls.trust import CLIENT_AUTH, SERVER_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 
 if TYPE_CHECKING:
     from kvorum.logs.logger import Logger
 
-PROTOCOLS: Final = (b"h2", b"http/1.1")
+T = TypeVar("T")
+
 VERSIONS: Final = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
 SECURITY_LEVEL: Final = "@SECLEVEL=1"
 """Allows RSA keys of 1024 bits, as Go does, and no SHA-1 signatures."""
 _PARTIAL_WRITE: Final = 1
 """SSL_MODE_ENABLE_PARTIAL_WRITE, which pyOpenSSL sets and has no name for."""
+_NO_CERTIFICATE_COMPRESSION: Final = 1 << 34
+"""SSL_OP_NO_RX_CERTIFICATE_COMPRESSION. Neither Go nor `screen` reads a compressed chain."""
+_TLS13_SUITES: Final = b"TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256"
+"""Those of Go, and of `TrafficKey`."""
+_REJECTING: Final = "rejecting new connections until they are valid"
 
 
-class Loaded(NamedTuple):
-    """The result of loading the TLS files."""
+class _Own(NamedTuple):
+    """Our key pair, which a client may lack, and the details of its certificate."""
 
-    context: SSL.Context
-    verifier: Verifier | None
-    """None if the remote certificate is not required or not verified."""
+    pair: KeyPair | None
     certificates: tuple[Certificate, ...]
-    """Our own certificate and those of the CAs."""
+
+
+class _Trusted(NamedTuple):
+    """The verifier for the trusted CAs, and their details."""
+
+    verifier: Verifier
+    certificates: tuple[Certificate, ...]
 
 
 class _Side:
-    """The reloading and verification shared by `TlsServer` and `TlsClient`."""
+    """The reloading and verification shared by `TlsServer` and `TlsClient`.
 
-    def __init__(
-        self,
-        info: TlsInfo,
-        files: tuple[str, ...],
-        load: Callable[[TlsInfo], Loaded],
-        log: Logger,
-    ) -> None:
+    The key pair, the CAs and the CRL are reloaded independently, so that a bad file never delays
+    the withdrawal of trust in another.
+    """
+
+    def __init__(self, info: TlsInfo, log: Logger, *, is_server: bool) -> None:
         self.info = info
-        self._loaded = Reloaded(files, partial(load, info), log)
+        self._is_server = is_server
+        self._trusted: Reloaded[_Trusted] | None = None
+        if info.wants_certificate if is_server else not info.is_self_signed:
+            load = partial(_load_trusted, info, CLIENT_AUTH if is_server else SERVER_AUTH)
+            self._trusted = Reloaded([info.trusted_ca_file], load, log, _REJECTING)
+        pair = (info.cert_file, info.key_file) if is_server else info.own_client_pair
+        files = (*pair, info.trusted_ca_file) if any(pair) else ()
+        self._own = Reloaded(files, partial(_load_server if is_server else _load_client, info), log)
         self._revoked: Reloaded[dict[int, datetime]] | None = None
         if info.crl_file:
-            self._revoked = Reloaded([info.crl_file], partial(revoked_serials, info.crl_file), log)
+            read_crl = partial(revoked_serials, info.crl_file)
+            self._revoked = Reloaded([info.crl_file], read_crl, log, _REJECTING)
+        self._built: tuple[_Own, _Trusted | None, SSL.Context] | None = None
 
     def certificates(self) -> tuple[Certificate, ...]:
         """Return the certificates in use."""
-        return self._loaded.now().certificates
+        trusted = self._trusted.valid() if self._trusted else None
+        return *self._own.now().certificates, *(trusted.certificates if trusted else ())
+
+    def reloads(self) -> list[tuple[str, bool]]:
+        """Return the certificate, CA and CRL file, each with whether it fails to load now."""
+        return [
+            (files.paths[0], files.valid() is None)
+            for files in (self._own, self._trusted, self._revoked)
+            if files is not None and files.paths
+        ]
+
+    def _context(self) -> SSL.Context:
+        """Return the context. Other CAs get a new one, which resumes no earlier session."""
+        own, built = self._own.now(), self._built
+        trusted = self._trusted.now() if self._trusted else None
+        if built is None or built[0] is not own or built[1] is not trusted:
+            context = _new_context(self.info, own.pair, is_server=self._is_server)
+            built = self._built = own, trusted, context
+        return built[2]
 
     def _admit(
-        self, verifier: Verifier | None, host: str | None, chain: Sequence[bytes], is_resumed: bool
+        self, host: str | None, chain: Sequence[bytes], *, is_resumed: bool, has_key: bool
     ) -> PeerIdentity:
         """Verify the remote certificate and return its identity. A client passes the `host`.
 
@@ -83,9 +118,14 @@ class _Side:
         """
         holder, info = PeerIdentity(), self.info
         serials: Sequence[int] = ()
-        if verifier is not None:
+        revoked: Container[int] = ()
+        if self._trusted is not None:
+            verifier = _require(self._trusted).verifier
+            revoked = _require(self._revoked) if self._revoked else ()
             try:
-                holder, serials = verifier.verify(chain, is_resumed=is_resumed)
+                holder, serials = verifier.verify(
+                    chain, is_resumed=is_resumed, has_key=has_key, revoked=revoked
+                )
                 if host is not None:
                     holder.check_host(host)
             except PermissionError as error:
@@ -97,7 +137,6 @@ class _Side:
         )
         if not is_allowed:
             raise RejectedError("client certificate authentication failed")
-        revoked = self._revoked.now() if self._revoked else {}
         for serial in serials:
             if serial in revoked:
                 text = f"transport: certificate serial {serial:x} revoked"
@@ -117,13 +156,11 @@ class TlsServer(_Side):
     """
 
     def __init__(self, info: TlsInfo, log: Logger) -> None:
-        files = (info.cert_file, info.key_file, info.trusted_ca_file)
-        super().__init__(info, files, _load_server, log)
+        super().__init__(info, log, is_server=True)
 
     def session(self) -> Session:
         """Return a session for an accepted connection."""
-        context, verifier, _ = self._loaded.now()
-        return Session(context, partial(self._admit, verifier, None) if verifier else None)
+        return Session(self._context(), partial(self._admit, None) if self._trusted else None)
 
 
 class TlsClient(_Side):
@@ -134,43 +171,48 @@ class TlsClient(_Side):
     """
 
     def __init__(self, info: TlsInfo, log: Logger) -> None:
-        files = (*info.own_client_pair, info.trusted_ca_file)
-        super().__init__(info, files, _load_client, log)
+        super().__init__(info, log, is_server=False)
 
     def session(self, host: str) -> Session:
         """Return the session for a connection to `host`."""
-        context, verifier, _ = self._loaded.now()
         name = self.info.server_name or host
-        return Session(context, partial(self._admit, verifier, name), name)
+        return Session(self._context(), partial(self._admit, name), name)
 
 
-def _load_server(info: TlsInfo) -> Loaded:
-    trust, cas = load_trust(info.trusted_ca_file) if info.wants_certificate else (None, [])
-    own = check_pair(info.cert_file, info.key_file, trust=_common_trust(info, trust))
+def _require(files: Reloaded[T]) -> T:
+    value = files.valid()
+    if value is None:
+        raise RejectedError(f"tls: no certificate is accepted while {files.paths[0]} is invalid")
+    return value
+
+
+def _load_trusted(info: TlsInfo, usage: str) -> _Trusted:
+    trust, cas = load_trust(info.trusted_ca_file)
+    return _Trusted(Verifier(trust, usage), tuple(cas))
+
+
+def _load_server(info: TlsInfo) -> _Own:
+    trust = load_trust(info.trusted_ca_file)[0] if info.trusted_ca_file else None
+    own = check_pair(info.cert_file, info.key_file, trust=trust if info.has_common_ca else None)
     if info.client_cert_file or info.client_key_file:
         check_pair(info.client_cert_file, info.client_key_file, is_server=False)
     if info.max_version == "TLS1.2":
         _check_signs_tls12(info)
-    context = _new_context(info)
-    load_pair(context, info.cert_file, info.key_file, trust if cas else None)
-    prefer_elliptic_curves(context)
-    context.set_alpn_select_callback(_select_protocol)
-    context.set_session_id(b"etcd")  # without it, OpenSSL fails clients that resume
-    if trust is not None:
-        defer_verification(context, is_server=True)
-    return Loaded(context, Verifier(trust, CLIENT_AUTH) if trust else None, (own, *cas))
+    pair = read_pair(info.cert_file, info.key_file, trust)
+    _new_context(info, pair, is_server=True)  # OpenSSL may reject the pair or the settings
+    return _Own(pair, (own,))
 
 
-def _load_client(info: TlsInfo) -> Loaded:
-    trust, found = (None, []) if info.is_self_signed else load_trust(info.trusted_ca_file)
-    context = _new_context(info)
-    cert_file, key_file = info.own_client_pair
+def _load_client(info: TlsInfo) -> _Own:
+    own, (cert_file, key_file) = _Own(None, ()), info.own_client_pair
     if cert_file:
-        own = check_pair(cert_file, key_file, trust=_common_trust(info, trust), is_server=False)
-        load_pair(context, cert_file, key_file, trust if found else None)
-        found.insert(0, own)
-    defer_verification(context, is_server=False)
-    return Loaded(context, Verifier(trust, SERVER_AUTH) if trust else None, tuple(found))
+        has_cas = info.trusted_ca_file and not info.is_self_signed
+        trust = load_trust(info.trusted_ca_file)[0] if has_cas else None
+        common = trust if info.has_common_ca else None
+        details = check_pair(cert_file, key_file, trust=common, is_server=False)
+        own = _Own(read_pair(cert_file, key_file, trust), (details,))
+    _new_context(info, own.pair, is_server=False)  # as above
+    return own
 
 
 def load_trust(ca_file: str) -> tuple[Trust, list[Certificate]]:
@@ -179,10 +221,6 @@ def load_trust(ca_file: str) -> tuple[Trust, list[Certificate]]:
         return Trust(map(Cert, system_certificates())), []
     cas = read_chain(ca_file, any_label=True)
     return Trust(cas), [inspect(ca_file, [ca], None) for ca in cas]
-
-
-def _common_trust(info: TlsInfo, trust: Trust | None) -> Trust | None:
-    return trust if info.has_common_ca and info.trusted_ca_file else None
 
 
 def _check_signs_tls12(info: TlsInfo) -> None:
@@ -196,13 +234,12 @@ def _check_signs_tls12(info: TlsInfo) -> None:
         )
 
 
-def _select_protocol(_: SSL.Connection, offered: list[bytes]) -> Any:
-    return next((name for name in PROTOCOLS if name in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
-
-
-def _new_context(info: TlsInfo) -> SSL.Context:
+def _new_context(info: TlsInfo, pair: KeyPair | None, *, is_server: bool) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
-    context.set_options(SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_COMPRESSION)
+    context.set_options(
+        SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_COMPRESSION | _NO_CERTIFICATE_COMPRESSION
+    )
+    context.set_tls13_ciphersuites(_TLS13_SUITES)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     context.clear_mode(_PARTIAL_WRITE)
     context.set_min_proto_version(VERSIONS[info.min_version or "TLS1.2"])
@@ -218,4 +255,12 @@ def _new_context(info: TlsInfo) -> SSL.Context:
         raise ConfigError(
             f"--cipher-suites: OpenSSL supports none of {named}; choose newer ones"
         ) from None
+    if pair is not None:
+        pair.use_in(context)
+    if is_server:
+        prefer_elliptic_curves(context)
+        select_protocol(context)
+        context.set_session_id(b"etcd")  # without it, OpenSSL fails clients that resume
+    if info.wants_certificate or not is_server:
+        defer_verification(context, is_server=is_server)
     return context

@@ -10,10 +10,11 @@ Source: RFC 5280, section 4.1; Go crypto/x509.
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, OID, SEQUENCE = 1, 2, 3, 4, 6, 0x30
+BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, NULL, OID, SEQUENCE = 1, 2, 3, 4, 5, 6, 0x30
 EMAIL, DNS_NAME, URI, IP_ADDRESS = 0x81, 0x82, 0x86, 0x87
 """The tags of the GeneralName types that Go supports."""
 
@@ -26,6 +27,9 @@ EXTENDED_KEY_USAGE: Final = "2.5.29.37"
 _VERSION, _EXTENSIONS, _UTC_TIME = 0xA0, 0xA3, 0x17
 _LONG_FORM: Final = 0x80
 _MAX_OID_BYTES: Final = 128
+_MAX_FIELDS: Final = 16
+_MAX_SHOWN_NAME_BYTES: Final = 2048
+_MAX_SHOWN_NAME_CHARACTERS: Final = 128
 _CHARSETS: Final = {0x14: "latin-1", 0x1E: "utf-16-be"}
 _NAME_ATTRIBUTES: Final = {
     "2.5.4.3": "CN",
@@ -51,10 +55,13 @@ class Element(NamedTuple):
         return bytes((self.tag, _LONG_FORM | len(length))) + length + self.value
 
 
-def split(data: bytes) -> list[Element]:
-    """Return the consecutive elements in `data`. Raises ValueError."""
-    elements, end = [], 0
+def split(data: bytes, limit: int | None = None) -> list[Element]:
+    """Return the consecutive elements in `data`, at most `limit`. Raises ValueError."""
+    elements: list[Element] = []
+    end = 0
     while end < len(data):
+        if len(elements) == limit:
+            raise ValueError("it has too many fields")
         tag, size = data[end : end + 2]
         start = end + 2
         if size & _LONG_FORM:
@@ -69,14 +76,15 @@ def split(data: bytes) -> list[Element]:
     return elements
 
 
-def sequence(data: bytes) -> list[Element]:
-    """Return the elements of the SEQUENCE in `data`. Raises ValueError."""
-    ((tag, value),) = split(data)
+def sequence(data: bytes, limit: int | None = None) -> list[Element]:
+    """Return the elements of the SEQUENCE in `data`, at most `limit`. Raises ValueError."""
+    ((tag, value),) = split(data, 1)
     if tag != SEQUENCE:
         raise ValueError("a SEQUENCE is expected")
-    return split(value)
+    return split(value, limit)
 
 
+@lru_cache(maxsize=256)
 def dotted(oid: Element) -> str:
     """Return an object identifier as text. Raises ValueError."""
     if oid.tag != OID or len(oid.value) > _MAX_OID_BYTES:
@@ -99,8 +107,10 @@ class Extension(NamedTuple):
     value: bytes
 
 
-class Cert:
-    """A parsed, unverified certificate.
+class Outline:
+    """The outer fields of a certificate, which cost the same to parse whatever it contains.
+
+    They suffice to check its signature, so an untrusted one is never decoded any further.
 
     Raises:
         ValueError: It is malformed.
@@ -108,28 +118,41 @@ class Cert:
 
     def __init__(self, der: bytes) -> None:
         self.der = der
-        signed, algorithm, signature = sequence(der)
+        signed, algorithm, signature = sequence(der, _MAX_FIELDS)
         if signature.tag != BIT_STRING or signature.value[:1] != b"\0":
             raise ValueError("its signature is no string of whole bytes")
         self.signed, self.signature = signed.encode(), signature.value[1:]
-        fields = sequence(self.signed)
+        fields = sequence(self.signed, _MAX_FIELDS)
         self.version = 1
         if fields and fields[0].tag == _VERSION:
-            (version,) = split(fields.pop(0).value)
+            (version,) = split(fields.pop(0).value, 1)
             self.version += int.from_bytes(version.value)
-        serial, inner_algorithm, issuer, validity, subject, key, *optional = fields
+        serial, inner_algorithm, issuer, validity, subject, key, *self._optional = fields
+        if serial.tag != INTEGER or any(field.tag != SEQUENCE for field in fields[1:6]):
+            raise ValueError("a field has the wrong type")
         if algorithm != inner_algorithm:
             raise ValueError("it names two signature algorithms")
         self.serial = int.from_bytes(serial.value, signed=True)
         if self.serial < 0:
             raise ValueError("its serial number is negative")
-        oid, *parameters = split(algorithm.value)
+        oid, *parameters = split(algorithm.value, _MAX_FIELDS)
         self.algorithm, self.algorithm_parameters = dotted(oid), parameters
         self.issuer, self.subject, self.public_key = issuer.value, subject.value, key.encode()
-        self.valid_from, self.valid_until = map(_time, split(validity.value))
+        self.valid_from, self.valid_until = map(_time, split(validity.value, 2))
+
+
+class Cert(Outline):
+    """A parsed, unverified certificate.
+
+    Raises:
+        ValueError: It is malformed.
+    """
+
+    def __init__(self, der: bytes) -> None:
+        super().__init__(der)
         self.common_name = dict(_attributes(self.subject)).get("CN", "")  # the last, as in Go
         self.extensions: dict[str, Extension] = {}
-        for field in optional:
+        for field in self._optional:
             if field.tag == _EXTENSIONS and self.version >= 3:
                 self._read_extensions(field.value)
         self._decode_extensions()
@@ -164,6 +187,15 @@ def name_text(name: bytes) -> str:
     except ValueError:
         return name.hex()
     return dict(attributes).get("CN") or ",".join(map("=".join, reversed(attributes)))
+
+
+def quoted_name(name: bytes) -> str:
+    """Return a subject or issuer for an error message, shortened if it is long."""
+    if len(name) > _MAX_SHOWN_NAME_BYTES:
+        return f"a name of {len(name)} bytes"
+    text = repr(name_text(name))
+    limit = _MAX_SHOWN_NAME_CHARACTERS
+    return text if len(text) <= limit else f"{text[:limit]}...{text[0]}"
 
 
 def _attributes(name: bytes) -> list[tuple[str, str]]:

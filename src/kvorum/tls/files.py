@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 from OpenSSL import SSL, crypto
 
@@ -11,9 +12,9 @@ from kvorum.errors import ConfigError
 from kvorum.tls.blocks import read_file
 from kvorum.tls.der import Cert
 from kvorum.tls.inspection import Certificate, inspect
-from kvorum.tls.pem import read_chain, read_crl, read_key
+from kvorum.tls.pem import SigningKey, read_chain, read_crl, read_key
 from kvorum.tls.session import use_chain
-from kvorum.tls.signatures import algorithm_problem, public_key
+from kvorum.tls.signatures import algorithm_problem, check_sent_keys, public_key
 from kvorum.tls.trust import Trust, time_problem
 
 
@@ -46,8 +47,27 @@ def check_pair(
     return found
 
 
-def load_pair(context: SSL.Context, cert_file: str, key_file: str, trust: Trust | None) -> None:
-    """Load a key pair into `context`. A lone leaf gets its intermediates from `trust`.
+class KeyPair(NamedTuple):
+    """The certificates that we send, as DER, and the key of the first."""
+
+    cert_file: str
+    chain: list[bytes]
+    key: SigningKey
+
+    def use_in(self, context: SSL.Context) -> None:
+        """Load the pair into `context`. Raises ConfigError."""
+        try:
+            use_chain(context, self.chain)
+            context.use_privatekey(self.key)
+        except (SSL.Error, crypto.Error) as error:
+            reasons = ", ".join(reason for *_, reason in error.args[0])
+            raise ConfigError(
+                f"{self.cert_file}: OpenSSL rejects it ({reasons}); reissue it"
+            ) from None
+
+
+def read_pair(cert_file: str, key_file: str, trust: Trust | None) -> KeyPair:
+    """Read a key pair. A lone leaf gets its intermediates from `trust`.
 
     Raises:
         ConfigError
@@ -56,14 +76,17 @@ def load_pair(context: SSL.Context, cert_file: str, key_file: str, trust: Trust 
     if trust is not None and len(chain) == 1:
         while cas := _intermediates(chain, trust):
             chain.append(max(cas, key=lambda ca: ca.valid_until))
-    # Drop CAs with unacceptable signatures: no path can use them, and OpenSSL rejects some.
-    helpful = [ca.der for ca in chain[1:] if not algorithm_problem(ca)]
+    helpful = [ca.der for ca in chain[1:] if _is_helpful(ca)]
+    return KeyPair(cert_file, [chain[0].der, *helpful], read_key(Path(key_file)))
+
+
+def _is_helpful(ca: Cert) -> bool:
+    """Return whether a path could use `ca`. Sending any other may get the chain rejected."""
     try:
-        use_chain(context, [chain[0].der, *helpful])
-        context.use_privatekey(read_key(Path(key_file)))
-    except (SSL.Error, crypto.Error) as error:
-        reasons = ", ".join(reason for *_, reason in error.args[0])
-        raise ConfigError(f"{cert_file}: OpenSSL rejects it ({reasons}); reissue it") from None
+        check_sent_keys([ca])
+    except ValueError:
+        return False
+    return not algorithm_problem(ca)
 
 
 def _intermediates(chain: list[Cert], trust: Trust) -> list[Cert]:

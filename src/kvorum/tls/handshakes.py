@@ -16,7 +16,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvorum.clock import monotonic_s
-from kvorum.tls.names import is_address_of, names_to_look_up
+from kvorum.tls.names import clipped, is_address_of, names_to_look_up
 
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
@@ -228,4 +228,4 @@ def _first_record_bytes(data: bytes) -> int:
 
 def describe_rejection(error: Exception) -> str:
     """Return the reason for a rejection, in Go's words for the common ones."""
-    return "i/o timeout" if isinstance(error, TimeoutError) else str(error)
+    return "i/o timeout" if isinstance(error, TimeoutError) else clipped(str(error))

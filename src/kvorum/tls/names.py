@@ -12,6 +12,17 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
+_DOMAIN: Final = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")
+_URI: Final = re.compile(
+    r"(?:(?P<scheme>[a-z][a-z\d+.-]*):)?(?://(?:(?P<user>[^/?#]*)@)?(?P<host>[^/?#]*))?"
+    r"(?P<path>[^?#]*)[^#]*(?P<fragment>.*)",
+    re.ASCII | re.IGNORECASE | re.DOTALL,
+)
+_URI_USER: Final = re.compile(r"[\w.:~!$&'()*+,;=%@-]*", re.ASCII)
+_URI_HOST: Final = re.compile(r"(\[[^\]]*\]|([\w.~!$&'()*+,;=<>\"\]-]|%25)*)(:\d*)*", re.ASCII)
+_BAD_ESCAPE: Final = re.compile(r"%(?![\da-fA-F]{2})")
+MAX_ERROR_BYTES: Final = 512
+"""Of an error message that quotes the remote side."""
 
 
 class PeerIdentity(NamedTuple):
@@ -31,9 +42,48 @@ class PeerIdentity(NamedTuple):
 
     def check_host(self, host: str) -> None:
         """Raise PermissionError unless the certificate is valid for `host`."""
-        if not self.is_called(host):
-            names = ", ".join((*self.dns_names, *self.addresses)) or "no host"
-            raise PermissionError(f"certificate is valid for {names}, not {host}")
+        if self.is_called(host):
+            return
+        names = ", ".join((*self.dns_names, *self.addresses))
+        if not names and _covers(self.common_name, host):
+            raise PermissionError(
+                "certificate relies on legacy Common Name field, use SANs instead"
+            )
+        shown = clipped(names or "no host", MAX_ERROR_BYTES // 2)
+        raise PermissionError(f"certificate is valid for {shown}, not {host}")
+
+
+def clipped(text: str, limit: int = MAX_ERROR_BYTES) -> str:
+    """Return `text` with its control characters escaped, cut to `limit` bytes."""
+    escaped = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text[: limit + 1]).encode()
+    if len(escaped) > limit:
+        escaped = escaped[: limit - 3] + b"..."
+    return escaped.decode(errors="ignore")
+
+
+def is_domain(text: str) -> bool:
+    """Return whether Go takes `text` for a domain: labels of visible ASCII characters."""
+    return bool(_DOMAIN.fullmatch(text))
+
+
+def is_uri(text: str) -> bool:
+    """Return whether Go parses `text` as the URI of a SAN. Source: Go net/url."""
+    parts = _URI.fullmatch(text)
+    assert parts is not None
+    scheme, user, host, path, fragment = parts.groups("")
+    if not (text.isascii() and text.partition("#")[0].isprintable()):
+        return False
+    if parts["host"] is None and not path.startswith("/"):
+        if scheme:
+            path = ""  # opaque, as in urn:x
+        elif ":" in path.partition("/")[0]:
+            return False
+    return bool(
+        _URI_USER.fullmatch(user)
+        and _URI_HOST.fullmatch(host)
+        and (not host or is_domain(host))
+        and not any(map(_BAD_ESCAPE.search, (user, path, fragment)))
+    )
 
 
 def names_to_look_up(holder: PeerIdentity, address: str) -> tuple[str, ...]:

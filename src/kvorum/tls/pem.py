@@ -22,6 +22,7 @@ from kvorum.tls.blocks import decode, read_certificates, read_file, read_private
 from kvorum.tls.der import Cert
 
 KEY_MODE = 0o600
+_CRL_BEGIN = b"-----BEGIN X509 CRL-----"
 
 SigningKey: TypeAlias = (
     ec.EllipticCurvePrivateKey
@@ -90,7 +91,9 @@ def read_crl(path: Path) -> dict[int, datetime]:
         return {}
     content = read_file(path)
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
-    if len(lists) != content.count(b"-----BEGIN X509 CRL-----"):
+    last_line = content.rpartition(b"\n")[2]
+    is_cut = lists and last_line and _CRL_BEGIN.startswith(last_line)
+    if is_cut or len(lists) != content.count(_CRL_BEGIN):
         raise ConfigError(f"{path}: not a valid CRL: a PEM block is malformed")
     try:
         crls = list(map(x509.load_der_x509_crl, lists or [content]))

@@ -29,54 +29,71 @@ class Reloaded(Generic[T]):
     """A value that is rebuilt when its files change. Thread-safe; call `now` on every use.
 
     Files are replaced one at a time, so a certificate and its key may briefly mismatch. While the
-    files are invalid, the previous value is kept and the reason is logged.
+    files are invalid, the reason is logged, and `now` returns the previous value. A value that
+    grants trust must not outlive its files: get it from `valid` instead.
 
     Args:
         paths: The files. Empty paths are ignored.
         make: Builds the value. Its errors must name the file.
         log: Receives reload messages.
+        consequence: What invalid files lead to, for the warning.
 
     Raises:
         ConfigError: The initial value cannot be built.
     """
 
-    def __init__(self, paths: Iterable[str], make: Callable[[], T], log: Logger) -> None:
-        self._paths = tuple(filter(None, paths))
+    def __init__(
+        self,
+        paths: Iterable[str],
+        make: Callable[[], T],
+        log: Logger,
+        consequence: str = "keeping the previous ones",
+    ) -> None:
+        self.paths = tuple(filter(None, paths))
         self._make = make
         self._log = log
-        self._contents = self._read()
+        self._consequence = consequence
+        self._contents: dict[str, bytes] | None = self._read()
+        """Of the last attempt to build the value; None if they are not known."""
         self._value = self._made()
         self._stamps: Stamps | None = None
-        self._invalid: Stamps = ()
+        """Of the files that the value was built from, once they have settled."""
         self._retry_s = 0.0
-        self._last_error = ""
+        self._error = ""
         self._renewing = Lock()
 
     def now(self) -> T:
-        """Return the current value, reloading it if the files have changed."""
-        stamps = self._stat_files()
-        if stamps != self._stamps:
-            with self._renewing:
+        """Return the latest value that could be built, reloading it if the files have changed."""
+        return self._current()[0]
+
+    def valid(self) -> T | None:
+        """Return the value of the files as they are now, or None while they are invalid."""
+        value, error = self._current()
+        return None if error else value
+
+    def _current(self) -> tuple[T, str]:
+        with self._renewing:
+            stamps = self._stat_files()
+            if stamps != self._stamps:
                 self._renew(stamps)
-        return self._value
+            return self._value, self._error
 
     def _renew(self, stamps: Stamps) -> None:
-        if stamps == self._invalid and monotonic_s() < self._retry_s:
-            return
+        previous, self._contents, self._stamps = self._contents, None, None
         try:
-            contents = self._read()
-            if contents != self._contents:
-                self._value = self._made()
-                self._log.info("reloaded TLS files", files=list(self._paths))
+            self._contents = contents = self._read()
+            if contents != previous or (self._error and monotonic_s() >= self._retry_s):
+                self._retry_s = monotonic_s() + RETRY_S
+                self._value, self._error = self._made(), ""
+                self._log.info("reloaded TLS files", files=list(self.paths))
         except ConfigError as error:
-            self._invalid, self._retry_s = stamps, monotonic_s() + RETRY_S
-            if self._last_error != str(error):
-                self._last_error = str(error)
-                self._log.warn("failed to reload TLS files; keeping the previous ones", error=error)
-            return
-        self._contents, self._last_error = contents, ""
+            if self._error != str(error):
+                self._error = str(error)
+                self._log.warn(f"failed to reload TLS files; {self._consequence}", error=error)
         newest_ms = max((stamp[2] for stamp in stamps if stamp), default=0) // 1_000_000
-        if unix_ms() - newest_ms > SETTLED_MS:
+        if self._stat_files() != stamps:  # `make` may have read other contents
+            self._contents = None
+        elif not self._error and unix_ms() - newest_ms > SETTLED_MS:
             self._stamps = stamps
 
     def _made(self) -> T:
@@ -85,14 +102,19 @@ class Reloaded(Generic[T]):
         except ConfigError:
             raise
         except Exception as error:  # libraries raise many types for a corrupt file
-            files = " or ".join(self._paths)
+            files = " or ".join(self.paths)
             raise ConfigError(f"{files}: it cannot be used: {error!r}") from error
 
     def _stat_files(self) -> Stamps:
-        return tuple(map(_stamp, self._paths))
+        return tuple(map(_stamp, self.paths))
 
     def _read(self) -> dict[str, bytes]:
-        return {path: read_file(path) for path in self._paths}
+        return {path: read_file(path) for path in self.paths}
+
+
+def reload_metrics(reloads: Iterable[tuple[str, bool]]) -> dict[str, dict[tuple[str, ...], float]]:
+    """Return the metric for files and whether they fail to load. A path may occur repeatedly."""
+    return {"kvorum_tls_reload_failed": {(path,): int(fails) for path, fails in sorted(reloads)}}
 
 
 def _stamp(path: str) -> tuple[int, int, int] | None:

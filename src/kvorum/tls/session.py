@@ -8,23 +8,35 @@ OpenSSL functions directly. No other module uses its private names.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, Protocol
 
 from OpenSSL import SSL, crypto
 from OpenSSL._util import exception_from_error_queue, ffi, lib
 
-from kvorum.tls.alerts import RejectedError, encrypted_record, failure_text, plain_record
+from kvorum.tls.alerts import RejectedError, TrafficKey, failure_text, plain_record
 from kvorum.tls.names import PeerIdentity, canonical_address
+from kvorum.tls.screen import Screen
 
 _BUFFER_BYTES: Final = 256 * 1024
 _GROUPS: Final = b"X25519:P-256:P-384:P-521/X25519MLKEM768"
 _ALERT_SECRETS: Final = (b"CLIENT_HANDSHAKE_TRAFFIC_SECRET", b"SERVER_TRAFFIC_SECRET_0")
 """The secrets with which a client and a server encrypt an alert that rejects the peer."""
+_REMOTE_SECRETS: Final = (b"SERVER_HANDSHAKE_TRAFFIC_SECRET", b"CLIENT_HANDSHAKE_TRAFFIC_SECRET")
+"""The secrets with which they decrypt the peer's certificates."""
+_ALPN_SELECTED, _ALPN_NO_OVERLAP = 0, 3
+PROTOCOLS: Final = (b"h2", b"http/1.1")
+MAX_HANDSHAKE_BYTES: Final = 256 * 1024
 
-Admit = Callable[[Sequence[bytes], bool], PeerIdentity]
-"""Verifies the remote chain, given whether the session is resumed. Raises RejectedError."""
+
+class Admit(Protocol):
+    """Verifies the remote chain. Raises RejectedError. For the arguments, see `Verifier.verify`."""
+
+    def __call__(
+        self, chain: Sequence[bytes], *, is_resumed: bool, has_key: bool
+    ) -> PeerIdentity: ...
 
 
 class _Scratch(threading.local):
@@ -57,6 +69,31 @@ def prefer_elliptic_curves(context: SSL.Context) -> None:
         lib.ERR_clear_error()  # OpenSSL before 3.5 has no ML-KEM
 
 
+def _select_protocol(_ssl: Any, out: Any, out_size: Any, offered: Any, size: int, _: Any) -> int:
+    names = ffi.buffer(offered, size)[:]
+    for protocol in PROTOCOLS:
+        entry, start = bytes((len(protocol),)) + protocol, 0
+        if entry in names:
+            while start < size and not names.startswith(entry, start):
+                start += 1 + names[start]
+            if start < size:
+                out[0], out_size[0] = offered + start + 1, len(protocol)
+                return _ALPN_SELECTED
+    return _ALPN_NO_OVERLAP
+
+
+_SELECT_PROTOCOL: Final = ffi.callback(
+    "int (*)(SSL *, unsigned char **, unsigned char *, unsigned char *, unsigned, void *)",
+    _select_protocol,
+    error=_ALPN_NO_OVERLAP,
+)
+
+
+def select_protocol(context: SSL.Context) -> None:
+    """Negotiate one of `PROTOCOLS`. pyOpenSSL's callback takes quadratic time for a long offer."""
+    lib.SSL_CTX_set_alpn_select_cb(context._context, _SELECT_PROTOCOL, ffi.NULL)
+
+
 def _accept_any(*_: object) -> bool:
     lib.ERR_clear_error()  # a failed check's error would make the next "want read" fatal
     return True
@@ -67,11 +104,12 @@ def defer_verification(context: SSL.Context, *, is_server: bool) -> None:
     if is_server:
         context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _accept_any)
     context.set_verify_depth(0)
-    wanted = _ALERT_SECRETS[is_server]
+    wanted = (_ALERT_SECRETS[is_server], _REMOTE_SECRETS[is_server])
 
     def keep_secret(connection: SSL.Connection, line: bytes) -> None:
         if line.startswith(wanted):
-            connection.set_app_data(bytes.fromhex(line.split()[2].decode()))
+            label, _, secret = line.split()
+            connection.get_app_data()[label] = bytes.fromhex(secret.decode())
 
     context.set_keylog_callback(keep_secret)
 
@@ -88,7 +126,18 @@ class Session:
         holder: The remote identity, once the handshake is complete.
     """
 
-    __slots__ = ("_admit", "_alert", "_connection", "_incoming", "_outgoing", "_ssl", "holder")
+    __slots__ = (
+        "_admit",
+        "_alert",
+        "_connection",
+        "_incoming",
+        "_is_server",
+        "_outgoing",
+        "_received_bytes",
+        "_screen",
+        "_ssl",
+        "holder",
+    )
 
     def __init__(
         self, context: SSL.Context, admit: Admit | None, server_name: str | None = None
@@ -99,6 +148,12 @@ class Session:
         self._outgoing = private._from_ssl
         self._admit = admit
         self._alert = b""
+        self._is_server = server_name is None
+        self._screen: Screen | None = Screen(
+            partial(admit, is_resumed=False, has_key=False) if admit else None
+        )
+        self._received_bytes = 0
+        connection.set_app_data({})  # the secrets, by label
         self.holder = PeerIdentity()
         if server_name is None:
             connection.set_accept_state()
@@ -116,39 +171,72 @@ class Session:
             RejectedError: The remote certificate was rejected.
             OSError: The handshake failed.
         """
-        lib.BIO_write(self._incoming, data, len(data))
-        is_over = True
+        if self._screen is None:
+            lib.BIO_write(self._incoming, data, len(data))
+            return True
+        is_over = False
         try:
-            self._connection.do_handshake()
-        except SSL.WantReadError:
-            is_over = False
-        except SSL.Error as error:
-            raise _failure(error) from None
-        if self._admit is None:
-            return is_over
-        # In TLS 1.2 the alert has to precede our ChangeCipherSpec, which may be in the output now.
-        is_tls12 = self._connection.get_protocol_version() == SSL.TLS1_2_VERSION
-        chain = self.peer_chain() if is_over or is_tls12 else []
-        if chain or is_over:
-            try:
-                self.holder = self._admit(chain, bool(lib.SSL_session_reused(self._ssl)))
-            except RejectedError as error:
-                suite, secret = self._connection.get_cipher_name(), self._connection.get_app_data()
-                self._alert = (
-                    plain_record(error.alert)
-                    if is_tls12
-                    else encrypted_record(error.alert, suite or "", secret)
-                )
-                raise
+            for part in self._screen.parts(data, self._is_tls12, self._remote_key):
+                is_over = self._advance(part)
+            self._received_bytes += len(data)
+            if not is_over and self._received_bytes > MAX_HANDSHAKE_BYTES:
+                raise RejectedError(f"tls: the handshake exceeds {MAX_HANDSHAKE_BYTES} bytes")
+        except RejectedError as error:
+            key = self._key(_ALERT_SECRETS[self._is_server])
+            self._alert = key.alert_record(error.alert) if key else plain_record(error.alert)
+            raise
         if is_over:
+            self._screen = None
             self._connection.set_app_data(None)
         return is_over
+
+    def _advance(self, data: bytes) -> bool:
+        lib.BIO_write(self._incoming, data, len(data))
+        failure, is_over = None, False
+        try:
+            self._connection.do_handshake()
+            is_over = True
+        except SSL.WantReadError:
+            pass
+        except SSL.Error as error:
+            failure = _failure(error).args
+        if self._admit is not None and (is_over or self._must_admit_early()):
+            is_resumed = bool(lib.SSL_session_reused(self._ssl))
+            chain = self.peer_chain()
+            if chain or is_over:
+                self.holder = self._admit(chain, is_resumed=is_resumed, has_key=failure is None)
+                self._admit = None
+        if failure:
+            raise OSError(*failure)
+        return is_over
+
+    def _must_admit_early(self) -> bool:
+        """Return whether the output of an unfinished handshake may hold what a rejection replaces.
+
+        In TLS 1.2 that is a client's certificate, even after a failure, or the ChangeCipherSpec
+        of a server that resumes. Otherwise the remote side first has to prove that it has its key.
+        """
+        if not self._is_tls12():
+            return False
+        if self._is_server:
+            return bool(lib.SSL_session_reused(self._ssl))
+        return bool(lib.BIO_get_mem_data(self._outgoing, ffi.new("char **")))
+
+    def _is_tls12(self) -> bool:
+        return self._connection.get_protocol_version() == SSL.TLS1_2_VERSION
+
+    def _remote_key(self) -> TrafficKey | None:
+        return self._key(_REMOTE_SECRETS[self._is_server])
+
+    def _key(self, label: bytes) -> TrafficKey | None:
+        secret = self._connection.get_app_data().get(label)
+        return TrafficKey(self._connection.get_cipher_name() or "", secret) if secret else None
 
     def peer_chain(self) -> list[bytes]:
         """Return the remote side's certificates as DER, leaf first."""
         leaf = self._connection.get_peer_certificate()
         if leaf is None:
-            return []
+            return self._screen.chain if self._screen and self._alert else []
         chain = (leaf, *(self._connection.get_peer_cert_chain() or ()))
         # OpenSSL includes the leaf in the chain on a client, but not on a server.
         return list(dict.fromkeys(crypto.dump_certificate(crypto.FILETYPE_ASN1, c) for c in chain))

@@ -23,7 +23,7 @@ from OpenSSL import crypto
 
 from kvorum.tls import der
 from kvorum.tls.der import Cert, Element
-from kvorum.tls.names import canonical_address
+from kvorum.tls.names import canonical_address, is_domain, is_uri
 
 _KEY: Final = ed25519.Ed25519PrivateKey.generate()
 _EARLIEST: Final = datetime(1950, 1, 1, tzinfo=UTC)
@@ -79,6 +79,8 @@ def validate(path: Sequence[Cert], now: datetime) -> None:
 
 def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
     cert = path[depth]
+    if not depth or cert is not path[-1]:
+        _check_names(cert)
     subject, issuer = (
         x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, str(number))])
         for number in (depth, depth + 1)
@@ -102,6 +104,14 @@ def _standin(path: Sequence[Cert], depth: int) -> crypto.X509:
         return crypto.X509.from_cryptography(builder.sign(_KEY, None))
     except crypto.Error:
         raise ValueError("malformed extension") from None
+
+
+def _check_names(cert: Cert) -> None:
+    """Raise ValueError for a SAN that Go cannot parse."""
+    for tag, value in cert.members(der.ALT_NAMES):
+        text = value.decode("latin-1")
+        if (tag == der.URI and not is_uri(text)) or (tag == der.EMAIL and not text.isascii()):
+            raise ValueError(f"cannot parse the name {text!r}")
 
 
 def _is_handled(cert: Cert, oid: str) -> bool:
@@ -150,6 +160,10 @@ def _subtrees(cert: Cert) -> Iterator[bytes]:
 
 def _constrained_names(cert: Cert, constraints: list[tuple[int, Element]]) -> Iterator[Element]:
     """Yield the names that must satisfy `constraints`. Raises ValueError for a malformed one."""
+    excluded_hosts: dict[bytes, list[Element]] = {}
+    for kind, name in constraints:
+        if kind == _EXCLUDED and name.tag == der.DNS_NAME:
+            excluded_hosts.setdefault(name.value.lower().partition(b".")[2], []).append(name)
     for name in cert.members(der.ALT_NAMES):
         if name.tag not in _NAME_TAGS:
             continue
@@ -158,12 +172,10 @@ def _constrained_names(cert: Cert, constraints: list[tuple[int, Element]]) -> It
             continue
         text = name.value.decode("ascii").lower()
         host = (urlsplit(text).hostname or "") if name.tag == der.URI else text.rpartition("@")[2]
-        if not all(host.split(".")) or (name.tag == der.URI and canonical_address(host)):
+        if not is_domain(text if name.tag == der.DNS_NAME else host) or (
+            name.tag == der.URI and canonical_address(host)
+        ):
             raise ValueError(f"the name {text!r} cannot be matched against name constraints")
         if name.tag == der.DNS_NAME and text.startswith("*") and "." in text:
             # A wildcard also matches an excluded host.
-            parent = name.value.lower().partition(b".")[2]
-            for kind, excluded in constraints:
-                is_sibling = excluded.value.lower().partition(b".")[2] == parent
-                if kind == _EXCLUDED and excluded.tag == der.DNS_NAME and is_sibling:
-                    yield excluded
+            yield from excluded_hosts.pop(name.value.lower().partition(b".")[2], ())

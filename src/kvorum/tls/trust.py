@@ -1,14 +1,16 @@
 """Certificate path building, with Go's rules.
 
-Every CA with the issuer's name is tried, and one valid path is enough. `signatures` verifies the
-signatures, and OpenSSL validates each path (`standins`).
+Every CA with the issuer's name is tried, and one valid path is enough. Unlike in Go, the signatures
+are verified from the trusted side, so untrusted keys are never used, and their extensions never
+decoded. OpenSSL validates each path (`standins`).
 
 Source: Go crypto/x509 (verify.go); compared with etcd 3.6 in tests/interop/test_tls_verdicts.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import count
 from typing import Final
@@ -16,8 +18,14 @@ from typing import Final
 from OpenSSL.SSL import X509VerificationCodes
 
 from kvorum.tls.alerts import Alert, RejectedError
-from kvorum.tls.der import ALT_NAMES, Cert, name_text
-from kvorum.tls.signatures import algorithm_problem, has_signed, public_key
+from kvorum.tls.der import ALT_NAMES, Cert, Outline, name_text, quoted_name
+from kvorum.tls.signatures import (
+    algorithm_problem,
+    check_cost,
+    check_sent_keys,
+    has_signed,
+    public_key,
+)
 from kvorum.tls.standins import InvalidPathError, validate
 
 SERVER_AUTH: Final = "1.3.6.1.5.5.7.3.1"
@@ -25,6 +33,10 @@ CLIENT_AUTH: Final = "1.3.6.1.5.5.7.3.2"
 ANY_USAGE: Final = "2.5.29.37.0"
 MAX_SIGNATURE_CHECKS: Final = 100
 """Per chain, as in Go: an unauthenticated client can send many CAs with the same name."""
+MAX_FAILED_COST: Final = 25
+"""The `check_cost` of the wrong signatures in a chain, which anybody can make."""
+UNCHARGED_CERTIFICATES: Final = 3
+"""The first of a chain are exempt from that: any number of trusted CAs may share a name."""
 
 
 class Trust:
@@ -35,14 +47,14 @@ class Trust:
         for ca in cas:
             self._by_name.setdefault(ca.subject, []).append(ca)
 
-    def __contains__(self, cert: Cert) -> bool:
+    def __contains__(self, cert: Outline) -> bool:
         return any(ca.der == cert.der for ca in self._by_name.get(cert.subject, ()))
 
     def issuers(self, cert: Cert) -> list[Cert]:
         """Return the trusted CAs that signed `cert`: several if one was renewed with its key."""
         return [ca for ca in self._by_name.get(cert.issuer, ()) if has_signed(ca, cert)]
 
-    def verify(self, chain: Sequence[Cert], usage: str = ANY_USAGE) -> list[Cert]:
+    def verify(self, chain: Sequence[Outline], usage: str = ANY_USAGE) -> list[Cert]:
         """Return a valid path from the first certificate of `chain` to a trust anchor.
 
         Args:
@@ -52,48 +64,121 @@ class Trust:
         Raises:
             RejectedError: There is no valid path.
         """
-        leaf, now = chain[0], datetime.now(UTC)
-        if problem := time_problem(leaf, "it", now):
+        now = datetime.now(UTC)
+        if problem := time_problem(chain[0], "it", now):
             raise RejectedError(problem, Alert.EXPIRED_CERTIFICATE)
-        try:
-            public_key(leaf, signs_handshakes=not leaf.is_ca)
-        except ValueError as error:
-            raise RejectedError(str(error)) from None
-        rejection = None
-        for path in [[leaf]] if leaf in self else self._paths([leaf], chain[1:], count(1)):
+        search, rejection = _Search(chain), None
+        for path in [[decoded(chain[0])]] if chain[0] in self else search.paths(self._by_name):
             found = _rejection(path, usage, now)
             if found is None:
                 return path
             if rejection is None or rejection.alert is Alert.EXPIRED_CERTIFICATE:
                 rejection = found  # an expired CA that has been renewed is not the cause
+        rejection = rejection or search.rejection
         raise rejection or RejectedError(self._unknown_issuer(chain), Alert.UNKNOWN_CA)
 
-    def _paths(
-        self, path: list[Cert], others: Sequence[Cert], checks: Iterator[int]
-    ) -> Iterator[list[Cert]]:
-        """Yield each extension of `path` that reaches a trust anchor by valid signatures."""
-        cert, seen = path[-1], set(map(_identity, path))
-        for cas, are_trusted in ((self._by_name.get(cert.issuer, ()), True), (others, False)):
-            for ca in cas:
-                if ca.subject != cert.issuer:
-                    continue
-                if next(checks) > MAX_SIGNATURE_CHECKS:
-                    return
-                if _identity(ca) not in seen and has_signed(ca, cert):
-                    longer = [*path, ca]
-                    yield from [longer] if are_trusted else self._paths(longer, others, checks)
-
-    def _unknown_issuer(self, chain: Sequence[Cert]) -> str:
+    def _unknown_issuer(self, chain: Sequence[Outline]) -> str:
         subjects = {ca.subject for ca in chain[1:] if ca.subject != ca.issuer}
         top = next((cert for cert in chain if cert.issuer not in subjects), chain[0])
-        issuer = name_text(top.issuer)
+        issuer = quoted_name(top.issuer)
         if problem := algorithm_problem(chain[0]) or algorithm_problem(top):
             return problem
-        if issuer in map(name_text, self._by_name):
-            return f"it was signed by a different CA that is also named {issuer!r}"
+        if issuer in map(quoted_name, self._by_name):
+            return f"it was signed by a different CA that is also named {issuer}"
         names = [name_text(name) for name in self._by_name]
         known = ", ".join([*names[:5], "..."] if names[5:] else names) or "none"
-        return f"it was signed by {issuer!r}, which is not trusted (trusted: {known})"
+        return f"it was signed by {issuer}, which is not trusted (trusted: {known})"
+
+
+class _Search:
+    """Finds the paths of valid signatures from the trust anchors to the leaf of one chain."""
+
+    def __init__(self, chain: Sequence[Outline]) -> None:
+        self._leaf = chain[0]
+        self._uncharged = chain[:UNCHARGED_CERTIFICATES]
+        self._by_issuer = _ancestors_by_issuer(chain)
+        self._signers: dict[bytes, list[Cert]] = {}
+        """For each certificate that descends from an anchor, the CAs that signed it."""
+        self._anchors: set[Cert] = set()
+        self._checks = self._failed_cost = 0
+        self.rejection: RejectedError | None = None
+        """Why a certificate that descends from an anchor may not sign others."""
+
+    def paths(self, anchors: Mapping[bytes, Sequence[Cert]]) -> Iterator[list[Cert]]:
+        """Yield the paths, leaf first. `anchors` are by subject."""
+        for issuer in self._by_issuer:
+            for anchor in anchors.get(issuer, ()):
+                self._anchors.add(anchor)
+                self._descend(anchor)
+        if self._leaf.der in self._signers:
+            yield from self._extend([decoded(self._leaf)], count(1))
+
+    def _descend(self, ca: Cert) -> None:
+        for cert in self._by_issuer.get(ca.subject, ()):
+            if cert.der == ca.der or not self._has_signed(ca, cert):
+                continue
+            signers = self._signers.setdefault(cert.der, [])
+            signers.append(ca)
+            if len(signers) == 1 and cert is not self._leaf:
+                intermediate = decoded(cert)
+                if problem := _signer_problem(intermediate):
+                    self.rejection = RejectedError(f"the CA {quoted_name(cert.subject)} {problem}")
+                else:
+                    self._descend(intermediate)
+
+    def _has_signed(self, ca: Cert, cert: Outline) -> bool:
+        is_charged = cert not in self._uncharged
+        # Twice Go's limit, since CAs that are not on the way up from the leaf are checked too.
+        if self._checks == 2 * MAX_SIGNATURE_CHECKS or (
+            is_charged and self._failed_cost >= MAX_FAILED_COST
+        ):
+            return False
+        self._checks += 1
+        is_signed = has_signed(ca, cert)
+        if is_charged and not is_signed:
+            self._failed_cost += check_cost(ca)
+        return is_signed
+
+    def _extend(self, path: list[Cert], steps: Iterator[int]) -> Iterator[list[Cert]]:
+        seen = set(map(_identity, path))
+        for ca in sorted(self._signers[path[-1].der], key=lambda ca: ca not in self._anchors):
+            if next(steps) > MAX_SIGNATURE_CHECKS:
+                return
+            if _identity(ca) not in seen:
+                longer = [*path, ca]
+                yield from [longer] if ca in self._anchors else self._extend(longer, steps)
+
+
+def _ancestors_by_issuer(chain: Sequence[Outline]) -> dict[bytes, list[Outline]]:
+    """Return the leaf and the certificates that its issuer's name leads to, each once."""
+    by_subject: dict[bytes, list[Outline]] = {}
+    for cert in {cert.der: cert for cert in chain[1:] if cert.der != chain[0].der}.values():
+        by_subject.setdefault(cert.subject, []).append(cert)
+    by_issuer: dict[bytes, list[Outline]] = {}
+    pending = deque(chain[:1])
+    while pending:
+        cert = pending.popleft()
+        by_issuer.setdefault(cert.issuer, []).append(cert)
+        pending += by_subject.pop(cert.issuer, ())
+    return by_issuer
+
+
+def _signer_problem(intermediate: Cert) -> str:
+    if not intermediate.is_ca:
+        return "is invalid: invalid CA certificate"
+    try:
+        check_sent_keys([intermediate])
+    except ValueError as error:
+        return f"is invalid: {error}"
+    return ""
+
+
+def decoded(cert: Outline) -> Cert:
+    """Return a certificate with its names and extensions. Raises RejectedError."""
+    try:
+        return cert if isinstance(cert, Cert) else Cert(cert.der)
+    except ValueError as error:
+        raise RejectedError(f"it is malformed: {error}") from None
 
 
 def allows(cert: Cert, usage: str) -> bool:
@@ -102,7 +187,7 @@ def allows(cert: Cert, usage: str) -> bool:
     return not usages or usage in usages or ANY_USAGE in (usage, *usages)
 
 
-def time_problem(cert: Cert, subject: str, now: datetime) -> str:
+def time_problem(cert: Outline, subject: str, now: datetime) -> str:
     """Return why `cert`, called `subject`, is not valid at `now`; empty if it is."""
     if now > cert.valid_until:
         return f"{subject} expired on {cert.valid_until:%F %T} UTC"
@@ -113,8 +198,12 @@ def time_problem(cert: Cert, subject: str, now: datetime) -> str:
 
 def _rejection(path: list[Cert], usage: str, now: datetime) -> RejectedError | None:
     def called(cert: Cert) -> str:
-        return "it" if cert is path[0] else f"the CA {name_text(cert.subject)!r}"
+        return "it" if cert is path[0] else f"the CA {quoted_name(cert.subject)}"
 
+    try:
+        public_key(path[0], signs_handshakes=not path[0].is_ca)
+    except ValueError as error:
+        return RejectedError(str(error))
     try:
         validate(path, now)
     except InvalidPathError as error:

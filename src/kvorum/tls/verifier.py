@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from datetime import UTC, datetime
 from hashlib import sha256
 from threading import Lock
 from typing import Final, NamedTuple
 
 from kvorum.tls.alerts import Alert, RejectedError
-from kvorum.tls.der import Cert
+from kvorum.tls.der import Outline
 from kvorum.tls.names import PeerIdentity, canonical_address
-from kvorum.tls.trust import Trust
+from kvorum.tls.signatures import check_sent_keys
+from kvorum.tls.trust import Trust, decoded
 
 MAX_REMEMBERED_CHAINS: Final = 65_536
 """A client whose chain has been evicted cannot resume its session."""
+MAX_UNUSED_BYTES: Final = 8 * 1024
+"""Go rejects a malformed certificate even if it is on no path. Only this much is checked."""
 
 
 class _Verified(NamedTuple):
@@ -36,9 +39,23 @@ class Verifier:
         self._lock = Lock()
 
     def verify(
-        self, chain: Sequence[bytes], *, is_resumed: bool
+        self,
+        chain: Sequence[bytes],
+        *,
+        is_resumed: bool,
+        has_key: bool = True,
+        revoked: Container[int] = (),
     ) -> tuple[PeerIdentity, tuple[int, ...]]:
         """Return the leaf's identity and the serial numbers of all certificates in `chain`.
+
+        A resumed session is judged by the last remembered chain of its leaf, which must therefore
+        be one that the owner of the leaf was admitted with.
+
+        Args:
+            chain: The leaf, then candidate intermediates.
+            is_resumed: The session is resumed, so `chain` may be the leaf alone.
+            has_key: The remote side has proved that it has the leaf's key.
+            revoked: Serial numbers for which the caller will reject the chain.
 
         Raises:
             RejectedError
@@ -55,6 +72,8 @@ class Verifier:
             raise RejectedError(text, Alert.EXPIRED_CERTIFICATE)
         if not (known and is_current and (is_resumed or known.chain_digest == digest)):
             known = self._verify(chain, digest)
+        if not has_key or any(serial in revoked for serial in known.serials):
+            return known.holder, known.serials
         with self._lock:
             self._verified.pop(leaf_digest, None)
             self._verified[leaf_digest] = known
@@ -64,10 +83,17 @@ class Verifier:
 
     def _verify(self, chain: Sequence[bytes], digest: bytes) -> _Verified:
         try:
-            certs = list(map(Cert, chain))
+            certs = list(map(Outline, chain))
+            check_sent_keys(certs)
         except ValueError as error:
             raise RejectedError(f"it is malformed: {error}") from None
-        path, leaf = self._trust.verify(certs, self._usage), certs[0]
+        path = self._trust.verify(certs, self._usage)
+        leaf, used, unused_bytes = path[0], {cert.der for cert in path}, 0
+        for cert in certs:
+            if cert.der not in used:
+                unused_bytes += len(cert.der)
+                if unused_bytes <= MAX_UNUSED_BYTES:
+                    decoded(cert)
         return _Verified(
             digest,
             PeerIdentity(

@@ -194,6 +194,17 @@ KVORUM = (
         remediation="Renew it with `kvorum pki renew`; the member reloads it without a restart.",
     ),
     Alert(
+        name="KvorumTlsReloadFailed",
+        expr="kvorum_tls_reload_failed{JOB} == 1",
+        wait="2m",
+        severity=CRITICAL,
+        summary="{{ $labels.instance }} cannot reload {{ $labels.path }}.",
+        remediation=(
+            "Replace the file; the server log says what is wrong. An invalid CA file or CRL "
+            "rejects all new connections, and an invalid key pair leaves the old one in use."
+        ),
+    ),
+    Alert(
         name="KvorumRefusesLargeReads",
         expr="increase(kvorum_long_reads_rejected_total{JOB}[15m]) > 0",
         wait="5m",

@@ -266,6 +266,11 @@ TLS: tuple[Family, ...] = (
         "common_name",
         "path",
     ),
+    gauge(
+        "kvorum_tls_reload_failed",
+        "1 while a changed certificate, CA or CRL file cannot be loaded.",
+        "path",
+    ),
 )
 """Kvorum only: see `embed.tls`."""
 

@@ -50,6 +50,7 @@ WELL: Series = {
     f"process_open_fds{ONE}": "50+0",
     f"process_max_fds{ONE}": "1000+0",
     f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{90 * 86400}+0",
+    f"kvorum_tls_reload_failed{ONE}": "0+0",
     f"kvorum_long_reads_rejected_total{ONE}": "7+0",
     f"kvorum_backup_healthy{ONE}": "1+0",
     f"kvorum_backup_stores_differ{ONE}": "0+0",
@@ -77,6 +78,7 @@ GOES_WRONG: dict[str, Series] = {
     "KvorumCertificateEnds": {
         f"kvorum_certificate_expiration_timestamp_seconds{ONE}": f"{9 * 86400}+0"
     },
+    "KvorumTlsReloadFailed": {f"kvorum_tls_reload_failed{ONE}": "1+0"},
     "KvorumRefusesLargeReads": {f"kvorum_long_reads_rejected_total{ONE}": "0+1"},
     "KvorumBackupLate": {f"kvorum_backup_healthy{ONE}": "0+0"},
     "KvorumBackupStoresDiffer": {f"kvorum_backup_stores_differ{ONE}": "1+0"},

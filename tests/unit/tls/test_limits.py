@@ -1,0 +1,221 @@
+"""What an unauthenticated peer can make a member compute and log, and what stays within limits."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+from OpenSSL import SSL
+
+from kvorum.logs.logger import NO_LOG, Event, Level
+from kvorum.logs.outputs import encode_json
+from kvorum.tls.alerts import RejectedError
+from kvorum.tls.contexts import VERSIONS, TlsClient, TlsServer
+from kvorum.tls.der import Cert
+from kvorum.tls.handshakes import RECORD_BYTES_MAX, describe_rejection
+from kvorum.tls.names import PeerIdentity, is_uri
+from kvorum.tls.session import Session, use_chain
+from kvorum.tls.trust import CLIENT_AUTH, Trust
+from kvorum.tls.verifier import Verifier
+from tests.chains import Case, authority, key_of, member, name
+from tests.seeds import seeds
+from tests.unit.tls import hostile
+from tests.unit.tls.test_acceptance import CA, files, issued, named
+
+CPU_S_MAX = 0.05
+LOG_BYTES_MAX = 2000
+
+
+class Metered:
+    """A session, with the CPU time of its handshake and the error that ended it."""
+
+    def __init__(self, session: Session) -> None:
+        self.session, self.cpu_s = session, 0.0
+        self.error: OSError | None = None
+        self.is_over = False
+
+    def exchange(self, data: bytes) -> bytes:
+        start_s = time.thread_time()
+        try:
+            for start in range(0, len(data) or 1, RECORD_BYTES_MAX):
+                self.is_over = self.session.handshake(data[start : start + RECORD_BYTES_MAX])
+        except OSError as error:
+            self.error = error
+        self.cpu_s += time.thread_time() - start_s
+        return self.session.take_output()
+
+
+def remote_context(chain: list[bytes], version: str, key: object = None) -> SSL.Context:
+    """Return a context that presents `chain`, asks for a certificate and accepts any."""
+    context = SSL.Context(SSL.TLS_METHOD)
+    context.set_cipher_list(b"DEFAULT:@SECLEVEL=0")
+    context.set_max_proto_version(VERSIONS[version])
+    context.set_verify(SSL.VERIFY_PEER, lambda *_: True)
+    context.set_session_id(b"test")
+    use_chain(context, chain)
+    context.use_privatekey(key or member().key)
+    return context
+
+
+def meet(side: TlsServer | TlsClient, context: SSL.Context) -> Metered:
+    is_server = isinstance(side, TlsServer)
+    ours = Metered(side.session() if is_server else side.session("localhost"))
+    remote, data = Session(context, None, "localhost" if is_server else None), b""
+    for _ in range(4):
+        remote.handshake(data)
+        data = ours.exchange(remote.take_output())
+        if ours.error or ours.is_over:
+            break
+    return ours
+
+
+def greet(server: TlsServer, data: bytes) -> Metered:
+    ours = Metered(server.session())
+    ours.exchange(data)
+    return ours
+
+
+def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
+    """The best of five counts: a garbage collection or a busy sibling core adds CPU time too."""
+    for _ in range(5):
+        if (ours := attempt()).cpu_s <= CPU_S_MAX:
+            break
+    text = describe_rejection(ours.error) if ours.error else ""
+    print(f"{ours.cpu_s * 1000:.1f} ms: {text[:100]}")
+    assert ours.cpu_s <= CPU_S_MAX
+    fields = {"remote_addr": "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535", "error": text}
+    event = Event(Level.WARN, "", "rpc/acceptor.py:185", "rejected connection", fields, "")
+    assert len(encode_json(event).encode()) <= LOG_BYTES_MAX
+    assert str(ours.error).isprintable()
+    assert len(str(ours.error).encode()) <= LOG_BYTES_MAX / 2  # a dialer logs it as it is
+    return ours
+
+
+@pytest.mark.parametrize("generate", hostile.CHAINS)
+def test_hostile_chain_is_rejected_with_little_cpu_and_log(
+    tmp_path: Path, generate: Callable[..., list[bytes]]
+) -> None:
+    for seed in seeds(12):
+        rng = Random(seed)
+        ca = authority("ca", rng.choice(hostile.KINDS))
+        info = files(tmp_path, issued(member(), ca))
+        context = remote_context(generate(rng, ca), rng.choice(list(VERSIONS)))
+        for side in (TlsServer(info, NO_LOG), TlsClient(info, NO_LOG)):
+            assert isinstance(assert_cheap(partial(meet, side, context)).error, RejectedError)
+
+
+def test_trusted_chain_with_hostile_extras_takes_little_cpu_without_its_key(tmp_path: Path) -> None:
+    """Anybody can replay a certificate. The handshake ends only where the key is needed."""
+    for seed in seeds(30):
+        rng = Random(seed)
+        ca = authority("ca", rng.choice(hostile.KINDS))
+        case = issued(member(), authority("x"), ca)
+        chain = case.chain + rng.choice(hostile.CHAINS)(rng, ca)
+        server = TlsServer(files(tmp_path, case), NO_LOG)
+        assert assert_cheap(partial(greet, server, hostile.without_key(chain))).error
+
+
+def test_hostile_client_hello_takes_little_cpu_and_log(tmp_path: Path) -> None:
+    info = files(tmp_path, issued(member()))
+    servers = [TlsServer(info, NO_LOG), TlsServer(replace(info, trusted_ca_file=""), NO_LOG)]
+    for seed in seeds(80):
+        rng = Random(seed)
+        assert_cheap(partial(greet, rng.choice(servers), hostile.client_hello(rng)))
+
+
+def test_endless_ignored_messages_end_the_handshake(tmp_path: Path) -> None:
+    client = Metered(TlsClient(files(tmp_path, issued(member())), NO_LOG).session("localhost"))
+    client.exchange(b"")
+    client.exchange(hostile.records(bytes(1_000_000)))  # HelloRequests
+    assert isinstance(client.error, RejectedError)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_large_valid_chains_are_accepted(tmp_path: Path, version: str) -> None:
+    deep = issued(member(), *(replace(CA, subject=name(f"ca {n}")) for n in range(100)))
+    namesakes = tuple(replace(CA, key=key_of("p384", n)) for n in range(40))
+    many_names = named("localhost", *(f"host-{n}.store.test" for n in range(2500)))
+    decoys = issued(member(), authority("x"), CA)
+    decoys.chain[1:1] = [
+        replace(authority("x"), serial=n).signed_by(authority("x")) for n in range(60)
+    ]
+    for case in (
+        deep,
+        issued(member(), authority("x"), replace(CA, key=key_of("p384", 99)), beside=namesakes),
+        issued(many_names),
+        decoys,
+    ):
+        info = replace(
+            files(tmp_path, issued(member())),
+            trusted_ca_file=files(tmp_path / "remote", case).trusted_ca_file,
+        )
+        for side in (TlsServer(info, NO_LOG), TlsClient(info, NO_LOG)):
+            ours = meet(side, remote_context(case.chain, version))
+            assert (ours.error, ours.session.holder.common_name) == (None, "member")
+
+
+def verify(case: Case) -> None:
+    Verifier(Trust(map(Cert, case.trusted)), CLIENT_AUTH).verify(case.chain, is_resumed=False)
+
+
+@pytest.mark.parametrize(
+    ("bits", "exponent_bits", "is_accepted"),
+    [(8192, 63, True), (8200, 17, False), (2048, 64, False)],
+)
+def test_rsa_limits_apply_to_an_unused_certificate(
+    bits: int, exponent_bits: int, is_accepted: bool
+) -> None:
+    case, key = issued(member()), hostile.rsa_key(Random(1), bits, exponent_bits)
+    case.chain.append(hostile.with_key(hostile.FORGER.signed_by(CA), key))
+    with nullcontext() if is_accepted else pytest.raises(RejectedError, match="RSA key"):
+        verify(case)
+
+
+def test_rsa_exponent_above_31_bits_signs_nothing() -> None:
+    numbers = key_of("rsa2048", 0).private_numbers()
+    p, q, exponent = numbers.p, numbers.q, 2**32 + 15  # a prime
+    d = pow(exponent, -1, (p - 1) * (q - 1))
+    public = rsa.RSAPublicNumbers(exponent, p * q)
+    key = rsa.RSAPrivateNumbers(
+        p, q, d, d % (p - 1), d % (q - 1), numbers.iqmp, public
+    ).private_key()
+    for case in (issued(member(), replace(CA, key=key)), issued(replace(member(), key=key))):
+        with pytest.raises(RejectedError):
+            verify(case)
+
+
+def test_malformed_names_are_rejected_although_a_trusted_ca_signed_them() -> None:
+    constrained = authority("ca").add(x509.NameConstraints([x509.DNSName("store")], None))
+    verify(issued(named("a b.store")))
+    with pytest.raises(RejectedError, match="cannot be matched"):
+        verify(issued(named("a b.store"), constrained))
+    uri = x509.SubjectAlternativeName([x509.UniformResourceIdentifier("spiffe://a b/etcd")])
+    with pytest.raises(RejectedError, match="cannot parse"):
+        verify(issued(member().add(uri)))
+
+
+@pytest.mark.parametrize(
+    ("uris", "are_valid"),
+    [
+        (
+            "spiffe://store/ns/a%20b|urn:a:%zz|//h|a/b:c|https://u:p@[::1]:80/?%#f|file:///a b|*|",
+            True,
+        ),
+        (":a|1a:b|a://h:x|a://h./|a://h/%zz|a://h h|a://[::1|a://%41|a:\n|a://u^@h|a:b#%", False),
+    ],
+)
+def test_uris_are_parsed_as_in_go(uris: str, are_valid: bool) -> None:
+    assert [uri for uri in uris.split("|") if is_uri(uri) != are_valid] == []
+
+
+def test_wrong_host_error_is_short_for_any_names() -> None:
+    with pytest.raises(PermissionError, match=r"^certificate is valid for \\n.{,300}, not host$"):
+        PeerIdentity("", ("\n" * 1000,) * 1000).check_host("host")
