@@ -18,6 +18,10 @@ _REASONS: Final = (
     ("not look like a TLS handshake", "it does not use TLS: write http:// instead of https://"),
     ("x509: certificate has expired", "its certificate has expired: renew it"),
     (
+        "x509: certificate relies on legacy Common Name",
+        "its certificate has the host name only as its CN: reissue it with a subjectAltName",
+    ),
+    (
         "x509: certificate is valid for",
         "its certificate is not valid for this host name or address",
     ),

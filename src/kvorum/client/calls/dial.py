@@ -18,7 +18,7 @@ from urllib.parse import unquote
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
 from kvorum.client.calls.status import CLOSED, describe_loss, go_text
-from kvorum.client.calls.tls import EXPIRED, UNKNOWN_AUTHORITY, ClientTls, TlsOptions
+from kvorum.client.calls.tls import ClientTls, TlsOptions
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -27,12 +27,6 @@ DIAL_TIMED_OUT: Final = "connection timed out"
 HANDSHAKE_FAILED: Final = "authentication handshake failed: "
 STAGGER_S: Final = 0.25
 """The head start of each address of a host name over the next."""
-_VERIFY_TEXTS: Final = {
-    **dict.fromkeys((2, 18, 19, 20, 21), UNKNOWN_AUTHORITY),
-    **dict.fromkeys((9, 10), EXPIRED),
-    **dict.fromkeys((62, 64), "certificate is valid for other names"),
-}
-"""By the X509_V_ERR codes of OpenSSL's x509_vfy.h."""
 
 Route = tuple[int, Any, "SSLContext | None", str]
 """An address family, a socket address, and for TLS the context and the server's name."""
@@ -73,10 +67,10 @@ class Dialer:
         if endpoint.text in self._needs_go_rules:
             return None
         if endpoint.is_unix:
-            return sock.family, _path_of(endpoint), context, _server_name(endpoint)
+            return sock.family, _path_of(endpoint), context, endpoint.host
         with suppress(OSError):  # it has been closed
             if proxy_for(endpoint.host, _port_of(endpoint), os.environ) is None:
-                return sock.family, sock.getpeername(), context, _server_name(endpoint)
+                return sock.family, sock.getpeername(), context, endpoint.host
         return None
 
     async def _open_verified(self, endpoint: Endpoint) -> _Held:
@@ -87,27 +81,17 @@ class Dialer:
 
         with _closed_on_error(sock):  # only now: loading the system's CAs is slow
             tls = self._tls = self._tls or ClientTls(TlsOptions(), verify=self._verify)
-        rejection = ""
         if endpoint.text not in self._needs_go_rules:
-            try:
+            with suppress(SSLCertVerificationError):  # Go accepts some that OpenSSL rejects
                 return await _open(sock, endpoint, tls.context)
-            except SSLCertVerificationError as error:  # Go accepts some that OpenSSL rejects
-                rejection = _VERIFY_TEXTS.get(error.verify_code, error.verify_message)
             sock = await _open_socket(endpoint)
+        with _closed_on_error(sock):
+            context = tls.go_context
         try:
-            held = await _open(sock, endpoint, tls.unverified_context)
-        except OSError:
-            if not rejection:
-                raise
-            # In TLS 1.2 the server may reject our certificate before we can see its chain.
-            raise OSError(f"{HANDSHAKE_FAILED}x509: {rejection}") from None
-        try:
-            tls.verify_as_go(held.transport.get_extra_info("ssl_object"), endpoint.host)
-        except PermissionError as error:
-            held.transport.abort()
+            held = await _open(sock, endpoint, context)
+        except SSLCertVerificationError as error:
             self._needs_go_rules.discard(endpoint.text)
-            text = "".join(filter(str.isprintable, str(error)))  # it quotes the server's names
-            raise OSError(f"{HANDSHAKE_FAILED}x509: {text}") from None
+            raise OSError(f"{HANDSHAKE_FAILED}x509: {error.verify_message}") from None
         self._needs_go_rules.add(endpoint.text)
         return held
 
@@ -132,7 +116,7 @@ async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | N
     loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
     held = _Held(sock)
-    tls = {} if context is None else {"ssl": context, "server_hostname": _server_name(endpoint)}
+    tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
     try:
         await create(lambda: held, sock=sock, **tls)
     except OSError as error:
@@ -143,10 +127,6 @@ async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | N
     if held.problem:
         raise OSError(held.problem)
     return held
-
-
-def _server_name(endpoint: Endpoint) -> str:
-    return endpoint.host.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
 
 
 def _path_of(endpoint: Endpoint) -> str:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from http.client import HTTPConnection, HTTPSConnection
+import ssl
+from contextlib import suppress
+from http.client import HTTPS_PORT, HTTPConnection
+from typing import Any
 
 from kvorum.client.calls.endpoint import TlsUse, parse_endpoint
-from kvorum.client.calls.tls import TlsOptions, load_context
+from kvorum.client.calls.tls import ClientTls, TlsOptions
+from kvorum.tls.blocking import TlsSocket
+from kvorum.tls.handshakes import RECORD_BYTES_MAX
 
 
 def http_connection(
     endpoint: str, tls: TlsOptions | None, *, verify: bool, timeout_s: float
 ) -> HTTPConnection:
-    """Return an HTTP connection that uses TLS whenever a gRPC client with `tls` would.
+    """Return an HTTP connection that uses TLS whenever and however a gRPC client with `tls` would.
 
     Args:
         endpoint: As the user wrote it. Unix sockets are not supported.
@@ -21,6 +26,70 @@ def http_connection(
     """
     parsed = parse_endpoint(endpoint)
     if parsed.tls is TlsUse.ALWAYS or (parsed.tls is TlsUse.IF_CONFIGURED and tls is not None):
-        context = load_context(tls or TlsOptions(), verify=verify)
-        return HTTPSConnection(parsed.address, timeout=timeout_s, context=context)
+        contexts = ClientTls(tls or TlsOptions(), verify=verify, protocol="http/1.1")
+        return SecureConnection(parsed.address, timeout_s, contexts)
     return HTTPConnection(parsed.address, timeout=timeout_s)
+
+
+class SecureConnection(HTTPConnection):
+    """An HTTPS connection.
+
+    Attributes:
+        certificate: What the server last presented, as DER, even if the handshake failed.
+    """
+
+    default_port = HTTPS_PORT
+
+    def __init__(self, address: str, timeout_s: float, tls: ClientTls) -> None:
+        super().__init__(address, timeout=timeout_s)
+        self._tls = tls
+        self.certificate = b""
+
+    def connect(self) -> None:
+        with suppress(ssl.SSLCertVerificationError):  # Go accepts some that OpenSSL rejects
+            self._connect(self._tls.context)
+            return
+        self._connect(self._tls.go_context)
+
+    def _connect(self, context: ssl.SSLContext) -> None:
+        session = _Session(context, self.host)
+        super().connect()
+        try:
+            self.sock = TlsSocket(self.sock, session)
+        except BaseException:
+            self.sock.close()  # `close` would also forget the request that is being sent
+            self.sock = None
+            raise
+        finally:
+            self.certificate = b"".join(session.inner.chain[:1])
+
+
+class _Session:
+    """An `ssl` session in memory, for `TlsSocket`."""
+
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.inner: Any = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+
+    def handshake(self, data: bytes) -> bool:
+        self._incoming.write(data)
+        with suppress(ssl.SSLWantReadError):
+            self.inner.do_handshake()
+            return True
+        return False
+
+    def take_output(self) -> bytes:
+        return self._outgoing.read()
+
+    def encrypt(self, data: bytes) -> bytes:
+        self.inner.write(data)
+        return self.take_output()
+
+    def decrypt(self, data: bytes) -> tuple[bytes, bool]:
+        self._incoming.write(data)
+        chunks = []
+        with suppress(ssl.SSLWantReadError):
+            while chunk := self.inner.read(RECORD_BYTES_MAX):
+                chunks.append(chunk)
+            return b"".join(chunks), True
+        return b"".join(chunks), False

@@ -7,16 +7,27 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 from kvorum.errors import ConfigError
 
 if TYPE_CHECKING:
     import ssl
 
+    from kvorum.client.calls.handshake import Judge
+    from kvorum.tls.verifier import Verifier
+
 UNKNOWN_AUTHORITY = "certificate signed by unknown authority"
 EXPIRED = "certificate has expired or is not yet valid"
+_GATED_CRYPTO_OIDS = (
+    bytes.fromhex("06096086480186f8420401"),
+    bytes.fromhex("060a2b0601040182370a0303"),
+)
+"""Netscape's and Microsoft's Server Gated Cryptography, which OpenSSL takes for serverAuth."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,62 +48,73 @@ class TlsOptions:
 class ClientTls:
     """The TLS contexts of one client. The files are read once.
 
-    OpenSSL verifies first, because it is quick to load. A certificate that it rejects is verified
-    again by Go's rules, so the client reaches every member that etcd's client reaches.
+    OpenSSL verifies first (`context`), because it is quick to load. If it rejects a certificate, a
+    second connection applies Go's rules (`go_context`), so the client reaches every member that
+    etcd's client reaches. A rejection is an `ssl.SSLCertVerificationError`, and the server does
+    not get our certificate.
 
     Raises:
         ConfigError: A file is unreadable or invalid.
     """
 
-    def __init__(self, options: TlsOptions, *, verify: bool) -> None:
+    def __init__(self, options: TlsOptions, *, verify: bool, protocol: str = "h2") -> None:
         if (options.cert_file is None) != (options.key_file is None):
             raise ConfigError(
                 "KeyFile and CertFile must both be present"
                 f"[key: {options.key_file or ''}, cert: {options.cert_file or ''}]"
             )
         self._roots = _read_roots(options) if verify or options.ca_file is not None else []
-        pair = _read_pair(options)
-        self.unverified_context = self.context = _new_context(options, None, pair)
-        if verify:
-            self.context = _new_context(options, self._roots, pair)
-        for context in (self.context, self.unverified_context):
-            context.set_alpn_protocols(["h2"])
+        self._options, self._pair, self._protocol = options, _read_pair(options), protocol
+        self.context = self._new_context(
+            self._roots if verify else None, _check_usage if verify else None
+        )
 
-    def verify_as_go(self, session: Any, host: str) -> None:
-        """Verify the certificate of an `ssl.SSLObject`.
+    @cached_property
+    def go_context(self) -> ssl.SSLContext:
+        """The context that verifies by Go's rules alone."""
+        from kvorum.tls import der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
 
-        Raises:
-            PermissionError: It is rejected. Common causes have Go's text.
-        """
-        import ssl  # noqa: PLC0415
+        roots = []
+        for root in self._roots:
+            with suppress(ValueError):  # only OpenSSL can use it
+                roots.append(der.Cert(root))
+        go_verifier = verifier.Verifier(trust.Trust(roots), trust.SERVER_AUTH)
+        return self._new_context(None, partial(_verify_as_go, go_verifier))
 
-        from kvorum.tls import alerts, der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
+    def _new_context(self, roots: list[bytes] | None, judge: Judge | None) -> ssl.SSLContext:
+        context = _new_context(self._options, roots, self._pair, judge)
+        context.set_alpn_protocols([self._protocol])
+        return context
 
-        try:
-            roots = trust.Trust(map(der.Cert, self._roots))
-        except ValueError as error:
-            raise PermissionError(f"a CA certificate is malformed: {error}") from None
-        # Public since Python 3.13.
-        sent = session._sslobj.get_unverified_chain() or ()
-        chain = [ssl.PEM_cert_to_DER_cert(cert.public_bytes()) for cert in sent]
-        try:
-            holder, _ = verifier.Verifier(roots, trust.SERVER_AUTH).verify(chain, is_resumed=False)
-        except alerts.RejectedError as error:
-            texts = {
-                alerts.Alert.UNKNOWN_CA: UNKNOWN_AUTHORITY,
-                alerts.Alert.EXPIRED_CERTIFICATE: EXPIRED,
-            }
-            raise PermissionError(texts.get(error.alert, str(error))) from None
-        holder.check_host(host)
+
+def _check_usage(path: Sequence[bytes], _host: str) -> None:
+    """Leave a path to Go's rules if OpenSSL may have accepted it without serverAuth."""
+    if any(oid in cert for cert in path for oid in _GATED_CRYPTO_OIDS):
+        raise PermissionError("certificate specifies an incompatible key usage")
+
+
+def _verify_as_go(verifier: Verifier, chain: Sequence[bytes], host: str) -> None:
+    """Raise PermissionError unless Go accepts `chain`. Common causes have Go's text."""
+    from kvorum.tls.alerts import Alert, RejectedError  # noqa: PLC0415 - cryptography
+
+    try:
+        holder, _ = verifier.verify(chain, is_resumed=False)
+    except RejectedError as error:
+        texts = {Alert.UNKNOWN_CA: UNKNOWN_AUTHORITY, Alert.EXPIRED_CERTIFICATE: EXPIRED}
+        raise PermissionError(texts.get(error.alert, str(error))) from None
+    holder.check_host(host)
 
 
 def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
     """Build an `ssl.SSLContext` for HTTP/1.1. Without `verify`, it accepts any certificate.
 
+    On a socket it applies OpenSSL's rules alone; `http_connection` applies the client's.
+
     Raises:
         ConfigError: A file is invalid.
     """
-    return _new_context(options, _read_roots(options) if verify else None, _read_pair(options))
+    roots = _read_roots(options) if verify else None
+    return _new_context(options, roots, _read_pair(options), _check_usage if verify else None)
 
 
 def _read_roots(options: TlsOptions) -> list[bytes]:
@@ -129,11 +151,18 @@ def _load_pair(context: ssl.SSLContext, options: TlsOptions, pair: bytes) -> Non
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
 
 
-def _new_context(options: TlsOptions, roots: list[bytes] | None, pair: bytes) -> ssl.SSLContext:
-    """Build a context that trusts `roots`, or any certificate if that is None."""
+def _new_context(
+    options: TlsOptions, roots: list[bytes] | None, pair: bytes, judge: Judge | None
+) -> ssl.SSLContext:
+    """Build a context that trusts `roots`, or any certificate if that is None, and asks `judge`."""
     import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    from kvorum.client.calls.handshake import JudgingContext  # noqa: PLC0415 - as above
+
+    context = JudgingContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.judge = judge
+    context.hostname_checks_common_name = False
+    context.options |= ssl.OP_NO_RENEGOTIATION  # it could replace the judged certificate
     if roots is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

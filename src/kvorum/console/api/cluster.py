@@ -32,8 +32,12 @@ async def session(call: Call) -> Documents:
 async def status(call: Call) -> Documents:
     view = _permitted(await fetch_cluster_status(call.client))
     reached = [member for member in view.members if member.status]
+    tls, verify = call.console.tls, call.client.transport.options.verify_tls
     results = await asyncio.gather(
-        *(asyncio.to_thread(probe_member, member.endpoint, call.console.tls) for member in reached)
+        *(
+            asyncio.to_thread(probe_member, member.endpoint, tls, verify=verify)
+            for member in reached
+        )
     )
     probes = {member.id: probe for member, probe in zip(reached, results, strict=True)}
     size = max((member.status.dbSize for member in reached if member.status), default=None)

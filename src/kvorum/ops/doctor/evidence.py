@@ -56,14 +56,18 @@ async def collect_evidence(
     """
     view = await fetch_cluster_status(client)
     reached = [member for member in view.members if member.status is not None]
+    verify = client.transport.options.verify_tls
     plain = await asyncio.gather(
-        *(asyncio.to_thread(probe_member, member.endpoint, tls) for member in reached)
+        *(
+            asyncio.to_thread(probe_member, member.endpoint, tls, verify=verify)
+            for member in reached
+        )
     )
     peer_urls = [
         url for member in reached for url in member.peer_urls if url.startswith("https://")
     ]
     expiries = await asyncio.gather(
-        *(asyncio.to_thread(peer_certificate_until, url, tls) for url in peer_urls)
+        *(asyncio.to_thread(peer_certificate_until, url, tls, verify=verify) for url in peer_urls)
     )
     pings = [await _ping_s(client, member) for member in reached]
     return Evidence(

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import http.client
 import json
-import ssl
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 from kvorum.client import TlsOptions, parse_endpoint
-from kvorum.client.calls.http import http_connection
+from kvorum.client.calls.http import SecureConnection, http_connection
 from kvorum.clock import unix_ms
 from kvorum.ops.command_line import command_line_of
 from kvorum.tls.der import Cert
@@ -36,12 +35,11 @@ class HttpProbe:
     """The metrics, by name and labels."""
 
 
-def probe_member(endpoint: str, tls: TlsOptions | None) -> HttpProbe:
+def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) -> HttpProbe:
     """Probe a member over HTTP. Blocks for a few seconds at most."""
     if parse_endpoint(endpoint).target.startswith("unix:"):
         return HttpProbe(problem="it is reached through a Unix socket")
-    # The gRPC requests have already verified the certificate, unless that is disabled.
-    connection = http_connection(endpoint, tls, verify=False, timeout_s=TIMEOUT_S)
+    connection = http_connection(endpoint, tls, verify=verify, timeout_s=TIMEOUT_S)
     try:
         connection.connect()
         until = _certificate_until(connection)
@@ -62,11 +60,17 @@ def probe_member(endpoint: str, tls: TlsOptions | None) -> HttpProbe:
         connection.close()
 
 
-def peer_certificate_until(url: str, tls: TlsOptions | None) -> datetime | str:
+def peer_certificate_until(
+    url: str, tls: TlsOptions | None, *, verify: bool = True
+) -> datetime | str:
     """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
-    connection = http_connection(url, tls, verify=False, timeout_s=TIMEOUT_S)
+    connection = http_connection(url, tls, verify=verify, timeout_s=TIMEOUT_S)
     try:
-        connection.connect()
+        try:
+            connection.connect()
+        except OSError:  # peers may have another CA, and then do not get our certificate
+            if _certificate_until(connection) is None:
+                raise
         return _certificate_until(connection) or "it presents none"
     except (OSError, ValueError) as error:
         return str(error) or type(error).__name__
@@ -91,9 +95,7 @@ def _get(connection: http.client.HTTPConnection, path: str) -> tuple[bytes, floa
 
 
 def _certificate_until(connection: http.client.HTTPConnection) -> datetime | None:
-    if not isinstance(connection.sock, ssl.SSLSocket):
-        return None
-    der = connection.sock.getpeercert(binary_form=True)
+    der = connection.certificate if isinstance(connection, SecureConnection) else b""
     return Cert(der).valid_until if der else None
 
 

@@ -17,6 +17,7 @@ from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import INT64, PATH
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.plural import pluralize
+from kvorum.tls.alerts import RejectedError
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import TlsClient, load_trust
 from kvorum.tls.info import TlsInfo
@@ -87,11 +88,16 @@ def _fetch_certificate(url: str, call: Context) -> Certificate:
     if cert:
         key = key or str(key_path_of(Path(cert)))
     trust, _ = load_trust(call.get_str("cacert"))
-    # Accept any certificate in the handshake, so that an invalid one can be shown too.
-    info = TlsInfo(cert_file=cert, key_file=key if cert else "", is_self_signed=True)
+    # A server that is rejected does not get our certificate, and its own can still be shown.
+    info = TlsInfo(
+        cert_file=cert, key_file=key if cert else "", trusted_ca_file=call.get_str("cacert")
+    )
     session = TlsClient(info, NO_LOG).session(host)
     try:
         check_handshake((host, port), session, CONNECT_S_MAX)
+    except RejectedError as error:
+        if not session.peer_chain():
+            raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None
     except OSError as error:
         if "tls: " not in str(error):
             raise CommandError(Exit.ERROR, f"{host}:{port}: {error}") from None

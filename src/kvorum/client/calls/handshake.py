@@ -1,0 +1,88 @@
+"""An `ssl.SSLContext` whose sessions judge the server before they answer it.
+
+`ssl` has no verification callback. But a session in memory only writes to a buffer, so the client's
+certificate is still there when the server's chain is known, and a rejection discards it.
+"""
+
+from __future__ import annotations
+
+import ssl
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+Judge = Callable[[Sequence[bytes], str], None]
+"""Raises PermissionError unless it accepts a chain, as DER, for a host."""
+
+
+class JudgingContext(ssl.SSLContext):
+    """A client context. `judge` applies to `wrap_bio`, which event loops use too."""
+
+    judge: Judge | None = None
+
+    def wrap_bio(
+        self,
+        incoming: ssl.MemoryBIO,
+        outgoing: ssl.MemoryBIO,
+        server_side: bool = False,
+        server_hostname: Any = None,
+        session: ssl.SSLSession | None = None,
+    ) -> Any:
+        name = server_hostname.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
+        inner = super().wrap_bio(incoming, outgoing, server_side, name, session)
+        return JudgedSession(inner, outgoing, self.judge, server_hostname)
+
+
+class JudgedSession:
+    """Stands in for an `ssl.SSLObject`.
+
+    Attributes:
+        chain: The server's certificates, once they were judged.
+    """
+
+    def __init__(
+        self, inner: ssl.SSLObject, outgoing: ssl.MemoryBIO, judge: Judge | None, host: str
+    ) -> None:
+        self._inner, self._outgoing, self._judge, self._host = inner, outgoing, judge, host
+        self.read, self.write = inner.read, inner.write
+        self.chain: list[bytes] = []
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def do_handshake(self) -> None:
+        try:
+            self._inner.do_handshake()
+        except ssl.SSLCertVerificationError:
+            raise
+        except ssl.SSLError:
+            # In TLS 1.2 our certificate precedes the server's last message, or its garbage.
+            if self._outgoing.pending and not self.chain and (chain := self._read_chain()):
+                self._accept(chain)
+            raise
+        if self._judge is not None or not self.chain:
+            self._accept(self._read_chain())
+
+    def _accept(self, chain: list[bytes]) -> None:
+        self.chain = chain
+        try:
+            if self._judge is not None:
+                self._judge(chain, self._host)
+        except BaseException as error:
+            self._outgoing.read()
+            if not isinstance(error, PermissionError):
+                raise
+            rejection = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"x509: {error}")
+            rejection.verify_code, rejection.verify_message = 0, str(error)
+            raise rejection from None
+        self._judge = None
+
+    def _read_chain(self) -> list[bytes]:
+        """Return the path that OpenSSL has verified, or without verification what was sent."""
+        is_verified = self._inner.context.verify_mode != ssl.CERT_NONE
+        method = "get_verified_chain" if is_verified else "get_unverified_chain"
+        if sys.version_info >= (3, 13):
+            return list(getattr(self._inner, method)())
+        private: Any = self._inner
+        certs = getattr(private._sslobj, method)() or ()
+        return [ssl.PEM_cert_to_DER_cert(cert.public_bytes()) for cert in certs]
