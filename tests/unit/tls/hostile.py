@@ -222,7 +222,7 @@ def without_key(chain: list[bytes]) -> bytes:
     certificates = b"\x0b" + vector(3, vector(3, *(vector(3, cert) for cert in chain)))
     key_exchange = b"\x10" + vector(3, vector(1, bytes(range(32))))
     signature = b"\x0f" + vector(3, b"\4\3", vector(2, sequence(integer(1), integer(1))))
-    return records(hello) + records(certificates + key_exchange + signature)
+    return records(hello) + records(certificates) + records(key_exchange + signature)
 
 
 def client_hello(rng: Random) -> bytes:

@@ -231,6 +231,20 @@ async def test_alert_is_readable_with_each_cipher_suite(tmp_path: Path, suite: s
         await acceptor.stop(port)
 
 
+async def test_client_that_leaves_before_its_handshake_is_not_logged(tmp_path: Path) -> None:
+    events: list[Any] = []
+    acceptor, port = Acceptor(Logger(events.append)), bind("127.0.0.1", 0)
+    acceptor.start(port, Echo, Secured(TlsServer(files(tmp_path, issued(member())), NO_LOG)))
+    for sent in (b"", b"\x16\3\1"):
+        reader, writer = await asyncio.open_connection(*port.getsockname())
+        writer.write(sent)
+        writer.write_eof()
+        await asyncio.wait_for(reader.read(), WAIT_S)
+        writer.close()
+    await acceptor.stop(port)
+    assert not events
+
+
 def test_handshake_goes_on_in_pieces_after_a_check_of_openssl_has_failed(tmp_path: Path) -> None:
     """OpenSSL takes the first CA of a name, here with the wrong key, and checks the signature."""
     top, right, wrong = (authority("top"), authority("ca", "rsa2048"), authority("ca", "rsa1024"))

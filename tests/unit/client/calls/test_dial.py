@@ -75,6 +75,15 @@ async def test_invalid_certificates_get_no_request(tmp_path: Path) -> None:
             assert [one[b":authority"] for one in server.requests] == [server.endpoint.encode()]
 
 
+async def test_each_endpoint_is_verified_for_its_own_host(tmp_path: Path) -> None:
+    """etcd's client checked every member against the host of the first endpoint."""
+    context, tls = secured(tmp_path, issued(named("localhost")))
+    async with EchoServer().serving(ssl=context) as server:
+        by_name = server.endpoint.replace("127.0.0.1", "localhost")
+        async with Client(["127.0.0.1:1", by_name], tls=tls) as client:
+            await echo(client.transport)
+
+
 @pytest.mark.parametrize(
     ("endpoint", "text"),
     [
