@@ -239,7 +239,8 @@ async def test_client_that_leaves_before_its_handshake_is_not_logged(tmp_path: P
         reader, writer = await asyncio.open_connection(*port.getsockname())
         writer.write(sent)
         writer.write_eof()
-        await asyncio.wait_for(reader.read(), WAIT_S)
+        async with asyncio.timeout(WAIT_S):
+            await reader.read()
         writer.close()
     await acceptor.stop(port)
     assert not events
