@@ -4,10 +4,13 @@ Revokes and checkpoints go through Raft, so all members drop a lease at the same
 `REVOKES_PER_ROUND_MAX` are in flight, which caps them at `REVOKES_PER_S_MAX`: 100,000 leases that
 expire together must not starve client writes.
 
-A leader that was paused (SIGSTOP, suspend) may have been deposed without knowing it. Its clients
-renewed with the new leader, so by its clock all leases have expired. So it confirms its leadership
-by ReadIndex before it revokes, and after a pause also before it renews. Stock renews without
-confirming.
+A leader may have been deposed without knowing it: after a pause (SIGSTOP, suspend), a partition or
+a transfer. Its clients renewed with the new leader, so by its clock all leases have expired. So it
+confirms its leadership by ReadIndex before it revokes.
+
+A new leader extends every lease by an election timeout, which covers only the renewals that the old
+one grants within that time. So a renewal needs a confirmation that is at most that old. Stock
+renews without confirming.
 
 A new leader must not renew a lease that an earlier one is revoking. So revokes and checkpoints are
 never forwarded, and a new leader applies its predecessors' entries before it renews.
@@ -23,6 +26,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s, since_boot_s
@@ -78,12 +82,10 @@ class LeaseManager:
         self._is_behind = is_behind
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
-        self._stall_threshold_s = options.election_timeout_s
+        self._election_timeout_s = options.election_timeout_s
         self._timeout_s = options.request_timeout_s
-        self._round_s = since_boot_s()
-        self._resumed_s = 0.0
-        """When this member was last elected, or a round detected a pause."""
-        self._confirmed_s = 0.0
+        self._elected_s = 0.0
+        self._confirmed_s = -inf
         """When the last successful leadership confirmation started."""
         self._in_flight = 0
         self._revoking: asyncio.Task[None] | None = None
@@ -95,10 +97,6 @@ class LeaseManager:
 
     def round(self) -> None:
         """Propose the revokes and checkpoints that are due."""
-        now_s = since_boot_s()
-        if now_s - self._round_s > self._stall_threshold_s and not self._is_confirmed_leader():
-            self._resumed_s = now_s
-        self._round_s = now_s
         revoking = self._revoking
         if revoking is not None and revoking.done():
             self._revoking = None
@@ -113,7 +111,7 @@ class LeaseManager:
 
     def on_elected(self) -> None:
         """Require a confirmation before the next renewal."""
-        self._resumed_s = self._round_s = since_boot_s()
+        self._elected_s = since_boot_s()
 
     def stop(self) -> None:
         self._stopped = True
@@ -146,20 +144,18 @@ class LeaseManager:
         """
         if not self._lessor.is_leader:
             raise NotLeaderError
-        is_held_up = since_boot_s() - self._round_s > self._stall_threshold_s
-        asks = (
-            is_held_up
-            or self._resumed_s > self._confirmed_s
-            or self._is_behind()
-            or not self._lessor.exists(lease_id)
+        is_current = (
+            self._confirmed_s >= max(self._elected_s, since_boot_s() - self._election_timeout_s)
+            and not self._is_behind()
+            and self._lessor.exists(lease_id)
         )
-        if asks and not self._is_confirmed_leader():
+        if not is_current and not self._is_confirmed_leader():
             return self._renew_if_leading(lease_id)
         return self._renew(lease_id)
 
     async def _renew_if_leading(self, lease_id: int) -> int:
         await self._confirm_unless_deposed()
-        while self._resumed_s > self._confirmed_s and self._lessor.is_leader:
+        while self._elected_s > self._confirmed_s and self._lessor.is_leader:
             await self._confirm_unless_deposed()  # another leader responded, before the election
         ttl_s = self._renew(lease_id)
         return ttl_s if isinstance(ttl_s, int) else await ttl_s

@@ -160,7 +160,7 @@ class Log:
 def kept(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tuple[LeaseManager, Lessor, Log]]:
-    """The keeper of a member that leads, one of several, with lease 1."""
+    """The keeper of a leader that its peers have just confirmed, with lease 1."""
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
     log = Log()
@@ -176,6 +176,7 @@ def kept(
             is_behind=lambda: False,
             wait_linearizable=log.wait_linearizable,
         )
+        keeper._confirmed_s = clock()
         yield keeper, lessor, log
         keeper.stop()
 

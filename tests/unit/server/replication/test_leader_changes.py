@@ -20,7 +20,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, eventually, put, put_nowait, rows, running
+from tests.unit.server.members import DEADLINE_S, Clock, eventually, put, put_nowait, rows, running
 from tests.unit.server.memory_cluster import MemoryCluster, memory_cluster
 from tests.waiting import in_time
 
@@ -136,6 +136,28 @@ async def test_lease_revoke_queued_on_a_deposed_leader_is_not_forwarded(tmp_path
             await eventually(lambda: old.node.leader_id() == new.member_id)
         await put(old, b"after the queued revoke")
         assert b"leased" in rows(old)
+
+
+async def test_lease_renewal_on_an_unaware_deposed_leader_never_outlasts_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a transfer, the old leader may go on for two election timeouts."""
+    clock = Clock()
+    monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
+    async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
+        await grant_with_key(cluster, old)
+        await renew(old)
+        cluster.isolate(old)
+        await cluster.elect(new)
+        leases = old.maintenance.leases
+        for _ in range(3):  # a running member's rounds go on
+            clock.now_s += 0.4 * old.options.election_timeout_s
+            leases.round()
+        renewal = leases.renew(LEASE_ID)
+        assert not isinstance(renewal, int)
+        cluster.heal()
+        with pytest.raises(NotLeaderError):
+            await in_time(renewal, DEADLINE_S)
 
 
 async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_revoke(
