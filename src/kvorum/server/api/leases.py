@@ -23,6 +23,7 @@ class LeasesApi:
         self._state = parts.state
         self._node = parts.node
         self._proposals = parts.proposals
+        self._reads = parts.reads
         self._access = access
         self._propose = access.propose
         self._leases = parts.maintenance.leases
@@ -75,7 +76,11 @@ class LeasesApi:
             if self._node.is_leader():
                 with contextlib.suppress(NotLeaderError):  # leadership was lost meanwhile
                     return await self._leases.time_to_live(lease_id, with_keys=with_keys)
-            return await self._leader_forwarder.lease_time_to_live(lease_id, with_keys=with_keys)
+            life = await self._leader_forwarder.lease_time_to_live(lease_id, with_keys=with_keys)
+            if self._state.auth.enabled and not self._access.is_open:
+                # The users and tokens that authorize the response must be as new as it is.
+                await self._reads.wait_linearizable()
+            return life
         except LeaseNotFoundError:
             return LeaseTtl(0, -1)
 

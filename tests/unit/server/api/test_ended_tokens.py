@@ -5,6 +5,7 @@ import contextlib
 import inspect
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,6 +21,7 @@ from kvorum.proto import entries
 from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.grpc import auth as grpc_auth
+from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.read_scheduler import await_response
 from tests.seeds import seeds
 from tests.unit.server.api.test_access import enable_auth, services
@@ -337,6 +339,24 @@ async def test_queued_renewal_is_not_forwarded_after_its_token_ended(tmp_path, m
         await happen(member, "password change", b"bob")
         with pytest.raises(InvalidAuthTokenError):
             await renewal
+
+
+async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(tmp_path, monkeypatch):
+    async def answer_as_leader(lease_id, *, with_keys):
+        return LeaseTtl(TTL_S, TTL_S, [b"attached after the password change"])
+
+    async with member_with(tmp_path, monkeypatch) as member:
+        server, token = member.server, await member.log_in(b"bob")
+
+        async def catch_up():
+            await happen(member, "password change", b"bob")
+
+        api = server.callers.api(lambda: server.callers.caller(token, b""))
+        api._node = SimpleNamespace(is_leader=lambda: False)
+        api._leader_forwarder = SimpleNamespace(lease_time_to_live=answer_as_leader)
+        api._reads = SimpleNamespace(wait_linearizable=catch_up)
+        with pytest.raises(InvalidAuthTokenError):
+            await api.lease_time_to_live(1, with_keys=True)
 
 
 async def test_denied_lock_waiter_keeps_its_place_as_in_stock(tmp_path, monkeypatch):
