@@ -21,7 +21,8 @@ from kvorum.tls import der
 CERTIFICATE: Final = "CERTIFICATE"
 
 _BLOCK: Final = re.compile(
-    rb"^-----BEGIN ([^\n]*)-----[ \t]*\r?\n"
+    rb"^(?:\xef\xbb\xbf)?"  # a BOM, for which Go would skip the block
+    rb"-----BEGIN ([^\n]*)-----[ \t]*\r?\n"
     rb"((?:(?!-----)[^\n:]*:[^\n]*\n)*+)"
     rb"([^-]*+)(?<=\n)-----END \1-----[ \t]*\r?$",
     re.MULTILINE,

@@ -23,6 +23,7 @@ from kvorum.tls.der import Cert
 
 KEY_MODE = 0o600
 _CRL_BEGIN = b"-----BEGIN X509 CRL-----"
+_CRL_END = b"-----END X509 CRL-----"
 
 SigningKey: TypeAlias = (
     ec.EllipticCurvePrivateKey
@@ -93,7 +94,7 @@ def read_crl(path: Path) -> dict[int, datetime]:
     lists = [block.content for block in decode(content) if block.label == "X509 CRL"]
     last_line = content.rpartition(b"\n")[2]
     is_cut = lists and last_line and _CRL_BEGIN.startswith(last_line)
-    if is_cut or len(lists) != content.count(_CRL_BEGIN):
+    if is_cut or not len(lists) == content.count(_CRL_BEGIN) == content.count(_CRL_END):
         raise ConfigError(f"{path}: not a valid CRL: a PEM block is malformed")
     try:
         crls = list(map(x509.load_der_x509_crl, lists or [content]))

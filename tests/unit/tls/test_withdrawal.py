@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from codecs import BOM_UTF8
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -18,6 +19,7 @@ from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.tls import reload
+from kvorum.tls.blocks import read_private_key
 from kvorum.tls.contexts import TlsClient, TlsServer
 from kvorum.tls.issuer import Signer
 from kvorum.tls.pem import read_certs, read_crl, read_key
@@ -120,6 +122,28 @@ def test_crl_that_is_cut_inside_a_header_is_invalid(tmp_path: Path) -> None:
     path.write_bytes(path.read_bytes() + b"-----BEGIN X5")
     with pytest.raises(ConfigError):
         read_crl(path)
+
+
+def test_crl_bundle_with_a_damaged_header_or_footer_is_invalid(tmp_path: Path) -> None:
+    path = Certificates(tmp_path).crl()
+    crl = path.read_bytes()
+    for position in (*range(25), *range(len(crl) - 23, len(crl) - 1)):
+        damaged = crl[:position] + b"?" + crl[position + 1 :]
+        for bundle in (damaged + crl, crl + damaged):
+            path.write_bytes(bundle)
+            with pytest.raises(ConfigError):
+                read_crl(path)
+
+
+def test_pem_files_with_a_bom_lose_no_block(tmp_path: Path) -> None:
+    own = Certificates(tmp_path)
+    crl = own.crl(own.client)
+    for path, read in ((own.ca, read_certs), (crl, read_crl), (own.server.key, read_private_key)):
+        content = path.read_bytes()
+        path.write_bytes(content * 2)
+        expected = read(path)
+        path.write_bytes((BOM_UTF8 + content) * 2)
+        assert read(path) == expected
 
 
 def test_failed_reload_has_a_metric_until_the_file_is_valid_again(tmp_path: Path) -> None:
