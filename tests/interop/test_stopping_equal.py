@@ -41,6 +41,9 @@ def end_by(server: Server, number: signal.Signals, pid: int) -> int:
 @pytest.mark.parametrize("number", list(GO_NAMES), ids=lambda number: number.name)
 def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.Signals) -> None:
     with start_server(kind_of(kind)) as server:
+        if kind == "stock":  # it serves clients before it handles signals
+            notified = "notifying init daemon"
+            wait_for(lambda: notified in server.log_text() or None, STEP_S, "no signal handler")
         assert end_by(server, number, server.pid) == -number
 
 

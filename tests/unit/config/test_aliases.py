@@ -6,6 +6,7 @@ import pickle
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -89,8 +90,13 @@ def test_frontend_workers_accepts_minus_one() -> None:
         load(["--front-processes=-2"], {}, NO_LOG)
 
 
-def test_client_methods_keep_their_old_names() -> None:
-    assert KeepAlive.wait_over is KeepAlive.wait_done
-    assert Session.wait_over is Session.wait_done
+@pytest.mark.parametrize("kind", [KeepAlive, Session])
+async def test_wait_over_returns_the_result_of_wait_done(kind: type) -> None:
+    instance = create_autospec(kind, instance=True)
+    assert await kind.wait_over(instance) is instance.wait_done.return_value
+    instance.wait_done.assert_awaited_once_with()
+
+
+def test_client_properties_keep_their_old_names() -> None:
     assert KeepAlive.is_over is KeepAlive.is_done
     assert Watcher.over is Watcher.is_done
