@@ -22,7 +22,7 @@ from bench.scale import processor_s
 
 JOBS = ("put", "txn", "range")
 KEYS = 10_000
-REQUESTS = 20_000
+REQUESTS = 10_000
 
 
 def measure(program: Path, cluster: Cluster, job: str, number: int) -> dict[str, float]:
@@ -50,7 +50,8 @@ def main() -> None:
             for command in (chosen.before, chosen.after):
                 with mock.patch.dict(os.environ, KVORUM_TEST_SERVER=command):
                     clusters.append(stack.enter_context(start_cluster(flags=FLAGS)))
-                load(program, "fill", clusters[-1].targets[0], prefix="k/", keys=KEYS, revisions=1)
+                target = clusters[-1].targets[0]
+                load(program, "fill", target, prefix="k/", keys=KEYS, revisions=1, clients=100)
             for number in range(chosen.rounds):
                 for job in JOBS:
                     order = (1, 0) if number % 2 else (0, 1)
