@@ -1,24 +1,23 @@
-"""Seeds for property tests: a fixed few in CI, and as many as fit in a given time on request.
+"""The one seed of a test run: `KVORUM_TEST_SEED`, 1 by default. `make soak` draws a random one.
 
-`KVORUM_PROPERTY_MINUTES=20` runs each property test for that long, from a random seed upwards.
-`KVORUM_PROPERTY_SEED=N` starts at N; a failed test has printed the seed that repeats it.
+It determines the order of the tests, the `random` module, Hypothesis and `seeds`.
+`KVORUM_PROPERTY_MINUTES=20` makes each loop over `seeds` run for that long.
 """
 
 import itertools
 import os
-import random
 import time
 from collections.abc import Iterator
 
+SEED = int(os.environ.get("KVORUM_TEST_SEED") or 1)
+
 
 def seeds(count: int) -> Iterator[int]:
-    """Yield `count` seeds, or as many as the requested time allows."""
+    """Yield `count` seeds from `SEED` upwards, or as many as the requested time allows."""
     minutes = float(os.environ.get("KVORUM_PROPERTY_MINUTES") or 0)
-    default = random.getrandbits(31) if minutes else 1
-    first = int(os.environ.get("KVORUM_PROPERTY_SEED") or default)
     deadline = time.monotonic() + 60 * minutes
-    for seed in itertools.count(first) if minutes else range(first, first + count):
-        print(f"KVORUM_PROPERTY_SEED={seed}")
+    for seed in itertools.count(SEED) if minutes else range(SEED, SEED + count):
+        print(f"KVORUM_TEST_SEED={seed}")
         yield seed
         if minutes and time.monotonic() > deadline:
             return

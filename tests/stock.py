@@ -24,6 +24,7 @@ from pathlib import Path
 import pytest
 
 from tests.servers import free_port
+from tests.tiers import STOCK_TIERS, require_tier
 
 DIRECTORY_VARIABLE = "KVORUM_STOCK_DIR"
 STOCK = Path(__file__).parents[1] / ".stock"
@@ -79,6 +80,7 @@ def stock_34() -> BinDir | None:
 
 def require_stock_35() -> BinDir:
     """As `stock_35`; skips the test when there is none."""
+    require_tier(STOCK_TIERS["3.5"], "stock etcd 3.5")
     directory = stock_35()
     if directory is None:
         pytest.skip(
@@ -90,6 +92,7 @@ def require_stock_35() -> BinDir:
 
 def require_stock_36() -> BinDir:
     """As `stock_36`; skips the test when there is none."""
+    require_tier(STOCK_TIERS["3.6"], "stock etcd 3.6")
     directory = stock_36()
     if directory is None:
         pytest.skip(
@@ -101,6 +104,7 @@ def require_stock_36() -> BinDir:
 
 def require_stock_34() -> BinDir:
     """As `stock_34`; skips the test when there is none."""
+    require_tier(STOCK_TIERS["3.4"], "stock etcd 3.4")
     directory = stock_34()
     if directory is None:
         pytest.skip("no stock etcd 3.4 in /usr/bin: install Debian's etcd-server and etcd-client")
@@ -112,6 +116,7 @@ def require_stock(version: str) -> BinDir:
     elsewhere = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
     if version in elsewhere:
         return elsewhere[version]()
+    require_tier(STOCK_TIERS[version], f"stock etcd {version}")
     directory = STOCK / version / "bin"
     if not _has_version(directory, f"{version}."):
         pytest.skip(f"no stock etcd {version}: run `make stock{version.replace('.', '')}`")
@@ -120,6 +125,7 @@ def require_stock(version: str) -> BinDir:
 
 def require_kubernetes() -> Path:
     """The folder with kube-apiserver, kubeadm and kubectl; skips the test when it is missing."""
+    require_tier("integration", "Kubernetes")
     directory = STOCK / "kubernetes" / "bin"
     if not (directory / "kube-apiserver").exists():
         pytest.skip("no Kubernetes control plane: run `make kubernetes`")

@@ -271,3 +271,15 @@ def test_the_rules_catch_what_they_are_for() -> None:
     assert not is_public("A._f")
     assert paraphrases("Founders use `--folder`.") == {"founders": "initial members"}
     assert _UNFINISHED.search("# TO" + "DO: later")
+
+
+def test_unit_tests_mirror_the_source() -> None:
+    """`test_NAME.py` or `test_NAME_ASPECT.py`, where NAME is a module or the package itself."""
+    unit = ROOT / "tests" / "unit"
+
+    def has_subject(path: Path) -> bool:
+        package = SOURCE / path.parent.relative_to(unit)
+        names = {package.name, *(module.stem.strip("_") for module in package.glob("*"))}
+        return package.is_dir() and any(f"{path.stem}_".startswith(f"test_{n}_") for n in names)
+
+    assert not [str(p.relative_to(unit)) for p in unit.rglob("test_*.py") if not has_subject(p)]

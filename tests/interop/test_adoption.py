@@ -47,7 +47,6 @@ from tests.unit.server.members import founding, options_of
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing"),
-    pytest.mark.slow,
 ]
 
 

@@ -90,13 +90,11 @@ def answers(kind: str, certificates: Certificates, *flags: str) -> Answers:
     return found
 
 
-@pytest.mark.slow
 def test_a_certificate_stands_for_its_user_as_at_a_stock_member(certificates: Certificates) -> None:
     ours = answers("kvorum", certificates)
     assert differences(ours, answers(str(require_stock_36().etcd), certificates)) == {}
 
 
-@pytest.mark.slow
 def test_a_certificate_stands_for_its_user_as_in_stock_35_but_where_that_is_a_hole(
     certificates: Certificates,
 ) -> None:

@@ -130,7 +130,6 @@ def left_behind(cluster: Cluster, index: int, leader_index: int, leader: Target)
     wait_for(lambda: snapshots() > before or None, DEADLINE_S, "no snapshot was applied")
 
 
-@pytest.mark.slow
 def test_follower_takes_users_and_permissions_from_a_snapshot() -> None:
     """13205: it then issued no tokens. 14648: it kept the old permissions, and diverged."""
     flags = ["--bcrypt-cost=4", "--snapshot-count=10", "--snapshot-catchup-entries=5"]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from functools import cache
 
-import pytest
-
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import wait_for
 from tests.interop.auth_matrix import (
@@ -79,12 +77,10 @@ def differences(ours: Answers, theirs: Answers) -> dict[tuple[str, str], tuple[o
     return {cell: (ours[cell], theirs[cell]) for cell in theirs if ours[cell] != theirs[cell]}
 
 
-@pytest.mark.slow
 def test_every_caller_hears_what_stock_36_says() -> None:
     assert differences(answers("3.6", stock=False), answers("3.6", stock=True)) == {}
 
 
-@pytest.mark.slow
 def test_every_caller_hears_what_stock_35_says_but_where_that_is_a_hole() -> None:
     ours = answers("3.5", stock=False)
     check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))

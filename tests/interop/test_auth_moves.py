@@ -39,7 +39,6 @@ def run_as(server: Server, kind: str, *flags: str) -> None:
     server.restart()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", STOCK)
 def test_a_directory_of_stock_is_served_and_given_back_with_its_users(version: str) -> None:
     stock = str(STOCK[version]().etcd)
@@ -69,7 +68,6 @@ def run(command: Sequence[str | Path]) -> None:
     assert done.returncode == 0, (command, done.stderr)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", STOCK)
 @pytest.mark.parametrize("source", ["kvorum", "stock"])
 def test_a_backup_brings_the_users_to_members_of_the_other_kind(

@@ -18,8 +18,6 @@ from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock_34, require_stock_35
 
-pytestmark = pytest.mark.slow
-
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
 MEMBER = re.compile(r"&\{ID:.*?\}\}")
 OURS = ["--emulated-version=3.5"]

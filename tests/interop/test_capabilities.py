@@ -133,7 +133,6 @@ def state_of(member):
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", ["3.2", "3.3", "3.4"])
 def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
     kinds = [f"kvorum{version}", f"stock{version}", f"stock{version}"]
@@ -163,7 +162,6 @@ def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
         assert any(text.startswith(NOT_CAPABLE) for text in outcomes)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "method", "fields", "text"),
     [

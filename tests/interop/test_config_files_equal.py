@@ -18,8 +18,6 @@ from kvorum.option import Kind, Section
 from tests.interop.settings import Verdict, is_documented, of_kvorum, of_stock, own_urls
 from tests.seeds import seeds
 
-pytestmark = pytest.mark.slow
-
 OWN = {"etcd-version", "git-sha", "go-version", "max-cpu-set", "max-cpu-available"}
 NUMBERS = {Kind.UINT, Kind.UINT64, Kind.UINT32, Kind.INT, Kind.INT64}
 SETTINGS = [

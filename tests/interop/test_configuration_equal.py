@@ -12,8 +12,6 @@ from kvorum.config.deprecated import DEPRECATED
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 
-pytestmark = pytest.mark.slow
-
 SAMPLE = """
 name: default
 data-dir:

@@ -20,8 +20,6 @@ from tests.network.namespace import why_not
 from tests.servers import Server, free_port, server_command, server_environment, start_server
 from tests.stock import require_stock
 
-pytestmark = pytest.mark.slow
-
 
 def etcdctl(server: Server, *words: str) -> str:
     command = [str(require_stock("3.6") / "etcdctl"), f"--endpoints={server.target}", *words]

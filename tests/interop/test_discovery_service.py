@@ -13,8 +13,6 @@ from tests.robustness.calls import Calls
 from tests.servers import start_server
 from tests.stock import require_stock_35
 
-pytestmark = pytest.mark.slow
-
 TOKEN = "6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
 
 

@@ -14,8 +14,6 @@ from tests.cluster import Cluster
 from tests.servers import start_server
 from tests.stock import require_stock_35
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def token() -> Iterator[str]:

@@ -6,8 +6,6 @@ import subprocess
 from collections import Counter
 from random import Random
 
-import pytest
-
 from kvorum.client import Client, ClientOptions, parse_endpoint
 from tests.seeds import seeds
 from tests.servers import start_server
@@ -28,7 +26,6 @@ PORTS = ("{}", "{}", "{}", "0{}", "+{}", "-{}", "{}0000")
 TAILS = ("", "", "", "", "/", "/v3", "?a=b", "#c")
 
 
-@pytest.mark.slow
 async def test_every_spelling_that_stock_dials_is_dialled() -> None:
     etcdctl, counts = require_stock("3.6") / "etcdctl", Counter[str]()
     with start_server() as server:

@@ -96,7 +96,6 @@ def told(done: subprocess.CompletedProcess[str]) -> tuple[int, str, list[str]]:
     return done.returncode, done.stdout.replace('"Revision" : 0\n', ""), errors
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", READS)
 def test_prints_what_stock_prints(line: str, member: StockEtcd, stock: BinDir) -> None:
     words = [f"--endpoints={member.client_url}", *shlex.split(line)]
@@ -115,7 +114,6 @@ def test_an_unknown_consistency_is_refused(member: StockEtcd) -> None:
     assert (done.returncode, done.stderr) == (4, 'Error: unknown consistency flag "x"\n')
 
 
-@pytest.mark.slow
 def test_a_snapshot_tells_its_version_and_living_keys(
     member: StockEtcd, stock: BinDir, tmp_path: Path
 ) -> None:
@@ -127,7 +125,6 @@ def test_a_snapshot_tells_its_version_and_living_keys(
         assert told(run("etcdutl", *status)) == told(run("etcdutl", *status, stock=stock))
 
 
-@pytest.mark.slow
 def test_a_learner_is_added_as_one(stock: BinDir) -> None:
     outputs = []
     for client in (stock, None):

@@ -28,8 +28,6 @@ from tests.robustness.calls import Calls
 from tests.servers import server_environment
 from tests.stock import require_stock_35
 
-pytestmark = pytest.mark.slow
-
 KINDS = ("stock3.5", "kvorum3.5")
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 COMMAND_S = 60.0

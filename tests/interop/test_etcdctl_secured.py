@@ -83,7 +83,6 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
-@pytest.mark.slow
 def test_equals_stock_on_a_server_with_users() -> None:
     """On stock's own server: a Kvorum member tells its members only to users, as later ones of 3.5.
 
@@ -97,7 +96,6 @@ def test_equals_stock_on_a_server_with_users() -> None:
     assert not different, "\n".join(different)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_equals_stock_on_a_server_with_tls(kind: str, certificates: Certificates) -> None:
     pair = certificates.peer
@@ -213,7 +211,6 @@ def test_a_mirror_logs_in_at_its_destination(kind: str, monkeypatch: pytest.Monk
         assert errors == b""
 
 
-@pytest.mark.slow
 def test_a_mirror_has_its_own_certificates_for_the_destination(certificates: Certificates) -> None:
     """Each side has another CA, so the files for the source do not open the destination."""
     other = certificates.other

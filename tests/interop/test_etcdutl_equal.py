@@ -110,7 +110,6 @@ def is_as(theirs: str, ours: str) -> bool:
     return ours == theirs or (theirs.startswith("Error: ") and ours.startswith(theirs))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("run", RUNS, ids=lambda run: f"{run.program} {run.line}")
 def test_equals_stock(run: Run, stock: BinDir, files: Path, tmp_path: Path) -> None:
     theirs = execute((str(stock / run.program),), run, files, tmp_path / "stock")

@@ -25,7 +25,7 @@ from tests.seeds import seeds
 from tests.servers import free_port
 from tests.stock import require_stock
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("version", EMULATED_MINORS)]
+pytestmark = [pytest.mark.parametrize("version", EMULATED_MINORS)]
 
 NO_SETTINGS = {"config-file", "version"}
 BACKPORTED = {"max-concurrent-streams"}

@@ -11,7 +11,6 @@ from tests.cluster import Cluster, command_of, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdctl, output_of
 
-pytestmark = pytest.mark.slow
 GRANT_S = 10.0
 
 

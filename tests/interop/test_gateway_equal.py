@@ -58,7 +58,6 @@ def without_blanks(answer: object) -> object:
     return answer
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
     require_stock_35()
@@ -67,7 +66,6 @@ def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
     assert not found, "\n".join(found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_the_gateway_answers_as_stock_36_does(script: Script) -> None:
     folder = require_stock_36()
@@ -76,7 +74,6 @@ def test_the_gateway_answers_as_stock_36_does(script: Script) -> None:
     assert not found, "\n".join(found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
     folder = require_stock_34()
@@ -87,7 +84,6 @@ def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
     assert not found, "\n".join(found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", LATER_SCRIPTS, ids=lambda script: script.name)
 def test_methods_that_came_later_answer_as_stock_does(script: Script) -> None:
     require_stock_35()
@@ -95,7 +91,6 @@ def test_methods_that_came_later_answer_as_stock_does(script: Script) -> None:
     assert not found, "\n".join(found)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", FLAGS, ids=lambda script: script.flags[0])
 def test_flags_of_the_gateway_do_what_they_do_in_stock(script: FlagScript) -> None:
     require_stock_35()

@@ -110,7 +110,6 @@ def keeps_serving(cluster: Cluster, index: int) -> None:
     cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", DIRECTIONS, ids="+".join)
 def test_a_member_that_was_away_gets_the_database(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of) as cluster:
@@ -155,7 +154,6 @@ def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds",
     [("stock3.5", "kvorum3.5"), ("kvorum3.5", "stock3.5"), ("kvorum", "kvorum")],

@@ -100,7 +100,6 @@ def test_users_and_roles_of_a_stock_member_are_those_of_all() -> None:
         assert others == [first, first]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds",
     [("kvorum3.4", "stock3.4"), ("kvorum3.5", "stock3.5"), ("kvorum", "stock3.6")],

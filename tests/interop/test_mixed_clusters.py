@@ -37,7 +37,6 @@ def first_of_each_kind(cluster: Cluster) -> list[int]:
     return [kinds.index(wanted) for wanted in (False, True)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds",
     [*ARRANGEMENTS, *(pytest.param(kinds, marks=pytest.mark.soak) for kinds in MORE)],

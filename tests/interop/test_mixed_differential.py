@@ -143,7 +143,6 @@ def run(seed, kinds, folder):
     assert len(state["roles"]["app"]) > (6 if old else 12)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds",
     [

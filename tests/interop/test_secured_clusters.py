@@ -48,7 +48,6 @@ def write_led_by_each(cluster: Cluster, leaders: Sequence[int]) -> None:
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", ARRANGEMENTS, ids="+".join)
 def test_members_of_both_kinds_are_one_cluster(
     kinds: tuple[str, ...], certificates: Certificates
@@ -62,7 +61,6 @@ def test_members_of_both_kinds_are_one_cluster(
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("late", ["kvorum3.5", "stock3.5"])
 def test_a_member_far_behind_gets_the_database(late: str, certificates: Certificates) -> None:
     flags = [
@@ -84,7 +82,6 @@ def test_a_member_far_behind_gets_the_database(late: str, certificates: Certific
         assert any("sent database snapshot" in cluster.members[one].log_text() for one in (0, 1))
 
 
-@pytest.mark.slow
 def test_members_connect_with_a_separate_certificate(certificates: Certificates) -> None:
     """The certificate that they listen with is good for servers alone."""
     flags = [
@@ -100,7 +97,6 @@ def test_members_connect_with_a_separate_certificate(certificates: Certificates)
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: Path) -> None:
     """One is started anew with them; the others, which run on, let it in and go to it."""
     first, second = Certificates(tmp_path / "first"), Certificates(tmp_path / "second")
@@ -129,7 +125,6 @@ def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: 
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", [("kvorum",) * 3, ("kvorum3.5", "stock3.5", "kvorum3.5")])
 def test_a_cluster_goes_from_http_to_https_one_member_at_a_time(
     kinds: tuple[str, ...], certificates: Certificates

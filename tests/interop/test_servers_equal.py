@@ -85,7 +85,6 @@ def as_in_3_5_1(script: Script) -> Script:
     return replace(script, steps=steps)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_stock_etcdctl_35_sees_no_difference(script: Script) -> None:
     assert_equal((str(require_stock_35().etcdctl),), as_in_3_5_1(script))
@@ -108,7 +107,6 @@ def test_our_etcdctl_on_kvorum_does_what_stock_does_on_stock(script: Script) -> 
 ALARM = "alarm"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [script for script in SCRIPTS if script.name != ALARM],

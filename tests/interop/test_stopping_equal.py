@@ -36,7 +36,6 @@ def end_by(server: Server, number: signal.Signals, pid: int) -> int:
     return code
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 @pytest.mark.parametrize("number", list(GO_NAMES), ids=lambda number: number.name)
 def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.Signals) -> None:
@@ -47,7 +46,6 @@ def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.S
         assert end_by(server, number, server.pid) == -number
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 def test_a_signal_ends_a_member_that_waits_for_the_others(kind: str) -> None:
     """One of two: there is nobody to elect a leader with. Stock does not say why it ends."""
@@ -80,7 +78,6 @@ def first_process(kind: str) -> Iterator[tuple[Server, int]]:
         yield server, int(pid)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 def test_the_first_process_of_a_container_ends_with_0(kind: str) -> None:
     """No signal would end it, so it cannot die of one as others do."""

@@ -18,7 +18,7 @@ from tests.stock import require_stock_35
 
 pytestmark = needs("patroni", "psycopg")
 
-SERVERS = ["kvorum", pytest.param("stock", marks=pytest.mark.slow)]
+SERVERS = ["kvorum", "stock"]
 
 
 @pytest.fixture(scope="module", params=SERVERS)
@@ -34,7 +34,6 @@ def test_patroni_works(server: Server, scenario: str) -> None:
     run_scenario(suite_command("patroni_suite"), server.target, scenario)
 
 
-@pytest.mark.slow
 def test_the_leader_stays_over_a_restart_of_the_server() -> None:
     from tests.interop.third_party.patroni_suite import TTL_S, nodes  # noqa: PLC0415 - needs patroni
 

@@ -27,7 +27,7 @@ echo "url $PIFPAF_URL"
 """
 
 
-@pytest.fixture(params=["kvorum", pytest.param("stock", marks=pytest.mark.slow)])
+@pytest.fixture(params=["kvorum", "stock"])
 def commands(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A folder with the commands `etcd` and `etcdctl`: what Kvorum installs, or stock."""
     if request.param == "stock":

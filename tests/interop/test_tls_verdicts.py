@@ -157,7 +157,6 @@ def startup_refusal(batch: Batch, number: int) -> str:
     return find_tls_error(Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls, **files))
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("error::UserWarning")
 def test_generated_chains_get_stocks_verdict(tmp_path: Path) -> None:
     stock, kvorum = [str(require_stock("3.6").etcd)], server_command()

@@ -59,8 +59,8 @@ def test_etcdctl_reaches_a_member_by_its_socket(
     [
         (["kvorum", "kvorum", "kvorum"], "unix://{folder}/m{number}"),
         (["kvorum", "kvorum", "kvorum"], "unixs://{folder}/m{number}"),
-        pytest.param(["kvorum3.5", "stock3.5", "stock3.5"], STOCK_URL, marks=pytest.mark.slow),
-        pytest.param(["kvorum3.6", "kvorum3.6", "stock3.6"], STOCK_URL, marks=pytest.mark.slow),
+        (["kvorum3.5", "stock3.5", "stock3.5"], STOCK_URL),
+        (["kvorum3.6", "kvorum3.6", "stock3.6"], STOCK_URL),
     ],
 )
 def test_members_speak_over_sockets(

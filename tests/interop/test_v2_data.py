@@ -15,7 +15,6 @@ from tests.cluster import start_cluster, wait_for
 from tests.random_requests import Connection
 from tests.stock import require_stock
 
-pytestmark = pytest.mark.slow
 KINDS = ["kvorum3.3", "stock3.3", "stock3.3"]
 SKIP_CHECK = "--v2-deprecation=write-only-skip-check"
 

@@ -30,8 +30,6 @@ from tests.runbook.operating import kvorum
 from tests.servers import server_command, server_environment
 from tests.stock import require_kubernetes
 
-pytestmark = pytest.mark.slow
-
 API_VERSION = "kubeadm.k8s.io/v1beta4"
 SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
 

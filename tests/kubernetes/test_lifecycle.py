@@ -22,8 +22,6 @@ from tests.runbook.operating import KVORUM, STATE
 from tests.servers import free_port, server_environment
 from tests.stock import require_kubernetes, require_stock
 
-pytestmark = pytest.mark.slow
-
 KVORUM_ETCD = Path(sys.executable).with_name("etcd")
 SHOP = "/api/v1/namespaces/shop"
 

@@ -23,8 +23,6 @@ from tests.runbook.operating import DONE, REFUSED, kvorum
 from tests.seeds import seeds
 from tests.servers import start_server
 
-pytestmark = pytest.mark.slow
-
 KINDS = yaml.safe_load(Path(__file__).with_name("kinds.yaml").read_text())
 NAMESPACES = "/api/v1/namespaces"
 

@@ -52,7 +52,6 @@ def wait_healthy(namespace: Namespace, host: str, port: int) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("host", WILDCARDS)
 def test_member_gateway_and_proxy_serve_both_families(
     host: str, namespace: Namespace, tmp_path: Path
@@ -104,7 +103,6 @@ def test_wildcard_serves_ipv4_without_ipv6(
     assert namespace.run(connect) == "127.0.0.1"
 
 
-@pytest.mark.slow
 def test_gateway_refuses_its_own_ipv4_address(namespace: Namespace, tmp_path: Path) -> None:
     flags = ["--endpoints=127.0.0.1:2382", "--listen-addr=[::]:2382"]
     with running(namespace, tmp_path, "gateway", "start", *flags) as gateway:
@@ -112,7 +110,6 @@ def test_gateway_refuses_its_own_ipv4_address(namespace: Namespace, tmp_path: Pa
     assert "should not resolve to the gateway listen addr" in (tmp_path / "log").read_text()
 
 
-@pytest.mark.slow
 def test_ipv4_peers_pass_the_certificate_check_on_a_wildcard(
     namespace: Namespace, tmp_path: Path
 ) -> None:

@@ -42,7 +42,6 @@ migrate(Path(sys.argv[1]), format="stock", log=NO_LOG)
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing"),
-    pytest.mark.slow,
 ]
 
 

@@ -406,7 +406,6 @@ def run(seed, kind, folder):
         assert world.counts["restores"] > STEPS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["stock3.5", "stock3.6", "kvorum"])
 def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
     for seed in seeds(1):

@@ -139,7 +139,6 @@ def test_unfinished_bodies_have_a_limit_together(server: Server) -> None:
     assert ask(server, "POST", RANGE, json.dumps({"key": KEY}).encode())[0] == 200
 
 
-@pytest.mark.slow
 def test_thousands_of_watches_cost_little_and_leave_nothing(server: Server) -> None:
     """A third of them have begun, a third have not said what, a third have not ended their head."""
     body = f'{{"create_request":{{"key":"{KEY}"}}}}'.encode()

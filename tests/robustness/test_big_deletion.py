@@ -78,7 +78,6 @@ def what_held(cluster: Cluster, index: int) -> set[str]:
     return set(re.findall(r'^kvorum_event_loop_held_seconds_count{by="([^"]+)"}', text, re.M))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kinds",
     [("kvorum", "kvorum", "kvorum"), ("kvorum3.5", "kvorum3.5", "stock3.5")],

@@ -9,7 +9,6 @@ import threading
 from pathlib import Path
 
 import grpc
-import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.certificates import Certificates, Pair
@@ -109,7 +108,6 @@ def wait_for_next(clients: list[Client]) -> None:
     wait_for(done, WAIT_S, "a client does not get on")
 
 
-@pytest.mark.slow
 def test_clients_do_not_notice_new_certificates_and_cas(tmp_path: Path) -> None:
     files = Files(tmp_path)
     flags = [

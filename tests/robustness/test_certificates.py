@@ -11,8 +11,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import pytest
-
 from kvorum.client import Client
 from kvorum.client.calls.transport import Failure
 from kvorum.ops.local.cluster import LocalCluster
@@ -90,7 +88,6 @@ async def under_load(cluster: LocalCluster) -> AsyncIterator[Load]:
             task.cancel()
 
 
-@pytest.mark.slow
 async def test_the_ca_is_replaced_under_load_and_no_request_fails(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     cluster = LocalCluster(tmp_path, client_ports=ports[:3], peer_ports=ports[3:], secured=True)

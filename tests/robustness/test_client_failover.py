@@ -25,8 +25,6 @@ from kvorum.errors import (
 from tests.cluster import Cluster, start_cluster
 from tests.unit.client.fakes import Proxy as LinkProxy
 
-pytestmark = pytest.mark.slow
-
 WAIT_S = 60.0
 PAUSE_S = 0.05
 SLACK_S = 14.0

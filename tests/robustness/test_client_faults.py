@@ -22,8 +22,6 @@ from tests.robustness.client_history import History, read_history
 from tests.robustness.client_users import DATA, Record, User, recording_cache
 from tests.seeds import seeds
 
-pytestmark = pytest.mark.slow
-
 MEMBERS = (0, 1, 2)
 CLIENTS = len(MEMBERS)
 """The clients' end of the proxy's links."""

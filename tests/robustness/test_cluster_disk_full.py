@@ -85,7 +85,6 @@ def check(cluster: Cluster, make_room: Callable[[], None]) -> None:
     run_round(cluster, 0, partial(fill, cluster, make_room), random.Random(1))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 def test_a_member_whose_disk_is_full_stops_and_the_others_go_on(
     is_leader: bool, tmp_path: Path
@@ -99,7 +98,6 @@ def test_a_member_whose_disk_is_full_stops_and_the_others_go_on(
             check(cluster, other.unlink)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "is_leader",
     [pytest.param(True, marks=pytest.mark.soak, id="leader"), pytest.param(False, id="follower")],

@@ -20,7 +20,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import grpc
-import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import DEADLINE_S, Calls
@@ -114,7 +113,6 @@ def check_copy(data_dir: Path, acknowledged: dict[bytes, int], live: Server | No
         return len(found)
 
 
-@pytest.mark.slow
 def test_B5_a_volume_snapshot_of_a_live_directory_is_a_backup(tmp_path: Path) -> None:
     """The server is held for the time of the copy, as a storage system does it in one instant."""
     count = 0
@@ -135,7 +133,6 @@ def test_B5_a_volume_snapshot_of_a_live_directory_is_a_backup(tmp_path: Path) ->
     assert count >= ROUNDS * NEW_KEYS_MIN
 
 
-@pytest.mark.slow
 def test_B2_the_database_file_of_a_stopped_member_is_a_backup(tmp_path: Path) -> None:
     """`member/snap/db` is all that is copied; `etcdutl snapshot restore` makes a member of it."""
     count = 0

@@ -9,8 +9,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import PREFIX, RawHttp2, grpc_frame
@@ -89,7 +87,6 @@ def wait_for_files(server: Server, at_least: int = 0, at_most: int = 1 << 30) ->
         time.sleep(0.05)
 
 
-@pytest.mark.slow
 def test_ten_thousand_idle_connections_do_not_stop_a_client() -> None:
     with open_file_limit(CONNECTIONS + OTHER_FILES) as limit, start_server() as server:
         count = min(CONNECTIONS, limit - OTHER_FILES)
@@ -159,7 +156,6 @@ def read_on(raw: RawHttp2, stream: int, last_revision: int) -> list[int]:
     return reader.revisions
 
 
-@pytest.mark.slow
 def test_a_client_that_never_reads_costs_little_and_hinders_nobody() -> None:
     """100 watch streams with closed windows, 32 MB of events: memory stays bounded.
 

@@ -10,7 +10,6 @@ import contextlib
 import threading
 
 import grpc
-import pytest
 
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.robustness.calls import Calls
@@ -50,7 +49,6 @@ def was_interrupted(server: Server) -> bool:
     return log.rfind('"msg":"defragmenting"') > log.rfind("finished defragmenting directory")
 
 
-@pytest.mark.slow
 def test_what_was_acknowledged_survives_kill_9_of_a_defragmentation() -> None:
     history = History()
     interrupted = 0

@@ -13,8 +13,6 @@ import random
 import time
 from functools import partial
 
-import pytest
-
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.crowd import Crowd
 from tests.robustness.faults import (
@@ -75,7 +73,6 @@ def run_rounds(kinds: tuple[str, ...], plan: list[list[Fault]], rng: random.Rand
         assert answered > 0
 
 
-@pytest.mark.slow
 def test_clusters_stay_linearizable_under_faults() -> None:
     rng = random.Random(SEED)
     if MINUTES:

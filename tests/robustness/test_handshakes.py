@@ -93,7 +93,6 @@ def given_up(clients: list[socket.socket]) -> int:
     return len(poll.poll(0))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("said", ["nothing", "half", "hello"])
 def test_handshakes_that_never_end_are_given_up(
     server: Server, certificates: Certificates, said: str
@@ -110,7 +109,6 @@ def test_handshakes_that_never_end_are_given_up(
         assert is_answered(server, certificates)
 
 
-@pytest.mark.slow
 def test_clients_without_a_certificate_leave_nothing_behind(
     server: Server, certificates: Certificates
 ) -> None:
@@ -157,7 +155,7 @@ async def put_p99_s(server: Server, tls: TlsOptions, goes_on: Callable[[], bool]
 @pytest.mark.parametrize(
     ("half_open", "without", "slower_max", "slack_s"),
     [
-        pytest.param(200, 200, 10, 1.0, marks=pytest.mark.slow),
+        (200, 200, 10, 1.0),
         pytest.param(1_000, 10_000, 3, 0.0, marks=pytest.mark.soak),
     ],
 )

@@ -27,7 +27,6 @@ STATUS_S = 30.0
 REPLACED_S = 10.0
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(under_test_is_stock(), reason="stock has no event loop to hold"),
 ]
 

@@ -13,7 +13,6 @@ import time
 from dataclasses import dataclass, field
 
 import grpc
-import pytest
 
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
@@ -135,7 +134,6 @@ def start_again(server: Server, *, kill_while_starting: bool) -> None:
     server.wait_ready()
 
 
-@pytest.mark.slow
 def test_what_was_acknowledged_survives_kill_9() -> None:
     """Every acknowledged put with its revision; revisions never go back; it always starts again."""
     history = History()

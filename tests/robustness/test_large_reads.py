@@ -8,8 +8,6 @@ from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
-import pytest
-
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.cluster import Cluster, start_cluster, wait_for
 from tests.robustness.calls import Calls
@@ -62,7 +60,6 @@ def held_bytes(cluster: Cluster, index: int) -> float:
     )
 
 
-@pytest.mark.slow
 def test_lists_of_everything_neither_cost_the_lead_nor_mix_revisions() -> None:
     with start_cluster(flags=[f"--max-txn-ops={OPERATIONS}"]) as cluster:
         leader = cluster.wait_leader()
@@ -96,7 +93,6 @@ def _same_by_the_gateway(url: str) -> None:
     assert b64decode(found["kvs"][-1]["key"]) == ENDS[-1]
 
 
-@pytest.mark.slow
 def test_busy_connection_gets_every_page_and_every_put_acknowledged() -> None:
     with (
         start_server() as server,

@@ -144,22 +144,18 @@ def check_logs(cluster: Cluster) -> None:
             assert where < 0, f"{member.name}: {text[max(0, where - 300) : where + 1000]}"
 
 
-@pytest.mark.slow
 def test_a_cluster_goes_on_while_its_leader_is_cut_off_one_way_or_both() -> None:
     run_rounds(KVORUM, CUTS, ())
 
 
-@pytest.mark.slow
 def test_a_cluster_goes_on_while_packets_are_late_lost_and_out_of_order() -> None:
     run_rounds(KVORUM, SLOW, FAR_APART_FLAGS)
 
 
-@pytest.mark.slow
 def test_a_cluster_with_a_stock_member_goes_on_in_a_bad_network() -> None:
     run_rounds(MIXED, [deafen_leader, lose_a_tenth], TIGHT_FLAGS)
 
 
-@pytest.mark.slow
 def test_a_connection_of_a_peer_that_acknowledges_nothing_is_given_up() -> None:
     """As soon as the peer gives it up: what is to be sent then takes a new one at once."""
     with start_cluster(["kvorum"], packets=True) as cluster:

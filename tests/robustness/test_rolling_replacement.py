@@ -109,7 +109,6 @@ def wait_received(member: Server) -> None:
     wait_for(received, VERSION_S, "the put does not arrive")
 
 
-@pytest.mark.slow
 def test_stock_3_4_joins_a_cluster_that_has_come_down_from_3_5() -> None:
     """It gets a snapshot: the log has requests that it does not know, and would end it."""
     with start_cluster(["kvorum3.5"] * 3) as cluster:

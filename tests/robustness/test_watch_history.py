@@ -29,8 +29,6 @@ from tests.cluster import Cluster, start_cluster
 from tests.seeds import seeds
 from tests.unit.client.fakes import Proxy, until
 
-pytestmark = pytest.mark.slow
-
 WAIT_S = 60.0
 STEPS = 150
 OPTIONS = ClientOptions(timeout_s=WAIT_S, watch_progress_interval_s=0.05, retry_delay_s_max=0.05)

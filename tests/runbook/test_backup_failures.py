@@ -107,7 +107,6 @@ def test_a_full_store_keeps_what_it_has_and_goes_on_with_room(tmp_path: Path) ->
             wait_until(lambda: newest_of(str(store)) == 2, "the change is stored")
 
 
-@pytest.mark.slow
 def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) -> None:
     store, snapshot = tmp_path / "store", tmp_path / "snapshot.db"
     store.mkdir()
@@ -134,7 +133,6 @@ def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) 
             snapshot.unlink()
 
 
-@pytest.mark.slow
 def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()

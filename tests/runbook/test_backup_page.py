@@ -24,7 +24,6 @@ DEADLINE_S = 120.0
 STATUS_URL = "http://127.0.0.1:2390"
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not all(map(which, TOOLS)), reason=f"one of {', '.join(TOOLS)} is missing")
 def test_every_command_of_the_page_works(tmp_path: Path) -> None:
     recovery = (DOCS / "disaster-recovery.md").read_text()

@@ -52,7 +52,6 @@ def wait_stored(store: Path | str, revision: int) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", KINDS)
 @pytest.mark.parametrize("kills", KILLS)
 def test_every_revision_comes_back_though_the_service_is_killed(
@@ -231,7 +230,6 @@ def test_a_store_that_was_away_gets_what_has_changed_meanwhile(tmp_path: Path) -
                 assert b"\nkvorum_backup_covered_revision 2\n" in response.read()
 
 
-@pytest.mark.slow
 def test_while_one_store_is_away_the_other_gets_everything(tmp_path: Path) -> None:
     stores = [tmp_path / "one", tmp_path / "other"]
     for store in stores:
@@ -351,7 +349,6 @@ def test_wrong_use_is_told_before_anything_is_done(words: list[str], told: str) 
     assert told in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", KINDS)
 def test_the_newest_survivor_has_everything(kinds: tuple[str, ...], tmp_path: Path) -> None:
     """Killed, so that the newest changes stand only in the log."""
@@ -373,7 +370,6 @@ def test_the_newest_survivor_has_everything(kinds: tuple[str, ...], tmp_path: Pa
 
 
 @needs("moto", "s3fs")
-@pytest.mark.slow
 def test_an_object_store_has_one_service_which_may_be_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

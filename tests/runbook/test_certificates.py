@@ -95,8 +95,8 @@ class Machines:
 @pytest.fixture(
     params=[
         "ours",
-        pytest.param("stock 3.5", marks=pytest.mark.slow),
-        pytest.param("stock 3.6", marks=pytest.mark.slow),
+        "stock 3.5",
+        "stock 3.6",
     ]
 )
 def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Machines:

@@ -21,9 +21,7 @@ from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import start_server
 
 
-@pytest.mark.parametrize(
-    "size", [3, pytest.param(5, marks=pytest.mark.slow)], ids=["three", "five"]
-)
+@pytest.mark.parametrize("size", [3, 5], ids=["three", "five"])
 def test_T1_S3_a_cluster_from_static_member_information(size: int) -> None:
     """etcd --name … --initial-advertise-peer-urls … --initial-cluster infra0=…,infra1=…,…
 

@@ -63,7 +63,6 @@ def test_members_of_kvorum_and_of_stock_have_every_metric_that_is_named() -> Non
             )
 
 
-@pytest.mark.slow
 def test_every_command_of_the_page_works_on_a_machine_with_systemd(tmp_path: Path) -> None:
     commands = [*shell_blocks("deploying.md"), *shell_blocks("monitoring.md")]
     with start_machine(tmp_path / "log") as machine:

@@ -19,7 +19,6 @@ from tests.servers import under_test_is_stock
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format"),
-    pytest.mark.slow,
 ]
 
 SNAPSHOT_COUNT = 100

@@ -36,7 +36,6 @@ def new_flags() -> list[str]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kinds", KINDS.values(), ids=KINDS)
 def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_path: Path) -> None:
     with (
@@ -68,7 +67,6 @@ def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_
         assert not writer.missing(cluster.targets[started])
 
 
-@pytest.mark.slow
 def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
     """It stays until its successor votes, and hands over before it goes.
 
@@ -91,7 +89,6 @@ def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
         assert not writer.missing(cluster.targets[fourth])
 
 
-@pytest.mark.slow
 def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
     with start_cluster() as cluster, runs_in(tmp_path) as begin:
         lost = cluster.members[2]
@@ -111,7 +108,6 @@ def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
         assert answer_of(*words)["steps"] == []
 
 
-@pytest.mark.slow
 def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
     with start_cluster(["stock3.6"] * 3) as cluster, runs_in(tmp_path) as begin:
         for words in ("user add root:pw", "user grant-role root root", "auth enable"):
@@ -126,7 +122,6 @@ def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
         run.wait_done()
 
 
-@pytest.mark.slow
 def test_a_member_joins_a_cluster_with_tls(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(4)]
     cluster = LocalCluster(

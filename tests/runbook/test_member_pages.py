@@ -6,14 +6,10 @@ import re
 import shlex
 from pathlib import Path
 
-import pytest
-
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.changing import Run, runs_in, start_as_told
 from tests.runbook.commands import own_address, shell_blocks
 from tests.runbook.test_upgrade_command import follow
-
-pytestmark = pytest.mark.slow
 
 
 def commands_of(page: str, heading: str = "") -> list[list[str]]:

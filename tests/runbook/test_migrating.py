@@ -24,8 +24,6 @@ from tests.seeds import seeds
 from tests.servers import server_command
 from tests.stock import require_stock
 
-pytestmark = pytest.mark.slow
-
 
 def migrate(cluster, *flags):
     return ["migrate", at(cluster), f"--backup={cluster.folder / 'backup.db'}", *flags]

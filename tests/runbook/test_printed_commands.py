@@ -98,7 +98,6 @@ def messages(path: Path) -> list[str]:
     return texts
 
 
-@pytest.mark.slow
 def test_every_command_in_a_message_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = Path(package.__file__).parent
     paths = [path for part in ("ops", "cli/kvorum") for path in (folder / part).rglob("*.py")]
@@ -184,7 +183,6 @@ def test_advice_enables_and_cancels_a_downgrade() -> None:
         assert not cluster.status(0).downgradeInfo.enabled
 
 
-@pytest.mark.slow
 def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) -> None:
     with start_cluster() as cluster, runs_in(tmp_path) as begin:
         endpoint = cluster.endpoints[0]
@@ -217,7 +215,6 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
         run(filled(add, NAME="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
 
 
-@pytest.mark.slow
 def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) -> None:
     quota = "--quota-backend-bytes=900000000"
     with start_cluster(["kvorum3.7"] * 3, flags=[quota]) as cluster, runs_in(tmp_path) as begin:

@@ -15,8 +15,6 @@ from tests.runbook.commands import output_of, wait_until
 from tests.runbook.operating import answer_of, kvorum
 from tests.servers import free_port
 
-pytestmark = pytest.mark.slow
-
 
 def is_listening(port: int) -> bool:
     with socket.socket() as probe:

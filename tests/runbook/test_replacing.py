@@ -185,7 +185,6 @@ def lose_and_replace(cluster: Cluster, lost: int, living: list[int], name: str) 
     return start_added(cluster, printed, peer_port)
 
 
-@pytest.mark.slow
 def test_R5_members_are_replaced_one_by_one_under_load_and_no_write_is_lost() -> None:
     """Every founder is lost once, the leader of the moment first; in the end all are new."""
     with (

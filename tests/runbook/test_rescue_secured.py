@@ -26,7 +26,6 @@ sys.addaudithook(check)
 OWNER = (77, 78)
 
 
-@pytest.mark.slow
 def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
     with start_cluster(["kvorum3.5"], flags=["--bcrypt-cost=4"]) as cluster:
         at, data_dir = f"--endpoints={cluster.endpoints[0]}", cluster.members[0].data_dir
@@ -68,7 +67,6 @@ def test_a_directory_of_stock_38_is_refused_and_stays_as_it_is(of_stock: Path) -
     assert (set(of_stock.parent.rglob("*")), database.read_bytes()) == (before, content)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root works on the files of another user")
 def test_a_rescue_opens_no_port_and_leaves_the_files_to_their_owner(
     of_stock: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -17,7 +17,7 @@ from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of, open_store
 from tests.interop.packages import needs
 
-pytestmark = [needs("moto", "s3fs"), pytest.mark.slow]
+pytestmark = [needs("moto", "s3fs")]
 URL = "s3://backups/of/etcd"
 
 

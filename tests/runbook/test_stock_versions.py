@@ -9,8 +9,6 @@ from tests.runbook.test_upgrade_command import at
 from tests.runbook.writer import Writer
 from tests.stock import require_stock, start_stock_etcd
 
-pytestmark = pytest.mark.slow
-
 
 def become(cluster, index, kind):
     """Stop a member, and start another program on its data."""

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from kvorum.datadir.status import snapshot_status
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.changing import Run, runs_in
 from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
 from tests.runbook.test_upgrading import put_v2
 from tests.runbook.writer import Writer
-
-pytestmark = pytest.mark.slow
 
 
 def at(cluster: Cluster) -> str:

@@ -22,7 +22,6 @@ from tests.runbook.test_upgrade_command import at, move
 from tests.runbook.writer import Writer
 from tests.stock import require_stock_34, require_stock_35
 
-pytestmark = pytest.mark.slow
 QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
 """A stock member that is alone waits for one election at each start."""
 

@@ -39,7 +39,6 @@ SHORT_AND_LONG = pytest.mark.parametrize(
 )
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(under_test_is_stock(), reason="Go makes its system calls without the libc"),
 ]
 

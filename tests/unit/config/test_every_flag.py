@@ -194,7 +194,7 @@ def _usage() -> str:
     ).stdout.replace("\n", " \n")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_stock_says_the_same_of_the_same_wrong_values(tmp_path: Path) -> None:
     compared = 0
     for flag in VALUED:
@@ -206,7 +206,7 @@ def test_stock_says_the_same_of_the_same_wrong_values(tmp_path: Path) -> None:
     assert compared > 30
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_stock_says_the_same_of_wrong_types_in_the_file(tmp_path: Path) -> None:
     compared = 0
     path = tmp_path / "etcd.yml"

@@ -110,7 +110,7 @@ def test_a_failed_write_leaves_the_old_file(
     assert [one.name for one in database.parent.iterdir()] == ["db"]
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
 def test_kill9_at_any_point_leaves_one_of_the_two_files(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)

@@ -342,7 +342,7 @@ def test_a_damaged_database_of_ours_is_refused(page: int, database: Path, tmp_pa
         assert verify_data_dir(tmp_path / "data") == []
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_kill9_at_any_point_leaves_the_whole_or_only_what_is_named_as_unfinished(
     tmp_path: Path,
 ) -> None:

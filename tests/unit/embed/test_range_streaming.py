@@ -85,7 +85,7 @@ def own_memory_bytes(server: Server) -> int:
     return int(line.split()[1]) * 1024
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 async def test_the_memory_of_a_member_stays_flat_however_much_is_streamed() -> None:
     with start_server(extra_flags=["--emulated-version=3.7", "--unsafe-no-fsync"]) as server:
         async with Client([server.target]) as client:

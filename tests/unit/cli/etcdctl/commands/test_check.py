@@ -69,7 +69,7 @@ def test_the_bar_is_drawn_as_stocks(capfd: pytest.CaptureFixture[str]) -> None:
     assert drawn.endswith("s\n")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_datascale_tells_the_memory_and_leaves_nothing() -> None:
     with start_server() as server:
         ctl = [sys.executable, "-m", "kvorum.cli.etcdctl", f"--endpoints={server.target}"]

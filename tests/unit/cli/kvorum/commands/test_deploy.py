@@ -115,7 +115,7 @@ def test_the_containerfile_follows_the_rules_for_such_files(
     assert (done.returncode, done.stdout) == (0, "")
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_what_the_containerfile_copies_can_be_installed(tmp_path: Path) -> None:
     """Its steps but for the image: a build would have to fetch one."""
     text = (FOLDER / "Containerfile").read_text()
