@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.ops.upgrade.process_lookup import ORIGINAL_COMMAND_LINE
+from kvorum.tls.memfd import create_memfd
 
 _SELF: Final = Path("/proc/self")
 _ARG_START: Final = 45
@@ -23,7 +24,7 @@ _ARG_START: Final = 45
 
 def set_title(name: str, arguments: Sequence[str]) -> None:
     """Replace what precedes `arguments` in the command line by `name`, where Linux allows it."""
-    with suppress(OSError, AttributeError, IndexError):  # no /proc, or an incomplete one
+    with suppress(OSError, IndexError):  # no /proc, or an incomplete one
         original = (_SELF / "cmdline").read_bytes()
         tail = b"".join(os.fsencode(word) + b"\0" for word in arguments)
         title = os.fsencode(name) + b"\0" + tail
@@ -33,6 +34,6 @@ def set_title(name: str, arguments: Sequence[str]) -> None:
         with (_SELF / "mem").open("r+b", buffering=0) as memory:
             if os.pread(memory.fileno(), len(original), start) != original:
                 return
-            os.write(os.memfd_create(ORIGINAL_COMMAND_LINE), original)  # stays open
+            create_memfd(ORIGINAL_COMMAND_LINE, original)  # stays open
             os.pwrite(memory.fileno(), title.ljust(len(original), b"\0"), start)
         (_SELF / "comm").write_text(name)

@@ -141,14 +141,34 @@ def _read_pair(options: TlsOptions) -> bytes:
 
 
 def _load_pair(context: ssl.SSLContext, options: TlsOptions, pair: bytes) -> None:
-    """Load the key pair. `ssl` accepts only paths, and a copy of the key must not reach a disk."""
-    if sys.platform != "linux":
-        context.load_cert_chain(options.cert_file or "", options.key_file)
+    """Load the key pair. `ssl` accepts only paths, and a copy of the key must not reach a disk.
+
+    Without a memfd, OpenSSL reads the user's own files, by its stricter rules for PEM.
+    """
+    if sys.platform == "linux" and _load_pair_from_memory(context, pair):
         return
-    with open(os.memfd_create("pair"), "wb") as file:
-        file.write(pair)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    cert_file = options.cert_file or ""
+    for path in (cert_file, options.key_file or cert_file):
+        if not os.path.isfile(path):  # a pipe is drained by now, and opening it again would hang
+            raise ConfigError(f"{path}: not a regular file, which this system needs for a key pair")
+    context.load_cert_chain(cert_file, options.key_file)
+
+
+def _load_pair_from_memory(context: ssl.SSLContext, pair: bytes) -> bool:
+    """Return False if a sandbox forbids memfds or hides /proc."""
+    from kvorum.tls.memfd import create_memfd  # noqa: PLC0415 - only TLS needs it
+
+    try:
+        descriptor = create_memfd("pair", pair)
+    except OSError:
+        return False
+    try:
+        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
+    except (FileNotFoundError, PermissionError):
+        return False
+    finally:
+        os.close(descriptor)
+    return True
 
 
 def _new_context(
