@@ -82,17 +82,17 @@ def range_keys(store: Store, request: RangeRequest) -> int:
     return selection(request, count).fetch_max or count
 
 
-def range_within(store: Store, request: RangeRequest, newest: int, room: int) -> bytes | None:
+def range_within(store: Store, request: RangeRequest, newest: int, max_bytes: int) -> bytes | None:
     """Run a range without yielding, as a writing transaction must.
 
     `newest` is the current revision, which is the transaction's own once it has written. Returns
-    None if the response would exceed `room` bytes.
+    None if the response would exceed `max_bytes`.
     """
     store.counters.ranges += 1
     steps = begin_range(store, request, request.revision if request.revision > 0 else newest)
     try:
-        while room >= 0:
-            room -= next(steps)
+        while max_bytes >= 0:
+            max_bytes -= next(steps)
     except StopIteration as end:
         return b"".join(end.value.parts)
     return None

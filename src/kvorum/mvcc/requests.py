@@ -348,17 +348,17 @@ def apply_delete_range(store: Store, request: DeleteRangeRequest, *, awaited: bo
 
 
 def delete_range_in(
-    store: Store, txn: WriteTxn, request: DeleteRangeRequest, room: int | None
+    store: Store, txn: WriteTxn, request: DeleteRangeRequest, max_bytes: int | None
 ) -> bytes | None:
     """Delete a range in an open transaction.
 
-    `room` limits the response in bytes; None means that it is not needed. Returns None if the
+    `max_bytes` limits the response in bytes; None means that it is not needed. Returns None if the
     response would exceed it.
     """
     start, end = request.key, range_bound(request.range_end)
     previous: list[bytes] | None = []
-    if room is not None and request.prev_kv:
-        previous = _values_within(store, store.index.newest_rows(start, end), room)
+    if max_bytes is not None and request.prev_kv:
+        previous = _values_within(store, store.index.newest_rows(start, end), max_bytes)
     deleted = txn.delete_range(start, end)
     if previous is None:
         return None
@@ -370,18 +370,18 @@ def delete_range_in(
     return b"".join(parts)
 
 
-def _values_within(store: Store, rows: list[bytes], room: int) -> list[bytes] | None:
-    """Return the values of `rows`, or None if they exceed `room` bytes."""
+def _values_within(store: Store, rows: list[bytes], max_bytes: int) -> list[bytes] | None:
+    """Return the values of `rows`, or None if they exceed `max_bytes`."""
     if len(rows) <= SINGLE_KEYS_MAX:  # few enough to read before their size is known
         few = store.values(rows)
         size = sum(map(len, few))
         store.work += value_work(len(few), size)
-        return few if size <= room else None
+        return few if size <= max_bytes else None
     values: list[bytes] = []
     while len(values) < len(rows):
-        some = store.first_values(rows[len(values) :], room + 1)
-        room -= sum(map(len, some))
-        if room < 0:
+        some = store.first_values(rows[len(values) :], max_bytes + 1)
+        max_bytes -= sum(map(len, some))
+        if max_bytes < 0:
             return None
         values += some
     return values

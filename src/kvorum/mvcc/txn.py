@@ -53,7 +53,7 @@ def apply_txn(
     request: TxnRequest,
     *,
     awaited: bool = True,
-    room: int = WRITE_RESPONSE_BYTES_MAX,
+    max_response_bytes: int = WRITE_RESPONSE_BYTES_MAX,
 ) -> bytes:
     """Run a transaction. Returns its response body, without the header.
 
@@ -63,7 +63,7 @@ def apply_txn(
         KeyNotFoundError: ignore_value or ignore_lease for a missing key.
         LeaseNotFoundError: a put names a lease that does not exist.
         FutureRevisionError, CompactedError: a range names an unreadable revision.
-        AnswerTooLargeError: the response exceeds `room` bytes. All writes were applied.
+        AnswerTooLargeError: the response exceeds `max_response_bytes`. All writes were applied.
     """
     plan = planned(store, request)
     plan.check(store)
@@ -71,7 +71,7 @@ def apply_txn(
     txn = store.begin()
     body: bytes | None = b""
     if awaited:
-        body = _run(store, txn, plan, room)
+        body = _run(store, txn, plan, max_response_bytes)
     else:
         _change(store, txn, plan.walk())
     txn.end()
@@ -170,11 +170,11 @@ def _check_put(store: Store, request: PutRequest, deleted: IntervalSet | tuple[(
 # Operations.
 
 
-def _run(store: Store, txn: WriteTxn, plan: Plan, room: int) -> bytes | None:
+def _run(store: Store, txn: WriteTxn, plan: Plan, max_response_bytes: int) -> bytes | None:
     """Run a plan's operations.
 
     Returns:
-        The response body, or None if it would exceed `room` bytes.
+        The response body, or None if it would exceed `max_response_bytes`.
     """
     steps, parts = iter(plan.steps), [txn_head(plan.succeeded)]
     outer: list[tuple[Iterator[Step], list[bytes]]] = []
@@ -185,11 +185,11 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, room: int) -> bytes | None:
                 outer.append((steps, parts))
                 steps, parts = iter(request.steps), [txn_head(request.succeeded)]
                 break
-            found = _run_one(store, txn, kind, request, room)
+            found = _run_one(store, txn, kind, request, max_response_bytes)
             if found is None:
                 _change(store, txn, _walk([*(around for around, _ in outer), steps]))
                 return None
-            room -= len(found[-1])
+            max_response_bytes -= len(found[-1])
             parts += found
         else:
             body = b"".join(parts)
@@ -200,24 +200,24 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, room: int) -> bytes | None:
 
 
 def _run_one(
-    store: Store, txn: WriteTxn, kind: str | None, request: Any, room: int
+    store: Store, txn: WriteTxn, kind: str | None, request: Any, max_response_bytes: int
 ) -> tuple[bytes, ...] | None:
-    """Run one operation. Returns its response parts, or None if they exceed `room`."""
+    """Run one operation. Returns its response parts, or None if they are too large."""
     body: bytes | None
     if kind == _PUT:
         tag, body = b"\x12", put_in(store, txn, request, awaited=True)
     elif kind == _RANGE:
         if request.range_end:
-            tag, body = b"\x0a", range_within(store, request, txn.revision, room)
+            tag, body = b"\x0a", range_within(store, request, txn.revision, max_response_bytes)
         else:
             tag, body = b"\x0a", range_at(store, request, txn.revision)
     elif kind == _DELETE_RANGE:
-        tag, body = b"\x1a", delete_range_in(store, txn, request, room)
+        tag, body = b"\x1a", delete_range_in(store, txn, request, max_response_bytes)
     else:
         # `checks` rejects an empty operation. One that another member proposed gets an empty
         # response.
         return (_NO_RESPONSE,)
-    if body is None or len(body) > room:
+    if body is None or len(body) > max_response_bytes:
         return None
     head = revision_header(txn.revision)
     return response_head(tag, len(head) + len(body)), head, body

@@ -109,7 +109,7 @@ class SnapshotReceiver:
         self._has_started = False
         self._directory = directory
         self.file: IncomingFile | None = None
-        self.on_written: Callable[[], object] = _nothing
+        self.on_written: Callable[[], object] = _noop
         """Called on another thread after each completed or failed write."""
         self.message: Message | None = None
         self.started_s = monotonic_s()
@@ -171,5 +171,5 @@ class SnapshotReceiver:
         return self.message
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing."""

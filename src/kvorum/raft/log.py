@@ -220,8 +220,8 @@ class RaftLog:
         if not self.has_next_committed:
             return []
         newest = self._appliable_index()
-        room = self._apply_bytes_max - self.applying_bytes
-        entries = self.slice(self.applying + 1, newest + 1, room)
+        bytes_left = self._apply_bytes_max - self.applying_bytes
+        entries = self.slice(self.applying + 1, newest + 1, bytes_left)
         self.applying = entries[-1].index
         self.applying_bytes += encoded_bytes(entries)
         # If the limit truncated them, wait for the apply instead of delivering tiny batches.

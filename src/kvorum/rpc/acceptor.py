@@ -108,14 +108,14 @@ class Acceptor:
     def _accept(self, port: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         used = self._open + len(self._opening) + len(self._handshakes)
-        room = self._connections_max - used
-        if room <= 0 and self._handshakes:
+        free_slots = self._connections_max - used
+        if free_slots <= 0 and self._handshakes:
             self._abort_oldest_handshake()
-            room = 1
-        if room <= 0:
+            free_slots = 1
+        if free_slots <= 0:
             self._pause("client connection limit reached; new connections are queued")
             return
-        for _ in range(int(min(room, ACCEPTS_AT_ONCE_MAX))):
+        for _ in range(int(min(free_slots, ACCEPTS_AT_ONCE_MAX))):
             try:
                 accepted, address = port.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):

@@ -204,9 +204,9 @@ class EtcdServer:
         )
         self._heartbeat_thread = HeartbeatThread(
             options.heartbeat_interval_s,
-            signs=node.raw.heartbeat_messages,
+            build_heartbeats=node.raw.heartbeat_messages,
             send=self.transport.send_from_thread,
-            is_idle=partial(self._disk.is_stuck, options.election_timeout_s),
+            is_disk_stalled=partial(self._disk.is_stuck, options.election_timeout_s),
             stopping=self.stopping,
             on_stall=self._on_stall,
         )
@@ -304,7 +304,7 @@ class EtcdServer:
         await self.snapshot_sources.stop()
         await self._workers.stop()
         await self.maintenance.defragmenter.stop()
-        await self._disk.stop(self.node.take_late_state())
+        await self._disk.stop(self.node.take_deferred_hard_state())
         try:
             if not self.failed.done():
                 await self.maintenance.index_saver.save_last()
@@ -385,7 +385,7 @@ class EtcdServer:
         elif self._led_term < before:
             state.lessor.demote()
         self.membership.leadership.note(raft.term)
-        self._heartbeat_thread.renew()
+        self._heartbeat_thread.rebuild()
 
     def _replace_state(
         self, database: Path, snapshot: Snapshot, stored: StoredIndex | None

@@ -347,7 +347,7 @@ def test_a_write_whose_answer_is_too_large_is_done_all_the_same(
     ]
     request = TxnRequest(success=[txn_op(*operations), put_op(b"d")] if nested else operations)
     with pytest.raises(AnswerTooLargeError):
-        apply_txn(client.store, request, room=10_000)
+        apply_txn(client.store, request, max_response_bytes=10_000)
     keys = client.keys(b"\0", b"\0")
     assert keys == [b"a", b"b", b"c", *[b"d"] * nested, b"k0", b"k5", b"k6", b"k7", b"k8"]
     assert client.store.revision == 3
@@ -360,7 +360,9 @@ def test_previous_values_count_in_the_answer(
     client.txn(*(put_op(b"k%d" % number, b"v" * 1000) for number in range(9)))
     with pytest.raises(AnswerTooLargeError):
         apply_txn(
-            client.store, TxnRequest(success=[delete_op(b"k", b"k5", prev_kv=True)]), room=4000
+            client.store,
+            TxnRequest(success=[delete_op(b"k", b"k5", prev_kv=True)]),
+            max_response_bytes=4000,
         )
     assert client.keys(b"\0", b"\0") == [b"k5", b"k6", b"k7", b"k8"]
     monkeypatch.setattr(requests, "WRITE_RESPONSE_BYTES_MAX", 3000)

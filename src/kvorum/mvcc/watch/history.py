@@ -210,9 +210,9 @@ class LargeRevision:
             self._group, self._response = group, new_response(group, (), self._limits)
         frames, response = self._frames[group], self._response
         start = stop = response.events_count
-        room = self._limits.work_per_round_max
-        while stop < len(frames) and room > 0:
-            room -= 1 + (len(frames[stop]) >> 10)
+        work_left = self._limits.work_per_round_max
+        while stop < len(frames) and work_left > 0:
+            work_left -= 1 + (len(frames[stop]) >> 10)
             stop += 1
         if stop > start:
             response.add(frames[start:stop])

@@ -32,7 +32,7 @@ class LearnerGuard:
     def __init__(self, is_learner: Callable[[], bool], version: Version) -> None:
         self._is_learner = is_learner
         self._newer = version >= NEWER_RULES_SINCE
-        self.on_voter: Callable[[], None] = _nothing
+        self.on_voter: Callable[[], None] = _noop
         """Called when a request finds the member promoted, so that the guard can be removed."""
 
     def unary(self, method: UnaryMethod) -> UnaryMethod:
@@ -69,5 +69,5 @@ def _is_served_by_learner(request: Any) -> bool:
     return isinstance(request, StatusRequest)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing: the default for `on_voter`."""

@@ -107,26 +107,26 @@ class KvApi:
             request = request.message()
         lookups: list[checks.Lookup] = []
         nested = len(raw) <= checks.NESTED_INLINE_BYTES_MAX
-        does = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups, nested)
-        if not does:
+        effects = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups, nested)
+        if not effects:
             serializable = transactions.is_serializable(request)
             return self._read(serializable, self._range_reader.txn, request)
-        if does == checks.UNCHECKED or (
+        if effects == checks.UNCHECKED or (
             lookups and not self._txn_checker.passes_inline(request, lookups)
         ):
             admitted_at = self._state.auth.revision
             return asyncio.ensure_future(self._long_txn(request, raw, admitted_at))
         if not self._within_quota_for(request, raw):
             return self._state.quota.reject_no_space()
-        return self._propose_txn(self._txn_entry(request, raw, does))
+        return self._propose_txn(self._txn_entry(request, raw, effects))
 
     async def _long_txn(self, request: TxnRequest, raw: bytes, admitted_at: int) -> bytes:
         """Validate and propose a writing transaction whose checks would block the event loop."""
         lookups: list[checks.Lookup] = []
 
         def prepare() -> _TxnEntry:
-            does = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups)
-            return self._txn_entry(request, raw, does)
+            effects = checks.check_txn(request, self._rules, self._options.max_txn_ops, lookups)
+            return self._txn_entry(request, raw, effects)
 
         entry = await self._txn_checker.on_thread(prepare)
         await self._txn_checker.check_read_work(request, lookups)
@@ -147,14 +147,14 @@ class KvApi:
         cost = txn_cost(request)
         return not cost or self._within_quota(cost)
 
-    def _txn_entry(self, request: TxnRequest, raw: bytes, does: int) -> _TxnEntry:
+    def _txn_entry(self, request: TxnRequest, raw: bytes, effects: int) -> _TxnEntry:
         """Return the bytes to propose and how to apply them. Thread-safe."""
         raw = canonical(request, raw)
         if txn_envelope.OPEN_END in raw:
             txn_envelope.check_no_reuse_after_delete(request)
-        if does == checks.WRITES:
+        if effects == checks.WRITES:
             return raw, self._applier.txn, request, b""
-        if does & checks.READS_AT_REVISION:
+        if effects & checks.READS_AT_REVISION:
             capabilities.ENVELOPE.require(self._state.usable_version)
         # Stock runs nested ranges on every member, and panics on an unknown sort option.
         checks.check_txn(request, V3_6, self._options.max_txn_ops)

@@ -80,15 +80,15 @@ class AuthorizedApply:
     The check runs at apply time, so all members reach the same result.
     """
 
-    __slots__ = ("_authorizer", "_method", "_who")
+    __slots__ = ("_auth_info", "_authorizer", "_method")
 
     def __init__(self, authorizer: Authorizer, auth_info: AuthInfo, method: ApplyMethod) -> None:
         self._authorizer = authorizer
-        self._who = auth_info
+        self._auth_info = auth_info
         self._method = method
 
     def __call__(self, request: Any) -> bytes:
-        self._authorizer.check_entry(self._who, request)
+        self._authorizer.check_entry(self._auth_info, request)
         return self._method(request)
 
 
@@ -111,7 +111,7 @@ class Applier:
         self._log = log
         self._auth = state.auth
         auth_changes = {
-            name: self._of_auth(getattr(state.auth, name.removeprefix("auth_")))
+            name: self._auth_method(getattr(state.auth, name.removeprefix("auth_")))
             for name in entries.AUTH_CHANGES
         }
         auth_changes["auth_enable"] = self._auth_enable
@@ -120,7 +120,7 @@ class Applier:
             **{name: getattr(self, name) for name in entries.APPLIED_FIELDS},
             **{name: partial(getattr(self, name), awaited=False) for name in LARGE_RESPONSE_KINDS},
             **auth_changes,
-            **dict.fromkeys(entries.UNCHANGING_FIELDS, self._nothing),
+            **dict.fromkeys(entries.UNCHANGING_FIELDS, self._empty_response),
         }
         self._by_tag: Mapping[bytes, ApplyMethod] = {
             entries.ALARM: self.alarm,
@@ -219,8 +219,8 @@ class Applier:
         Raises:
             AnswerTooLargeError: it is too large to read inline. Also the errors of `apply_txn`.
         """
-        room = requests.BYTES_AT_ONCE_MAX
-        body = transactions.apply_txn(self._store, request, room=room)
+        max_response_bytes = requests.BYTES_AT_ONCE_MAX
+        body = transactions.apply_txn(self._store, request, max_response_bytes=max_response_bytes)
         return self._headers.at(self._store.revision) + body
 
     def compaction(
@@ -291,10 +291,10 @@ class Applier:
 
     # Users and roles.
 
-    def _of_auth(self, change: Callable[[Any], None]) -> ApplyMethod:
+    def _auth_method(self, change: Callable[[Any], None]) -> ApplyMethod:
         def apply(request: Any) -> bytes:
             change(request)
-            return self._nothing(request)
+            return self._empty_response(request)
 
         return apply
 
@@ -302,7 +302,7 @@ class Applier:
         if request.HasField("perm") and self._state.is_strict() and not is_range(request.perm):
             raise InvalidAuthMgmtError
         self._auth.role_grant_permission(request)
-        return self._nothing(request)
+        return self._empty_response(request)
 
     def _auth_enable(self, request: AuthEnableRequest) -> bytes:
         if not self._auth.enabled:
@@ -310,7 +310,7 @@ class Applier:
             self.authorize_anonymous_proposals()
             self._state.on_auth_enabled()
             self._log.info("enabled authentication")
-        return self._nothing(request)
+        return self._empty_response(request)
 
     def authorize_anonymous_proposals(self) -> None:
         """Add the RBAC check to anonymous proposals, now that authentication is enabled.
@@ -320,8 +320,10 @@ class Applier:
         """
 
         def authorize(method: ApplyMethod) -> ApplyMethod:
-            known = isinstance(method, AuthorizedApply)
-            return method if known else AuthorizedApply(self._state.authorizer, ANONYMOUS, method)
+            is_wrapped = isinstance(method, AuthorizedApply)
+            return (
+                method if is_wrapped else AuthorizedApply(self._state.authorizer, ANONYMOUS, method)
+            )
 
         self._state.proposals.authorize = authorize
         self._state.proposals.pending.change_methods(authorize)
@@ -331,9 +333,9 @@ class Applier:
         if not self._auth.enabled:
             raise AuthNotEnabledError
         token = self._state.add_token(request.name, request.simple_token)
-        return self._nothing(request) + delimited(b"\x12", token)
+        return self._empty_response(request) + delimited(b"\x12", token)
 
-    def _nothing(self, _: Any) -> bytes:
+    def _empty_response(self, _: Any) -> bytes:
         return self._headers.at(self._store.revision)
 
     # Membership.

@@ -93,7 +93,7 @@ class ApplyLoop:
             elif data:
                 # A local proposal is found by the entry's bytes, and is already parsed.
                 pending = pop(data, None)
-                if pending is None or pending.is_over:
+                if pending is None or pending.is_done:
                     now_s = self._apply_without_waiter(data, now_s)
                     continue
                 request, started_s = pending.request, now_s

@@ -22,7 +22,7 @@ class Proposal:
         method, request: `method(request)` is called when the entry is committed.
         deadline_s: the monotonic time at which it times out.
         term: the Raft term in which it left the proposal queue; 0 until then.
-        is_over: it has completed or was cancelled.
+        is_done: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
         waiter: called once on completion, unless cancelled. It is cleared first: it references the
             proposal, and the cycle would keep the request in memory until the next garbage
@@ -32,7 +32,7 @@ class Proposal:
     __slots__ = (
         "deadline_s",
         "error",
-        "is_over",
+        "is_done",
         "method",
         "request",
         "response",
@@ -45,28 +45,28 @@ class Proposal:
         self.request = request
         self.deadline_s = deadline_s
         self.term = 0
-        self.is_over = False
+        self.is_done = False
         self.response = b""
         self.error: BaseException | None = None
         self.waiter: Callable[[Proposal], None] | None = None
 
     def end(self) -> None:
         """Call the waiter, if there still is one."""
-        if not self.is_over:
-            self.is_over = True
+        if not self.is_done:
+            self.is_done = True
             waiter, self.waiter = self.waiter, None
             if waiter is not None:
                 waiter(self)
 
     def fail(self, error: BaseException) -> None:
         """Complete with an error."""
-        if not self.is_over:
+        if not self.is_done:
             self.error = error
             end_all((self,))
 
     def cancel(self) -> None:
         """Stop waiting. The entry is still applied if it commits."""
-        self.is_over = True
+        self.is_done = True
         self.waiter = None
 
     def future(self) -> asyncio.Future[bytes]:
@@ -81,7 +81,7 @@ class Proposal:
             else:
                 future.set_exception(self.error)
 
-        if self.is_over:
+        if self.is_done:
             settle(self)
         else:
             self.waiter = settle

@@ -179,7 +179,7 @@ class _Job:
         self.reloads = 0
 
     @property
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether it has no waiter left."""
         return all(future.done() for future in self.futures)
 
@@ -267,7 +267,7 @@ class ReadScheduler:
         for job in tuple(self._running):
             if now_s - job.moved_s >= WAIT_S_MAX:
                 self._refuse(job)
-            if job.is_over:
+            if job.is_done:
                 self._leave(job)
         # Check only the oldest: the queue may be long, and the rest is dropped when scheduled.
         for job in tuple(takewhile(lambda job: _is_due(job, now_s), self._lanes)):
@@ -300,7 +300,7 @@ class ReadScheduler:
         self._take(job)
 
     def _refuse(self, job: _Job) -> None:
-        if not job.is_over:
+        if not job.is_done:
             self.refused_total += 1
             job.fail(LongReadRefusedError())
 
@@ -383,7 +383,7 @@ class ReadScheduler:
         begins = job.steps is None or job.reloads != self._store.reloads
         if begins:
             job.check_waiters()
-        if job.is_over:
+        if job.is_done:
             self._leave(job)
             return
         job.moved_s = monotonic_s()
@@ -452,7 +452,7 @@ def _places(job: _Job) -> int:
 
 
 def _is_due(job: _Job, now_s: float) -> bool:
-    return job.is_over or now_s - job.requested_s >= WAIT_S_MAX
+    return job.is_done or now_s - job.requested_s >= WAIT_S_MAX
 
 
 def _name(read: LongRead) -> bytes:

@@ -127,9 +127,9 @@ class LeaseManager:
             self._revoke()
 
     def _revoke(self) -> None:
-        room = REVOKES_PER_ROUND_MAX - self._in_flight
-        if room > 0:
-            for lease_id in self._lessor.expired(room):
+        free_slots = REVOKES_PER_ROUND_MAX - self._in_flight
+        if free_slots > 0:
+            for lease_id in self._lessor.expired(free_slots):
                 self._send(entries.LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), self._expired)
 
     # Client requests.

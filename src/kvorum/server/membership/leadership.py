@@ -81,7 +81,7 @@ class Leadership:
         self._leader_id = 0
         self._elected_s = 0.0
         self._leaderless = 0
-        self.on_leader_lost: Callable[[], None] = _nothing
+        self.on_leader_lost: Callable[[], None] = _noop
         """Called after `LEADERLESS_MAX` election timeouts without a leader."""
 
     def note(self, term: int) -> None:
@@ -219,5 +219,5 @@ class Leadership:
         return True
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing."""

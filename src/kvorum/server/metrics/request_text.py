@@ -68,12 +68,12 @@ def _lease_text(request: LeaseGrantRequest | LeaseRevokeRequest) -> str:
     return f"{life}id:{request.ID & (2**64 - 1):016x}"
 
 
-def txn_text(request: TxnRequest, room: Iterator[int] | None = None) -> str:
-    """Format up to `TXN_PARTS_MAX` compares and operations, one per item of `room`."""
-    room = room or iter(range(TXN_PARTS_MAX))
-    compares = " ".join(_compare_text(one) for one, _ in zip(request.compare, room, strict=False))
+def txn_text(request: TxnRequest, budget: Iterator[int] | None = None) -> str:
+    """Format up to `TXN_PARTS_MAX` compares and operations, one per item of `budget`."""
+    budget = budget or iter(range(TXN_PARTS_MAX))
+    compares = " ".join(_compare_text(one) for one, _ in zip(request.compare, budget, strict=False))
     success, failure = (
-        " ".join(_operation_text(one, room) for one, _ in zip(branch, room, strict=False))
+        " ".join(_operation_text(one, budget) for one, _ in zip(branch, budget, strict=False))
         for branch in (request.success, request.failure)
     )
     return f"compare:<{compares}> success:<{success}> failure:<{failure}>"
@@ -83,11 +83,11 @@ def _compare_text(compare: Compare) -> str:
     return _with_size(compare, "value") if compare.HasField("value") else compact(compare)
 
 
-def _operation_text(operation: RequestOp, room: Iterator[int]) -> str:
+def _operation_text(operation: RequestOp, budget: Iterator[int]) -> str:
     if operation.HasField("request_put"):
         return f"request_put:<{put_text(operation.request_put)}>"
     if operation.HasField("request_txn"):
-        return f"request_txn:<{txn_text(operation.request_txn, room)}>"
+        return f"request_txn:<{txn_text(operation.request_txn, budget)}>"
     return compact(operation)
 
 

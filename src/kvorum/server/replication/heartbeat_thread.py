@@ -62,9 +62,9 @@ class HeartbeatThread:
 
     Args:
         interval_s: the interval at which `beat` is called.
-        signs: builds the messages; see `RawNode.heartbeat_messages`.
+        build_heartbeats: builds the messages; see `RawNode.heartbeat_messages`.
         send: sends messages; called on the thread, in its own event loop.
-        is_idle: returns whether the member cannot make progress, so that another should lead.
+        is_disk_stalled: returns whether a WAL fsync is stuck, so that another member should lead.
         stopping: set when ticks stop because of a shutdown.
         on_stall: called after a stall, with its duration and source.
     """
@@ -73,25 +73,25 @@ class HeartbeatThread:
         self,
         interval_s: float,
         *,
-        signs: Callable[[], list[Message]],
+        build_heartbeats: Callable[[], list[Message]],
         send: Callable[[list[Message]], None],
-        is_idle: Callable[[], bool],
+        is_disk_stalled: Callable[[], bool],
         stopping: asyncio.Event,
         on_stall: Callable[[float, str], None],
     ) -> None:
         self._interval_s = interval_s
-        self._make_signs = signs
+        self._build_heartbeats = build_heartbeats
         self._send = send
-        self._is_idle = is_idle
+        self._is_disk_stalled = is_disk_stalled
         self._stopping = stopping
         self._on_stall = on_stall
         self._report_threshold_s = max(REPORT_THRESHOLD_S, interval_s)
         self._loop_thread = threading.get_ident()
-        self._signs: list[Message] = []
+        self._heartbeats: list[Message] = []
         """Replaced, never mutated: the thread may read it at any time."""
         self._beats = 0
         self._beat_s = monotonic_s()
-        self._seen: list[str] = []
+        self._samples: list[str] = []
         """Stack samples of the loop since the last beat."""
 
     def start(self) -> None:
@@ -101,22 +101,22 @@ class HeartbeatThread:
 
     def beat(self) -> None:
         """Record a tick of the loop, and report a stall if it came late."""
-        self.renew()
+        self.rebuild()
         self._beats += 1
-        seen, self._seen = self._seen, []
+        samples, self._samples = self._samples, []
         now_s = monotonic_s()
         late_s = now_s - self._beat_s - self._interval_s
         self._beat_s = now_s
         if late_s >= self._report_threshold_s:
-            polled_s = len(seen) * self._interval_s
-            is_seen = (
+            polled_s = len(samples) * self._interval_s
+            is_sampled = (
                 polled_s > min(late_s, STALL_S_MAX) / 4
             )  # the thread may have been delayed too
-            self._on_stall(late_s, max(set(seen), key=seen.count) if is_seen else UNSEEN)
+            self._on_stall(late_s, max(set(samples), key=samples.count) if is_sampled else UNSEEN)
 
-    def renew(self) -> None:
+    def rebuild(self) -> None:
         """Rebuild the messages, after a tick or a change of role."""
-        self._signs = self._make_signs()
+        self._heartbeats = self._build_heartbeats()
 
     # On the thread.
 
@@ -133,9 +133,13 @@ class HeartbeatThread:
             missed += 1
             if missed * self._interval_s > STALL_S_MAX:
                 continue
-            self._seen.append(stall_source(current_frames().get(self._loop_thread)))
-            if missed >= MISSED_TICKS and not self._is_idle() and not self._stopping.is_set():
-                self._send(self._signs)
+            self._samples.append(stall_source(current_frames().get(self._loop_thread)))
+            if (
+                missed >= MISSED_TICKS
+                and not self._is_disk_stalled()
+                and not self._stopping.is_set()
+            ):
+                self._send(self._heartbeats)
 
 
 def stall_source(frame: FrameType | None) -> str:
@@ -143,13 +147,13 @@ def stall_source(frame: FrameType | None) -> str:
 
     While an entry is applied, name the request instead, such as `apply.delete_range`.
     """
-    found = ""
+    innermost = ""
     while frame is not None and frame.f_code.co_name not in _LOOP:
         module = frame.f_globals.get("__name__", "")
         name = frame.f_code.co_name
         if module == _APPLIER and not name.startswith("_"):
             return f"apply.{name}"
-        if not found and module.startswith("kvorum."):
-            found = module.removeprefix("kvorum.")
+        if not innermost and module.startswith("kvorum."):
+            innermost = module.removeprefix("kvorum.")
         frame = frame.f_back
-    return found or "other"
+    return innermost or "other"

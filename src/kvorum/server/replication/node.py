@@ -79,8 +79,8 @@ class Transport(Protocol):
 class IndexWaiter(Protocol):
     """A read that waits for its read index."""
 
-    def indexed(self, index: int) -> None: ...
-    def is_over(self) -> bool:
+    def on_read_index(self, index: int) -> None: ...
+    def is_done(self) -> bool:
         """Return whether the read has completed or was cancelled."""
         ...
 
@@ -160,7 +160,7 @@ class Node:
         self.read_rounds = 0
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
-        self._late_state: HardState | None = None
+        self._deferred_hard_state: HardState | None = None
         self._saving: set[int] = set()
         """Indexes of the leader's snapshots that are being saved."""
         self._scheduled = False
@@ -184,7 +184,7 @@ class Node:
     def matched(self) -> dict[int, int]:
         """Return each member's match index. Only valid on the leader."""
         progress = self.raw.raft.tracker.progress
-        return {member_id: one.match for member_id, one in progress.items()}
+        return {member_id: member.match for member_id, member in progress.items()}
 
     # Requests.
 
@@ -267,7 +267,7 @@ class Node:
 
     def flush_state(self) -> None:
         """Submit the deferred HardState to the WAL writer."""
-        state = self.take_late_state()
+        state = self.take_deferred_hard_state()
         if state is not None:
             self.disk.submit(AppendJob((), state, False, nothing))
 
@@ -320,9 +320,9 @@ class Node:
         snapshot = self.raw.raft.log.unstable.snapshot
         return self._saving if snapshot is None else self._saving | {snapshot.metadata.index}
 
-    def take_late_state(self) -> HardState | None:
+    def take_deferred_hard_state(self) -> HardState | None:
         """Return and clear the deferred HardState, for the caller to write."""
-        state, self._late_state = self._late_state, None
+        state, self._deferred_hard_state = self._deferred_hard_state, None
         return state
 
     def stop(self) -> None:
@@ -415,13 +415,13 @@ class Node:
         if read_round is not None and context in read_round.contexts:
             self._read_round = None
             for waiter in read_round.waiters:
-                waiter.indexed(index)
+                waiter.on_read_index(index)
         if self._reads:
             self._schedule()
 
     def _retry_read_index(self, read_round: _Round) -> None:
         """Retry a ReadIndex request whose message or response may have been lost."""
-        if all(waiter.is_over() for waiter in read_round.waiters):
+        if all(waiter.is_done() for waiter in read_round.waiters):
             # All waiters gave up. The tick goes on to reads that arrived meanwhile.
             self._read_round = None
         elif self._loop.time() - read_round.requested_s >= READ_RETRY_S:
@@ -475,14 +475,14 @@ class Node:
         if message.term or message.vote or message.commit:
             state = HardState(message.term, message.vote, message.commit)
         entries = message.entries
-        state = state or self._late_state
+        state = state or self._deferred_hard_state
         if message.snapshot is not None:
-            self._late_state = None
+            self._deferred_hard_state = None
             self._append_snapshot(message, message.snapshot, state)
             return
         if not (entries or must_sync):
             # The responses wait for writes in flight, but not for a commit index.
-            self._late_state = state
+            self._deferred_hard_state = state
             if not message.responses:
                 return
             if not self._appends_in_flight:
@@ -491,7 +491,7 @@ class Node:
             self._appends_in_flight += 1
             self.disk.submit(AppendJob((), None, False, lambda: self._appended(message)))
             return
-        self._late_state = None
+        self._deferred_hard_state = None
         # On a fast disk, a single entry is not worth the thread handoff.
         is_alone = self.raw.raft.tracker.is_singleton
         if len(entries) == 1 and self.disk.write_now(entries, state, is_alone=is_alone):
@@ -526,7 +526,9 @@ class Node:
 
     def _part_appended(self) -> None:
         self._appends_in_flight -= 1
-        assert self._appends_in_flight > 0, "the log's record of a snapshot comes behind it"
+        assert self._appends_in_flight > 0, (
+            "the snapshot's WAL record must follow the snapshot file"
+        )
 
     def _appended(self, message: Message) -> None:
         """Handle the completed write of `message`, on the event loop."""

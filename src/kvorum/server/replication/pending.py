@@ -36,7 +36,7 @@ class PendingTable:
     def is_awaited(self, data: bytes) -> bool:
         """Return whether `data` still has a waiter."""
         pending = self._by_data.get(data)
-        return pending is not None and not pending.is_over
+        return pending is not None and not pending.is_done
 
     def fail(self, data: bytes, error: WireError) -> None:
         """Fail the proposal of `data`."""

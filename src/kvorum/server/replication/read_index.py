@@ -40,10 +40,10 @@ class _Read:
         self.future = future
         self.requested_s = requested_s
 
-    def indexed(self, index: int) -> None:
+    def on_read_index(self, index: int) -> None:
         self.reads.respond_at(index, self)
 
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         return self.future.done()
 
 
@@ -111,7 +111,7 @@ class Reads:
         Raises:
             UnavailableError: no leader responded in time.
         """
-        waiting = self.read(False, _nothing, None)
+        waiting = self.read(False, _empty_response, None)
         if isinstance(waiting, asyncio.Future):
             await waiting
 
@@ -183,5 +183,5 @@ class Reads:
             )  # else `respond` logged it
 
 
-def _nothing(_: None) -> bytes:
+def _empty_response(_: None) -> bytes:
     return b""

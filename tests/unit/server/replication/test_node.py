@@ -43,10 +43,10 @@ class Waiter:
     def __init__(self) -> None:
         self.told: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
-    def indexed(self, index: int) -> None:
+    def on_read_index(self, index: int) -> None:
         self.told.set_result(index)
 
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         return self.told.done()
 
 
@@ -146,7 +146,7 @@ async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
 
 
 async def test_the_commit_index_is_in_the_log_after_a_stop(tmp_path: Path) -> None:
-    """It is not worth a write of its own for each batch; see `take_late_state`."""
+    """It is not worth a write of its own for each batch; see `take_deferred_hard_state`."""
     async with running(tmp_path, **STILL) as server:
         await put(server, b"a")
         last = server.state.applied.index

@@ -28,14 +28,14 @@ class Member:
     def __init__(self) -> None:
         self.said: list[Message] = []
         self.holds: list[tuple[float, str]] = []
-        self.is_idle = False
+        self.is_disk_stalled = False
         self.term = 1
         self.stopping = asyncio.Event()
         self.pulse = HeartbeatThread(
             INTERVAL_S,
-            signs=lambda: [Message(MessageType.HEARTBEAT, 2, 1, self.term)],
+            build_heartbeats=lambda: [Message(MessageType.HEARTBEAT, 2, 1, self.term)],
             send=self.said.extend,
-            is_idle=lambda: self.is_idle,
+            is_disk_stalled=lambda: self.is_disk_stalled,
             stopping=self.stopping,
             on_stall=lambda took_s, by: self.holds.append((took_s, by)),
         )
@@ -62,7 +62,7 @@ async def test_a_held_loop_is_spoken_for_until_it_is_back(member: Member) -> Non
 
 
 async def test_a_member_that_can_do_nothing_is_not_spoken_for(member: Member) -> None:
-    member.is_idle = True
+    member.is_disk_stalled = True
     member.pulse.beat()
     time.sleep(0.3)  # noqa: ASYNC251
     assert not member.said
