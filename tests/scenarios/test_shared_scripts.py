@@ -18,28 +18,27 @@ from tests.scenarios.script import check
 VARIABLE = "KVORUM_RAFT_SCENARIOS"
 _FOLDER = os.environ.get(VARIABLE)
 
-pytestmark = pytest.mark.skipif(
-    not _FOLDER, reason=f"{VARIABLE} does not name a folder with etcd raft's test scripts"
-)
+pytestmark = pytest.mark.integration
 
 
-def _scripts(kind: str) -> list[pytest.param]:
+def _scripts(kind: str) -> list[object]:
     paths = sorted((Path(_FOLDER) / kind).glob("*.txt")) if _FOLDER else []
     if not paths:
-        return [pytest.param(Path("none"), id="none")]
+        reason = f"no Raft scenario scripts: {VARIABLE} does not name a directory with {kind}/*.txt"
+        return [pytest.param(None, id="none", marks=pytest.mark.skip(reason=reason))]
     return [pytest.param(path, id=path.stem) for path in paths]
 
 
 @pytest.mark.parametrize("path", _scripts("interaction"))
-def test_a_cluster_behaves_as_etcds(path: Path) -> None:
+def test_interaction_script_matches_etcd(path: Path) -> None:
     assert check(path, Cluster().run) > 0
 
 
 @pytest.mark.parametrize("path", _scripts("quorum"))
-def test_majorities_are_counted_as_etcds(path: Path) -> None:
+def test_quorum_script_matches_etcd(path: Path) -> None:
     assert check(path, tables.run_quorum) > 0
 
 
 @pytest.mark.parametrize("path", _scripts("confchange"))
-def test_configurations_change_as_etcds(path: Path) -> None:
+def test_confchange_script_matches_etcd(path: Path) -> None:
     assert check(path, tables.ConfChangeTable().run) > 0

@@ -2,7 +2,7 @@
 
 The general path (`txn`) walks a transaction twice, to validate and to apply it. This one is
 recognized by its bytes (`proto/fast_path.py`), which also validates and parses it. Stock members
-apply the entry as `txn` does; `tests/unit/mvcc/test_compare_put.py` checks that both agree.
+apply the entry as `txn` does; `tests/unit/mvcc/test_txn_fast_path.py` checks that both agree.
 """
 
 from __future__ import annotations

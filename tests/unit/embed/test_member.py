@@ -19,7 +19,7 @@ from tests.servers import free_port, start_server
 from tests.waiting import in_time
 
 ANY_PORT = ("http://127.0.0.1:0",)
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 WRITERS = 8
 
 

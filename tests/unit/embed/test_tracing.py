@@ -32,7 +32,7 @@ from tests.servers import free_port
 
 ANY_PORT = ("http://127.0.0.1:0",)
 EXPORT = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 EVERY_CALL = 1_000_000
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 

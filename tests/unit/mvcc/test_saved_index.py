@@ -26,7 +26,7 @@ from tests.seeds import seeds
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.model import Model
 from tests.unit.mvcc.stores import Client, open_client
-from tests.unit.mvcc.test_model import COMPACTIONS, LEASES, STEPS, WRITES, compare_all, do
+from tests.unit.mvcc.test_store_model import COMPACTIONS, LEASES, STEPS, WRITES, compare_all, do
 
 SAVES = st.tuples(st.just("save"), st.integers(1, 4))
 REOPENS = st.tuples(st.just("reopen"))

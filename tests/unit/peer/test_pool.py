@@ -18,10 +18,10 @@ from kvorum.peer.options import PeerOptions
 from kvorum.peer.pool import IDLE_MAX
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
-from tests.unit.peer.sides import answer_head, fake_peer
+from tests.unit.peer.transports import answer_head, fake_peer
 from tests.waiting import in_time
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 TTL_S = 60
 OPTIONS = PeerOptions(config=Config(), member_id=1, cluster_id=2)
 

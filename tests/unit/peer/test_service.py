@@ -12,7 +12,8 @@ from kvorum.peer.http import PeerConnection
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.unit.peer.sides import CLUSTER_ID, Side, until_active, wait_until
+from tests.unit.peer.transports import CLUSTER_ID, Side, until_active
+from tests.waiting import async_wait_until
 
 A, B, STRANGER = 0xA, 0xB, 0xD
 SNAPSHOT = Message(
@@ -82,7 +83,7 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
         b.knows(a)
         await until_active(a, b)
         a.transport.send([Message(MessageType.VOTE, B, A, 1, context=b"x" * 1000)])
-        await wait_until(lambda: b.port.messages)
+        await async_wait_until(lambda: b.port.messages)
         sent, received = shown(a), shown(b)
         assert sent["known_peers"] == {("a", "a"): 1, ("a", "b"): 1}
         assert sent["active_peers"] == {("a", "b"): 1}
@@ -91,12 +92,12 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
         assert sent["peer_sent_failures_total"] == {}
         a.port.database = [b"data"]
         a.transport.send([SNAPSHOT])
-        await wait_until(lambda: a.port.snapshots == [(B, True)])
+        await async_wait_until(lambda: a.port.snapshots == [(B, True)])
         assert shown(a)["snapshot_send_success"] == {("b",): 1}
         assert shown(b)["snapshot_receive_success"] == {("a",): 1}
         b.port.fails_with = OSError("disk full")
         a.transport.send([SNAPSHOT])
-        await wait_until(lambda: a.port.snapshots[1:] == [(B, False)])
+        await async_wait_until(lambda: a.port.snapshots[1:] == [(B, False)])
         assert shown(a)["snapshot_send_failures"] == {("b",): 1}
         assert shown(b)["snapshot_receive_failures"] == {("a",): 1}
         a.transport.remove_peer(B)
@@ -111,10 +112,10 @@ async def test_what_went_by_a_stream_counts_when_another_has_taken_its_place() -
         told = []
         for number in range(1, 4):
             a.transport.send([Message(MessageType.VOTE, B, A, number, context=b"x" * 1000)])
-            await wait_until(lambda number=number: len(b.port.messages) == number)
+            await async_wait_until(lambda number=number: len(b.port.messages) == number)
             told.append(shown(a)["peer_sent_bytes_total"][("b",)])
             b.transport.remove_peer(A)
-            await wait_until(lambda: not a.transport.peer(B)._writers)
+            await async_wait_until(lambda: not a.transport.peer(B)._writers)
             b.knows(a)
             await until_active(a, b)
         assert told[0] > 1000
@@ -127,7 +128,7 @@ async def test_the_log_tells_in_stocks_words_who_comes_and_goes_and_why_one_is_n
     dead, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
     async with Side(A) as a:
         a.transport.add_peer(B, [dead])
-        await wait_until(lambda: told_of(a, f"{dead}: connection refused"))
+        await async_wait_until(lambda: told_of(a, f"{dead}: connection refused"))
         a.transport.update_peer(B, [other])
         a.transport.remove_peer(B)
         known = f"'remote_peer_id': 'b', 'remote_peer_urls': ['{dead}']"

@@ -15,15 +15,14 @@ import pytest
 from kvorum.peer import download
 from kvorum.peer.options import PeerLimits
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.unit.peer.sides import (
+from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
+from tests.unit.peer.transports import (
     WAIT_S,
     Side,
     chunk,
     fake_peer,
-    wait_until,
 )
-from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 SNAPSHOT_HEAD = (
     b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\nX-Server-Version: 3.5.1\r\n"
@@ -44,7 +43,7 @@ async def test_a_snapshot_arrives_with_its_database() -> None:
         a.transport.add_remote(B, [b.url])
         a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
         a.transport.send([snapshot()])
-        await wait_until(lambda: a.port.snapshots == [(B, True)])
+        await async_wait_until(lambda: a.port.snapshots == [(B, True)])
         assert b.port.received == [b"".join(a.port.database)]
         (message,) = b.port.messages
         assert message.snapshot is not None
@@ -58,7 +57,7 @@ async def test_a_snapshot_that_fails_is_reported_and_leaves_nothing() -> None:
         a.port.database = [b"data"]
         b.port.fails_with = OSError("no space left")
         a.transport.send([snapshot()])
-        await wait_until(lambda: a.port.snapshots == [(B, False)])
+        await async_wait_until(lambda: a.port.snapshots == [(B, False)])
         assert a.port.unreachable == [B]
         assert b.files() == []
 
@@ -66,9 +65,9 @@ async def test_a_snapshot_that_fails_is_reported_and_leaves_nothing() -> None:
 async def test_a_snapshot_that_breaks_off_leaves_nothing() -> None:
     async with Side(B) as b:
         _, writer = await begin_snapshot(b)
-        await wait_until(b.files)
+        await async_wait_until(b.files)
         writer.transport.abort()
-        await wait_until(lambda: not b.files())
+        await async_wait_until(lambda: not b.files())
         assert b.port.messages == []
 
 
@@ -76,7 +75,7 @@ async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
     """Nothing tells so but silence: a machine that is gone closes no connection."""
     async with Side(B, timeout_s=0.1) as b:
         reader, writer = await begin_snapshot(b)
-        await wait_until(b.files)
+        await async_wait_until(b.files)
         head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
         assert head.startswith(b"HTTP/1.1 500 ")
         assert b.files() == []
@@ -124,7 +123,7 @@ async def test_a_snapshot_arrives_however_its_body_is_framed_and_split(seed: int
             assert (b"connection: close" in head.lower()) == (ending is not None)
             assert b.port.received == []
             writer.transport.abort()
-            await wait_until(lambda: not b.files())
+            await async_wait_until(lambda: not b.files())
 
 
 def pieces(random: Random, data: bytes) -> list[bytes]:
@@ -159,9 +158,9 @@ async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
     async with fake_peer(silent) as url, Side(A) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([snapshot()])
-        await wait_until(lambda: begun == ["begun"])
+        await async_wait_until(lambda: begun == ["begun"])
         a.transport.send([snapshot()])
-        await wait_until(lambda: sorted(begun) == ["begun", "begun", "ended"])
+        await async_wait_until(lambda: sorted(begun) == ["begun", "begun", "ended"])
         assert a.port.snapshots == []
 
 
@@ -171,7 +170,7 @@ async def test_a_database_that_cannot_be_copied_as_lmdb_is_sent_as_bbolt() -> No
         for count, leaked in enumerate((False, True, True), 1):
             a.port.has_leaked_pages = leaked
             a.transport.send([snapshot()])
-            await wait_until(lambda count=count: len(a.port.snapshots) == count)
+            await async_wait_until(lambda count=count: len(a.port.snapshots) == count)
         assert a.port.sent_as_lmdb == [True, True, False]
         assert a.port.snapshots == [(B, True), (B, False), (B, True)]
 
@@ -182,7 +181,7 @@ async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
         for count, is_rejected in enumerate((True, True, False, False), 1):
             b.port.fails_with = OSError("another byte order") if is_rejected else None
             a.transport.send([snapshot()])
-            await wait_until(lambda count=count: len(a.port.snapshots) == count)
+            await async_wait_until(lambda count=count: len(a.port.snapshots) == count)
         assert a.port.sent_as_lmdb == [True, True, False, True]
         assert [ok for _, ok in a.port.snapshots] == [False, False, True, True]
 
@@ -194,7 +193,7 @@ async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
         a.transport.send([snapshot()])
-        await wait_until(lambda: a.port.snapshots == [(B, False)])
+        await async_wait_until(lambda: a.port.snapshots == [(B, False)])
         assert loop.time() - begun_s >= 0.3
         assert a.port.unreachable == [B]
 
@@ -223,7 +222,7 @@ async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
         a.transport.add_remote(B, [b.url])
         a.port.database = [bytes([number]) * 100_000 for number in range(200)]
         a.transport.send([snapshot()])
-        await wait_until(lambda: a.port.snapshots == [(B, True)])
+        await async_wait_until(lambda: a.port.snapshots == [(B, True)])
         assert b.port.received == [b"".join(a.port.database)]
     assert download.UNWRITTEN_BYTES_MAX / 2 < max(waiting) < 2 * download.UNWRITTEN_BYTES_MAX
 

@@ -19,7 +19,7 @@ from kvorum.peer.options import PeerLimits
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.versions import Version
-from tests.unit.peer.sides import (
+from tests.unit.peer.transports import (
     STREAM_HEAD,
     WAIT_S,
     Side,
@@ -27,9 +27,8 @@ from tests.unit.peer.sides import (
     chunk,
     fake_peer,
     until_active,
-    wait_until,
 )
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 A, B = 0xA, 0xB
 DEAD_URL = "http://127.0.0.1:1"
@@ -51,7 +50,7 @@ async def test_messages_of_every_kind_arrive_once_and_in_order(version: Version)
         await until_active(a, b)
         for number in range(1, 200):
             a.transport.send([append(number), vote(number)])
-        await wait_until(lambda: len(b.port.messages) == 398)
+        await async_wait_until(lambda: len(b.port.messages) == 398)
         appended = [one for one in b.port.messages if one.type == MessageType.APP]
         voted = [one for one in b.port.messages if one.type == MessageType.VOTE]
         assert appended == [append(number) for number in range(1, 200)]
@@ -65,11 +64,11 @@ async def test_without_streams_messages_are_posted() -> None:
         a.transport.add_remote(B, [b.url])
         for number in range(20):
             a.transport.send([append(number + 1), vote(number)])
-        await wait_until(lambda: len(b.port.messages) == 40)
+        await async_wait_until(lambda: len(b.port.messages) == 40)
         assert a.port.unreachable == []
         # It has learnt where we are, by our word.
         b.transport.send([vote(1, to=A, from_=B)])
-        await wait_until(lambda: a.port.messages == [vote(1, to=A, from_=B)])
+        await async_wait_until(lambda: a.port.messages == [vote(1, to=A, from_=B)])
 
 
 async def test_of_acknowledgements_in_one_batch_only_the_last_is_sent() -> None:
@@ -80,7 +79,7 @@ async def test_of_acknowledgements_in_one_batch_only_the_last_is_sent() -> None:
         batch = [Message(MessageType.APP_RESP, B, A, 1, index=index) for index in range(5)]
         refusal = Message(MessageType.APP_RESP, B, A, 1, index=2, reject=True)
         a.transport.send([batch[0], refusal, *batch[1:]])
-        await wait_until(lambda: len(b.port.messages) == 2)
+        await async_wait_until(lambda: len(b.port.messages) == 2)
         assert b.port.messages == [refusal, batch[-1]]
 
 
@@ -88,7 +87,7 @@ async def test_a_peer_that_is_away_is_reported_for_each_message() -> None:
     async with Side(A) as a:
         a.transport.add_peer(B, [DEAD_URL])
         a.transport.send([vote(1), vote(2)])
-        await wait_until(lambda: len(a.port.unreachable) == 2)
+        await async_wait_until(lambda: len(a.port.unreachable) == 2)
         assert a.transport.active_since(B) is None
 
 
@@ -120,10 +119,10 @@ async def test_a_stream_that_nobody_reads_drops_and_is_closed_in_time() -> None:
             b.transport.send([big])  # again and again: the system's buffers may still grow
             return not peer._writers
 
-        await wait_until(is_closed, "the stream is still there")
+        await async_wait_until(is_closed, "the stream is still there")
         assert A in b.port.unreachable
         # Nothing is kept for whoever does not read.
-        await wait_until(lambda: not b.listener.connections, "the connection is still there")
+        await async_wait_until(lambda: not b.listener.connections, "the connection is still there")
         writer.transport.abort()
         del reader
 
@@ -140,7 +139,7 @@ async def test_a_silent_stream_is_dialled_again() -> None:
 
     async with fake_peer(silent) as url, Side(A, timeout_s=0.2) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: len(dials) >= 6)
+        await async_wait_until(lambda: len(dials) >= 6)
     heads = [head.decode().lower() for head in dials]
     assert all("x-raft-to: b\r\n" in head and "x-server-from: a\r\n" in head for head in heads)
     assert {head.split()[1] for head in heads} == {
@@ -159,7 +158,7 @@ async def test_heartbeats_keep_idle_streams() -> None:
         assert peer is not None
         before = peer.received_bytes
         # More than three read timeouts' worth of heartbeats on both streams.
-        await wait_until(lambda: peer.received_bytes > before + 10 * 40)
+        await async_wait_until(lambda: peer.received_bytes > before + 10 * 40)
         assert a.transport.active_since(B) == since
 
 
@@ -176,7 +175,7 @@ async def test_a_peer_that_refuses_is_dialled_ten_times_a_second_at_most() -> No
 
     async with fake_peer(refuses) as url, Side(A) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: len(dials) == 8)
+        await async_wait_until(lambda: len(dials) == 8)
         gaps = [later - earlier for earlier, later in pairwise(dials)]
         assert min(gaps) >= 0.09
         assert a.port.was_removed == 0
@@ -204,7 +203,7 @@ async def test_only_410_on_a_stream_says_that_we_were_removed(status: str, remov
 
     async with fake_peer(answers) as url, Side(A) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: len(dials) >= 4)
+        await async_wait_until(lambda: len(dials) >= 4)
         assert bool(a.port.was_removed) is removed
         assert a.transport.active_since(B) is None
 
@@ -235,7 +234,7 @@ async def test_only_a_403_that_says_so_to_a_post_means_that_we_were_removed(
     async with fake_peer(answers) as url, Side(A) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([vote(1)])
-        await wait_until(lambda: a.port.unreachable == [B])
+        await async_wait_until(lambda: a.port.unreachable == [B])
         assert bool(a.port.was_removed) is removed
 
 
@@ -301,7 +300,7 @@ async def test_streams_are_read_however_they_are_cut_into_chunks(size: int) -> N
 
     async with fake_peer(streams) as url, Side(A) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: len(a.port.messages) == len(sent))
+        await async_wait_until(lambda: len(a.port.messages) == len(sent))
         assert a.port.messages == sent
 
 
@@ -330,7 +329,7 @@ async def test_a_frame_that_cannot_be_read_ends_the_stream_and_it_is_dialled_aga
 
     async with fake_peer(streams) as url, Side(A) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: dials >= 3)
+        await async_wait_until(lambda: dials >= 3)
         assert a.port.messages == []
 
 
@@ -348,7 +347,7 @@ async def test_a_stream_of_somebody_who_is_no_etcd_is_refused(head: bytes) -> No
 
     async with fake_peer(streams) as url, Side(A) as a:
         a.transport.add_peer(B, [url])
-        await wait_until(lambda: dials >= 4)
+        await async_wait_until(lambda: dials >= 4)
         assert a.port.messages == []
         assert a.transport.active_since(B) is None
 
@@ -361,10 +360,10 @@ async def test_a_broken_invariant_of_the_member_does_not_stop_the_stream_silentl
         await until_active(a, b)
         b.port.removed.add(A)
         a.transport.send([vote(1)])
-        await wait_until(lambda: any("ignored a raft message" in text for text in b.log.told))
+        await async_wait_until(lambda: any("ignored a raft message" in text for text in b.log.told))
         b.port.removed.clear()
         a.transport.send([vote(2)])
-        await wait_until(lambda: b.port.messages == [vote(2)])
+        await async_wait_until(lambda: b.port.messages == [vote(2)])
 
 
 async def test_a_peer_with_new_urls_is_reached_there() -> None:
@@ -374,7 +373,7 @@ async def test_a_peer_with_new_urls_is_reached_there() -> None:
         a.transport.update_peer(B, [b.url])
         await until_active(a, b)
         a.transport.send([vote(3)])
-        await wait_until(lambda: b.port.messages == [vote(3)])
+        await async_wait_until(lambda: b.port.messages == [vote(3)])
 
 
 async def test_of_several_urls_one_that_works_is_found() -> None:
@@ -392,7 +391,7 @@ async def test_a_removed_peer_is_left_alone() -> None:
         a.transport.remove_peer(B)
         a.transport.send([vote(1)])
         assert a.port.unreachable == []
-        await wait_until(lambda: b.transport.active_since(A) is None)
+        await async_wait_until(lambda: b.transport.active_since(A) is None)
         assert A in b.port.disconnected
         assert b.port.was_removed == 0
 
@@ -412,7 +411,7 @@ async def test_messages_leave_before_the_turn_of_the_loop_ends() -> None:
         before = a.service.metrics.sent_bytes(B)
         a.transport.send([append(1), vote(1)])
         assert a.service.metrics.sent_bytes(B) > before
-        await wait_until(lambda: len(b.port.messages) == 2)
+        await async_wait_until(lambda: len(b.port.messages) == 2)
 
 
 async def test_another_thread_can_send_while_the_loop_is_held() -> None:
@@ -452,7 +451,7 @@ async def test_a_stream_survives_a_loop_that_was_held_for_longer_than_it_may_be_
         thread.start()
         async with Side(A, timeout_s=0.5) as a:
             a.transport.add_peer(B, [f"http://127.0.0.1:{listener.getsockname()[1]}"])
-            await wait_until(lambda: a.transport.active_since(B) is not None)
+            await async_wait_until(lambda: a.transport.active_since(B) is not None)
             since_s = a.transport.active_since(B)
             for _ in range(3):
                 time.sleep(1.0)  # noqa: ASYNC251 - as a large apply does

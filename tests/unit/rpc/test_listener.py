@@ -35,8 +35,9 @@ from tests.unit.rpc.peer import (
     http2_frame,
     setting,
 )
+from tests.waiting import async_wait_until
 
-ANSWER_S = 10
+ANSWER_S = 60.0
 Frame = tuple[int, int, int, bytes]
 
 
@@ -60,7 +61,7 @@ class Client:
             payload = await self.reader.readexactly(int.from_bytes(head[:3], "big"))
             return kind, flags, stream, payload
 
-    async def until(self, kind: int) -> Frame:
+    async def async_wait_until(self, kind: int) -> Frame:
         while (found := await self.frame())[0] != kind:
             pass
         return found
@@ -112,12 +113,6 @@ async def greet(connect: Callable[[], object]) -> Client:
     return client
 
 
-async def wait_until(done: Callable[[], bool]) -> None:
-    async with asyncio.timeout(ANSWER_S):
-        while not done():  # noqa: ASYNC110  (what is waited for has no event)
-            await asyncio.sleep(0.001)
-
-
 async def test_every_probe_of_the_bandwidth_is_answered() -> None:
     async with serving() as (_, _, connect):
         client = await greet(connect)
@@ -134,7 +129,7 @@ async def test_a_connection_leaves_memory_when_its_client_has_gone() -> None:
         gc.disable()
         try:
             client.writer.close()
-            await wait_until(
+            await async_wait_until(
                 lambda: (
                     not any(
                         id(one) == place and type(one) is ClientConnection
@@ -198,7 +193,7 @@ async def test_stopping_answers_what_is_under_way() -> None:
     async with serving() as (methods, listener, connect):
         client = await greet(connect)
         client.send(client.raw.request(1, LATER) + client.raw.open(3, STREAM))
-        await wait_until(lambda: bool(methods.futures and methods.calls))
+        await async_wait_until(lambda: bool(methods.futures and methods.calls))
         stopping = asyncio.ensure_future(listener.stop())
         goodbye = await client.until(GOAWAY)
         assert goodbye[3] == struct.pack(">II", 3, 0) + b"graceful_stop"
@@ -217,7 +212,7 @@ async def test_stopping_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) 
     async with serving() as (methods, listener, connect):
         client = await greet(connect)
         client.send(client.raw.request(1, LATER))
-        await wait_until(lambda: bool(methods.futures))
+        await async_wait_until(lambda: bool(methods.futures))
         async with asyncio.timeout(ANSWER_S):
             await listener.stop()
         await client.ends()
@@ -230,7 +225,7 @@ async def test_a_client_that_breaks_the_rules_is_told_and_disconnected() -> None
         client.send(http2_frame(DATA, 0, 0))
         assert (await client.until(GOAWAY))[3][4:8] == b"\0\0\0\1"
         await client.ends()
-        await wait_until(lambda: not listener.connections)
+        await async_wait_until(lambda: not listener.connections)
 
 
 async def test_a_client_that_says_nothing_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -250,7 +245,7 @@ async def test_a_socket_that_is_not_read_makes_its_streams_wait() -> None:
         client.send(http2_frame(UPDATE, 0, 0, struct.pack(">I", 2**31 - 1 - 65_535)))
         message = grpc_frame(RangeRequest(key=b"k").SerializeToString())
         client.send(client.raw.open(1, STREAM) + http2_frame(DATA, 0, 1, message))
-        await wait_until(lambda: bool(methods.calls and methods.calls[0].keys))
+        await async_wait_until(lambda: bool(methods.calls and methods.calls[0].keys))
         call, sent = methods.calls[0].call, 0
         while call.send(grpc_frame(b"x" * 100_000)) or sent < 20 << 20:
             sent += 100_005

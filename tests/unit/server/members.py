@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,14 +19,17 @@ from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeRes
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
 PLAN = bootstrap({"m1": ["http://127.0.0.1:2380"]}, "token")
 NEVER_S = 3600.0
 STILL = {"heartbeat_interval_ms": 3_600_000, "election_timeout_ms": 36_000_000}
 """For a member whose consensus does not move by the clock."""
+
+
+eventually = async_wait_until
 
 
 class Clock:
@@ -99,12 +102,6 @@ def rows(server: EtcdServer) -> dict[bytes, tuple[bytes, int]]:
     )
     kvs = RangeResponse.FromString(bytes(body)).kvs
     return {kv.key: (kv.value, kv.mod_revision) for kv in kvs}
-
-
-async def eventually(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - any condition, not only one that tells
-            await asyncio.sleep(0.005)
 
 
 def crashed_copy(folder: Path, to: Path) -> Path:

@@ -18,9 +18,9 @@ from kvorum.raft import election
 from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.peers import NoPeers, PeerError, RaftHandler
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, eventually, options_of
-from tests.unit.server.others import Others
-from tests.waiting import in_time
+from tests.unit.server.fakes import Others
+from tests.unit.server.members import DEADLINE_S, options_of
+from tests.waiting import async_wait_until, in_time
 
 # Elections happen only when a test asks for one, however slow the machine is.
 NO_TIMEOUTS = {"election_timeout_ms": 3_600_000, "initial_election_tick_advance": False}
@@ -73,7 +73,7 @@ class MemoryCluster:
             while not server.node.is_leader():
                 election.start(server.node.raw.raft, election.Campaign.TRANSFER)
                 with contextlib.suppress(TimeoutError):
-                    await in_time(eventually(server.node.is_leader), 1)
+                    await in_time(async_wait_until(server.node.is_leader), 1)
 
     def isolate(self, server: EtcdServer) -> None:
         """Hold all messages from and to a member."""
@@ -99,7 +99,7 @@ class MemoryCluster:
                     server.failed.result()
             return all(server.state.applied.index >= last for server in self.running.values())
 
-        await eventually(is_applied)
+        await async_wait_until(is_applied)
 
 
 class _Transport(NoPeers):
@@ -161,7 +161,9 @@ async def memory_cluster(
     cluster = MemoryCluster(directory, count, options)
     try:
         servers = [cluster.start(name) for name in cluster.names]
-        await eventually(lambda: all(server.state.applied.index >= count for server in servers))
+        await async_wait_until(
+            lambda: all(server.state.applied.index >= count for server in servers)
+        )
         await cluster.elect(servers[0])
         await in_time(asyncio.gather(*cluster._starts.values()), DEADLINE_S)
         await cluster.wait_applied()

@@ -4,8 +4,7 @@ from kvorum.mvcc.watch.history import HistoryWindow
 from kvorum.mvcc.watch.index import FRAGMENT, NO_PUT, ONE_KEY, PREV_KV, TO_LAST_KEY, WatchGroup
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchResponse
-
-from .watching import Member, header_of, member, text
+from tests.unit.mvcc.watch.hubs import Member, header_of, member, text
 
 
 def window(of: Member, first: int, *, prev: bool = False, **limits: int) -> HistoryWindow:

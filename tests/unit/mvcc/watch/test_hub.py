@@ -7,8 +7,7 @@ from hypothesis import strategies as st
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.response import id_field
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest
-
-from .watching import TO_LAST_KEY, Client, Member, header_of, member, text
+from tests.unit.mvcc.watch.hubs import TO_LAST_KEY, Client, Member, header_of, member, text
 
 NOPUT, NODELETE = WatchCreateRequest.NOPUT, WatchCreateRequest.NODELETE
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"

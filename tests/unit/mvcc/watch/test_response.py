@@ -7,8 +7,7 @@ from kvorum.mvcc.events import Event
 from kvorum.mvcc.watch import response
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchResponse
-
-from .watching import header_of
+from tests.unit.mvcc.watch.hubs import header_of
 
 watch_ids = st.one_of(st.integers(-(2**63), 2**63 - 1), st.integers(-2, 300))
 

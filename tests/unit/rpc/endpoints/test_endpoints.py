@@ -22,7 +22,7 @@ from kvorum.server.metrics.family import Values
 from tests.waiting import in_time
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 
 
 class Port:

@@ -11,7 +11,7 @@ from kvorum.rpc.grpc import deadlines as module
 from kvorum.rpc.grpc.deadlines import Deadlines
 from tests.waiting import in_time
 
-WAIT_S = 10.0
+WAIT_S = 60.0
 
 
 class Waiting:

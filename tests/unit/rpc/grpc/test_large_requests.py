@@ -19,8 +19,8 @@ from kvorum.rpc.gateway.decoder import Decoder
 from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.grpc import large_requests
 from tests.seeds import seeds
-from tests.unit.rpc.gateway_peer import wait_until
 from tests.unit.rpc.peer import ECHO, LATER, H2Client, messages_in
+from tests.waiting import async_wait_until
 
 EMPTY_COMPARE = b"\x0a\x00"
 FIELDS = (
@@ -163,7 +163,7 @@ async def test_call_runs_after_its_steps_unless_cancelled(steps: Mock) -> None:
     client.h2.reset_stream(cancelled)
     client.exchange()
     assert not client.responses[echoed].ended
-    await wait_until(lambda: not client.server.connection.held_bytes)
+    await async_wait_until(lambda: not client.server.connection.held_bytes)
     client.exchange()
     assert messages_in(client.responses[echoed].body) == [key]
     assert not client.server.methods.futures
@@ -174,7 +174,7 @@ async def test_observers_get_the_request_that_was_parsed_in_steps(steps: Mock) -
     client, calls = H2Client(), []
     with client.server.methods.app.metrics.watched(calls.append):
         client.call(ECHO, key=b"k" * 20)
-        await wait_until(lambda: calls)
+        await async_wait_until(lambda: calls)
     assert calls[0].request() is steps.call_args.args[0]
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.rpc.http.access import Access, host_name
 from kvorum.rpc.http.messages import HttpRequest
-from tests.unit.rpc.gateway_peer import KEY, RANGE, serve
+from tests.unit.rpc.gateway_client import KEY, RANGE, serve
 
 ALLOW = "access-control-allow-"
 

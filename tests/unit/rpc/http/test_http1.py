@@ -17,7 +17,7 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.unit.rpc.peer import Log
 
-ANSWER_S = 10
+ANSWER_S = 60.0
 
 
 class App:

@@ -15,7 +15,7 @@ from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.rpc.metrics.busiest import SAMPLING_STEP, Busiest
 from kvorum.rpc.metrics.calls import Client as Caller
 from kvorum.rpc.metrics.calls import EndedCall
-from tests.unit.embed.together import member_of, new_url
+from tests.unit.embed.clusters import member_of, new_url
 
 LOOK_S = 0.5
 

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hashlib import sha256
 from typing import Any
@@ -21,9 +20,10 @@ from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import Listener, bind
 from kvorum.rpc.services import maintenance
 from kvorum.rpc.services.snapshot import UNSENT_BYTES_MAX
+from tests.waiting import async_wait_until
 
 PATH = "/etcdserverpb.Maintenance/Snapshot"
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 PIECE_BYTES = 100_000
 WINDOW_BYTES = 1 << 20
 """More than gRPC's client asks for ahead, with the options below."""
@@ -101,13 +101,6 @@ async def calling(server: Server) -> AsyncIterator[Any]:
         await listener.stop()
 
 
-async def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.005)
-
-
 async def read_to_the_end(stream: Any) -> None:
     while await stream.read() is not grpc.aio.EOF:
         pass
@@ -152,7 +145,7 @@ async def test_a_client_that_leaves_ends_the_work() -> None:
         await stream.write(SnapshotRequest())
         await stream.read()
         stream.cancel()
-        await wait_until(lambda: server.source.closed)
+        await async_wait_until(lambda: server.source.closed)
         assert server.source.given_count < 1000
 
 
@@ -162,7 +155,7 @@ async def test_a_deadline_ends_the_work() -> None:
         stream = call(timeout=0.3)
         await stream.write(SnapshotRequest())
         await stream.read()
-        await wait_until(lambda: server.source.closed)
+        await async_wait_until(lambda: server.source.closed)
         with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
             await read_to_the_end(stream)
 

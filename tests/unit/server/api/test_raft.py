@@ -16,12 +16,12 @@ from kvorum.server.workers.snapshot import Format
 from tests.unit.server.members import (
     DEADLINE_S,
     crashed_copy,
-    eventually,
     put,
     rows,
     running,
 )
-from tests.unit.server.snapshots.test_receiving import LEADER, OLD, download, reopened, snapshot_of
+from tests.unit.server.snapshots.test_receiver import LEADER, OLD, download, reopened, snapshot_of
+from tests.waiting import async_wait_until
 
 
 async def test_message_for_another_member_id_is_rejected_without_effect(tmp_path: Path) -> None:
@@ -69,7 +69,9 @@ async def test_second_snapshot_before_the_first_is_installed_ends_at_the_second(
             await asyncio.sleep(0)
         assert len(server.node.snapshots_in_flight()) == 2
         disk_is_free.set()
-        await eventually(lambda: server.failed.done() or not server.node.snapshots_in_flight())
+        await async_wait_until(
+            lambda: server.failed.done() or not server.node.snapshots_in_flight()
+        )
         assert not server.failed.done(), server.failed.exception()
         assert server.state.applied.index == snapshot.metadata.index
         assert rows(server) == expected

@@ -43,7 +43,6 @@ from tests.unit.server.members import (
     DEADLINE_S,
     NEVER_S,
     crashed_copy,
-    eventually,
     founding,
     options_of,
     put,
@@ -52,7 +51,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).SerializeToString()
 
@@ -313,7 +312,7 @@ async def test_a_compaction_that_is_done_is_told_as_stock_tells_it(
         response = server.api.compact(request, request.SerializeToString())
         assert not isinstance(response, bytes)
         await in_time(response, DEADLINE_S)
-        await eventually(lambda: len(events) > 1)
+        await async_wait_until(lambda: len(events) > 1)
     messages = [event.message for event in events if "compact" in event.message]
     assert messages[:2] == ["compact tree index", "finished scheduled compaction"]
     assert events[0].fields == {"revision": 4}

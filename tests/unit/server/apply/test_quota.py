@@ -29,8 +29,8 @@ from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, eventually, put, put_nowait, running
-from tests.waiting import in_time
+from tests.unit.server.members import DEADLINE_S, put, put_nowait, running
+from tests.waiting import async_wait_until, in_time
 
 NOSPACE, CORRUPT = 1, 2
 ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE
@@ -227,7 +227,7 @@ async def test_what_others_write_raises_the_alarm_of_a_full_member(tmp_path: Pat
         request = PutRequest(key=b"k")
         server.state.applier.put(request)  # as an entry that another member proposed
         assert server.state.store.revision == 2
-        await eventually(lambda: server.state.alarms.no_space)
+        await async_wait_until(lambda: server.state.alarms.no_space)
         with pytest.raises(NoSpaceError):
             server.state.applier.put(request)
     assert [event.message for event in events] == ["message exceeded backend quota; raising alarm"]

@@ -49,8 +49,8 @@ from kvorum.server.concurrency.queue import Queues
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, eventually, put, rows, running
-from tests.waiting import in_time
+from tests.unit.server.members import DEADLINE_S, put, rows, running
+from tests.waiting import async_wait_until, in_time
 
 LEASE = 0x3E8
 
@@ -124,7 +124,7 @@ async def locking(tmp_path: Path) -> AsyncIterator[Locking]:
 
 async def waits(task: asyncio.Task[Any], locking: Locking, keys: int) -> None:
     """Return when there are `keys` keys; the task is still waiting then."""
-    await eventually(lambda: len(locking.keys()) == keys or task.done())
+    await async_wait_until(lambda: len(locking.keys()) == keys or task.done())
     await asyncio.sleep(0)
     assert not task.done()
 
@@ -161,7 +161,7 @@ async def test_a_lock_goes_to_those_who_wait_in_the_order_of_their_coming(lockin
     await locking.unlock(holder.key)
     await asyncio.gather(*tasks)
     assert served == leases[1:]
-    await eventually(lambda: (locking.queues, locking.watchers) == (0, 0))
+    await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))
 
 
 async def test_a_key_of_another_client_is_waited_for_too(locking: Locking) -> None:
@@ -199,9 +199,9 @@ async def test_a_cancelled_wait_leaves_no_key_and_no_lease_of_its_own(
     task = asyncio.create_task(locking.lock(b"l", lease))
     await waits(task, locking, 2)
     task.cancel()
-    await eventually(lambda: locking.keys() == [b"l/3e9"])
+    await async_wait_until(lambda: locking.keys() == [b"l/3e9"])
     assert sorted(locking.leases()) == [LEASE + 1, LEASE + 2]
-    await eventually(lambda: (locking.queues, locking.watchers) == (0, 0))
+    await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))
 
 
 @pytest.mark.parametrize("lease", [0, LEASE + 2])
@@ -219,9 +219,9 @@ async def test_a_lock_that_is_given_up_before_its_key_is_put_leaves_nothing(
         if not task.cancelled():
             await locking.unlock(task.result().key)
     await locking.grant(9)  # whatever was proposed has been applied when this has
-    await eventually(lambda: locking.keys() == [])
+    await async_wait_until(lambda: locking.keys() == [])
     kept = {LEASE + 2, LEASE + 9}
-    await eventually(lambda: lease or set(locking.leases()) == kept)
+    await async_wait_until(lambda: lease or set(locking.leases()) == kept)
 
 
 async def test_the_middle_of_the_queue_may_leave(locking: Locking) -> None:
@@ -244,7 +244,7 @@ async def test_a_lost_lease_ends_the_wait(locking: Locking) -> None:
     await locking.revoke(LEASE + 2)
     with pytest.raises(SessionExpiredError, match="mutex: session is expired"):
         await task
-    await eventually(lambda: locking.queues == 0)
+    await async_wait_until(lambda: locking.queues == 0)
 
 
 async def test_a_key_that_was_put_anew_does_not_hold_the_old_place(locking: Locking) -> None:
@@ -277,7 +277,7 @@ async def test_a_lease_made_for_a_lock_that_fails_ends_with_it(locking: Locking)
     )  # a lease, no key
     with pytest.raises(NoSpaceError):
         await locking.lock(b"l")
-    await eventually(lambda: locking.leases() == [])
+    await async_wait_until(lambda: locking.leases() == [])
 
 
 async def test_compaction_does_not_take_a_waiter_out_of_the_queue(locking: Locking) -> None:
@@ -326,7 +326,7 @@ async def test_the_cost_of_a_waiter_does_not_grow_with_their_number(locking: Loc
     for task in tasks[1:]:
         task.cancel()
     await asyncio.wait(tasks)
-    await eventually(lambda: len(locking.keys()) == 1)
+    await async_wait_until(lambda: len(locking.keys()) == 1)
 
 
 async def test_an_election_is_won_in_the_order_of_standing(locking: Locking) -> None:
@@ -372,7 +372,7 @@ async def test_a_request_without_a_leader_is_refused(locking: Locking) -> None:
     for call in (locking.proclaim(LeaderKey(), b"v"), locking.resign(LeaderKey())):
         with pytest.raises(EmptyKeyError):
             await call
-    await eventually(lambda: locking.leases() == [])  # one was made for the proclamation
+    await async_wait_until(lambda: locking.leases() == [])  # one was made for the proclamation
 
 
 async def test_who_loses_the_lease_while_standing_does_not_win(locking: Locking) -> None:
@@ -390,7 +390,7 @@ async def test_a_cancelled_campaign_leaves_no_key(locking: Locking) -> None:
     task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"v"))
     await waits(task, locking, 2)
     task.cancel()
-    await eventually(lambda: locking.keys() == [b"e/3e9"])
+    await async_wait_until(lambda: locking.keys() == [b"e/3e9"])
 
 
 class Observer:
@@ -414,17 +414,17 @@ class Observer:
 
 async def test_an_observer_sees_each_leader_and_each_value(locking: Locking) -> None:
     early = Observer(locking, b"e")
-    await eventually(lambda: locking.watchers == 1)
+    await async_wait_until(lambda: locking.watchers == 1)
     one = await locking.campaign(b"e", await locking.grant(1), b"1")
-    await eventually(lambda: len(early.seen) == 1)
+    await async_wait_until(lambda: len(early.seen) == 1)
     await locking.proclaim(one.leader, b"1b")
     task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"2"))
     await waits(task, locking, 2)
     late = Observer(locking, b"e")
-    await eventually(lambda: len(late.seen) == 1)
+    await async_wait_until(lambda: len(late.seen) == 1)
     await locking.resign(one.leader)
     await task
-    await eventually(lambda: len(early.seen) == 3 and len(late.seen) == 2)
+    await async_wait_until(lambda: len(early.seen) == 3 and len(late.seen) == 2)
     assert early.seen == [
         (b"e/3e9", b"1", 2, 2),
         (b"e/3e9", b"1b", 3, 3),
@@ -457,7 +457,7 @@ async def test_an_observer_whom_compaction_overtakes_is_told_the_leader_of_now(
     async with aclosing(observe(locking.api, b"e")) as responses:
         await anext(responses)
         pending = asyncio.ensure_future(anext(responses))
-        await eventually(lambda: locking.watchers == 1)
+        await async_wait_until(lambda: locking.watchers == 1)
         stream = next(iter(locking.server.state.hub._streams))
         stream.is_blocked = True
         for value in (b"second", b"third"):
@@ -477,7 +477,7 @@ async def test_who_waits_when_the_member_stops_is_told_and_leaves_no_key(locking
         await task
     with pytest.raises(StoppedError):
         await locking.campaign(b"l", await locking.grant(3))
-    await eventually(lambda: locking.keys() == [b"l/3e9"])
+    await async_wait_until(lambda: locking.keys() == [b"l/3e9"])
 
 
 async def test_a_wait_that_outlives_its_member_ends(tmp_path: Path) -> None:
@@ -501,9 +501,9 @@ async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
         locking = Locking(server)
         await asyncio.gather(*(put(server, b"job/-%d" % number, value) for number in range(count)))
         lock = asyncio.ensure_future(locking.mutexes.lock(LockRequest(name=b"job")))
-        await eventually(lambda: locking.queues == 1 or lock.done())
+        await async_wait_until(lambda: locking.queues == 1 or lock.done())
         campaign = asyncio.ensure_future(locking.elections.campaign(CampaignRequest(name=b"job")))
-        await eventually(lambda: locking.watchers == 1 or lock.done())
+        await async_wait_until(lambda: locking.watchers == 1 or lock.done())
         assert not lock.done()
         others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
         await server.api.delete_range(others, others.SerializeToString())
@@ -511,4 +511,4 @@ async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
         assert not campaign.done()
         await locking.mutexes.unlock(UnlockRequest(key=held.key))
         await in_time(campaign, DEADLINE_S)
-        await eventually(lambda: (locking.queues, locking.watchers) == (0, 0))
+        await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))

@@ -11,7 +11,7 @@ from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
 from kvorum.server.maintenance.corruption import CorruptionChecker, InconsistentError
 from kvorum.server.maintenance.key_hashes import Hashed
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.others import Events, Others, recording_log
+from tests.unit.server.fakes import Events, Others, recording_log
 
 OURS = Hashed(value=77, compact_revision=5, revision=10)
 

@@ -10,8 +10,8 @@ import pytest
 from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, eventually, put, put_many, running
-from tests.waiting import in_time
+from tests.unit.server.members import DEADLINE_S, put, put_many, running
+from tests.waiting import async_wait_until, in_time
 
 
 async def compact(server: EtcdServer, revision: int) -> None:
@@ -31,7 +31,7 @@ async def test_at_a_compacted_revision_it_is_what_the_compaction_makes(tmp_path:
         assert server.state.store.compactions[0].is_hashing
         early = await server.maintenance.key_hashes.at(revision)
         assert (early.compact_revision, early.revision) == (NEVER_COMPACTED, revision)
-        await eventually(lambda: not server.state.store.compactions)
+        await async_wait_until(lambda: not server.state.store.compactions)
         assert await server.maintenance.key_hashes.at(revision) == early
 
 
@@ -39,7 +39,7 @@ async def test_the_newest_is_hashed_after_a_compaction_at_0(tmp_path: Path) -> N
     """0 asks for the newest revision; members that were restarted know no hash made at 0."""
     async with running(tmp_path) as server:
         await compact(server, 0)
-        await eventually(lambda: not server.state.store.compactions)
+        await async_wait_until(lambda: not server.state.store.compactions)
         revision = await put(server, b"k")
         hashed = await server.maintenance.key_hashes.at(0)
         assert hashed.revision == revision

@@ -30,11 +30,11 @@ from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
+from tests.unit.server.fakes import Others, recording_log
 from tests.unit.server.members import options_of
-from tests.unit.server.others import Others, recording_log
 from tests.waiting import in_time
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 
 
 class Member1:

@@ -11,8 +11,8 @@ from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGra
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
-from tests.unit.server.members import eventually, put, running
-from tests.waiting import in_time
+from tests.unit.server.members import put, running
+from tests.waiting import async_wait_until, in_time
 
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
 
@@ -85,7 +85,7 @@ async def test_a_refused_request_is_no_success(tmp_path: Path) -> None:
 async def test_disk_writes_are_timed(tmp_path: Path) -> None:
     async with running(tmp_path, unsafe_no_fsync=False) as server:
         await put(server, b"k")
-        await eventually(lambda: sum(server.state.backend.metrics.commits_s.counts) > 0)
+        await async_wait_until(lambda: sum(server.state.backend.metrics.commits_s.counts) > 0)
         values = server.api.metrics()
         for name in (
             "etcd_disk_wal_fsync_duration_seconds",

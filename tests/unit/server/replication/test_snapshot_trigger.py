@@ -19,7 +19,6 @@ from kvorum.wal import SnapshotFiles, Wal
 from tests.unit.server.members import (
     DEADLINE_S,
     crashed_copy,
-    eventually,
     founding,
     options_of,
     put,
@@ -28,6 +27,7 @@ from tests.unit.server.members import (
     running,
 )
 from tests.unit.server.memory_cluster import fail_transactions
+from tests.waiting import async_wait_until
 
 SMALL: dict[str, Any] = {"snapshot_count": 50, "snapshot_catchup_entries": 10, "max_snapshots": 2}
 
@@ -48,7 +48,7 @@ async def fill(server: EtcdServer, rounds: int = 12) -> None:
                 # the next up.
                 await put(server, b"nudge")
                 await asyncio.sleep(0.005)
-    await eventually(lambda: not snapshotter._writing)
+    await async_wait_until(lambda: not snapshotter._writing)
 
 
 async def test_snapshots_are_made_by_count_and_old_ones_removed(tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ async def test_the_log_in_memory_is_cut_behind_a_snapshot(tmp_path: Path) -> Non
 async def test_a_snapshot_needs_no_further_write(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await put_many(server, 60)
-        await eventually(lambda: files_of(tmp_path))
+        await async_wait_until(lambda: files_of(tmp_path))
         assert server._snapshotter._index == server.state.applied.index
 
 
@@ -99,7 +99,7 @@ async def test_snapshot_count_counts_entries_that_change_no_row(tmp_path: Path) 
         await put(server, b"last change")
         await wait_committed(server.state.backend, lambda: False)
         await fail_transactions(server, 60)
-        await eventually(lambda: server.node._storage.first_index() > 40)
+        await async_wait_until(lambda: server.node._storage.first_index() > 40)
         assert files_of(tmp_path)
 
 
@@ -111,7 +111,7 @@ async def test_snapshot_due_during_the_previous_one_needs_no_further_entry(tmp_p
             await put_many(server, 60)
             await wait_committed(backend, lambda: False)
         del snapshotter.advance
-        await eventually(lambda: snapshotter._index == server.state.applied.index)
+        await async_wait_until(lambda: snapshotter._index == server.state.applied.index)
 
 
 async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not_get_it(
@@ -123,7 +123,7 @@ async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not
         assert storage.first_index() == 1
         server._snapshotter.want(leave_log=True)
         await put(server, b"nudge")
-        await eventually(lambda: storage.first_index() > index)
+        await async_wait_until(lambda: storage.first_index() > index)
         assert storage.first_index() == server._snapshotter._index + 1
         assert not server._snapshotter._leaves_log
 
@@ -152,7 +152,7 @@ async def test_a_crash_after_any_snapshot_is_started_from(tmp_path: Path) -> Non
         for number in range(4):
             await fill(server, 1 + number)
             await put(server, b"mark%d" % number)
-            await eventually(lambda: server.state.backend.is_settled)
+            await async_wait_until(lambda: server.state.backend.is_settled)
             before = rows(server)
             copy = crashed_copy(tmp_path / "d", tmp_path / f"copy{number}")
             async with running(copy, **SMALL) as again:
@@ -202,7 +202,7 @@ async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
         assert 10 <= kept <= 15 if is_trimmed else kept > 200
         assert files_of(tmp_path) == []
         await put_many(server, 400, b"more/")
-        await eventually(lambda: files_of(tmp_path))
+        await async_wait_until(lambda: files_of(tmp_path))
 
 
 async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
@@ -215,4 +215,4 @@ async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
         server.node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
         await put_many(server, 200)
         storage = server.node._storage
-        await eventually(lambda: storage.last_index() - storage.first_index() <= 15)
+        await async_wait_until(lambda: storage.last_index() - storage.first_index() <= 15)

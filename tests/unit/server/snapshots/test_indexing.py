@@ -19,8 +19,9 @@ from kvorum.storage.lmdb_file import LmdbFile
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_saved_index import assert_equal
-from tests.unit.server.members import eventually, put_many, running
-from tests.unit.server.snapshots.test_receiving import download
+from tests.unit.server.members import put_many, running
+from tests.unit.server.snapshots.test_receiver import download
+from tests.waiting import async_wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -101,9 +102,9 @@ async def test_indexing_starts_before_the_end_and_stops_with_the_download(tmp_pa
     path.write_bytes(content[: len(content) // 2])
     indexer = DownloadIndexer(path)
     records = indexer._restorer.index.records
-    await eventually(lambda: records)
+    await async_wait_until(lambda: records)
     indexer.close()
-    await eventually(lambda: indexer._task.done() and not records)
+    await async_wait_until(lambda: indexer._task.done() and not records)
 
 
 async def test_member_rejects_any_lost_page_and_indexes_a_sound_file_once(

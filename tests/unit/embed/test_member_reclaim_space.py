@@ -1,0 +1,156 @@
+"""Members that make room by themselves: by schedule and rule, and when the cluster is full."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.client import Client, ClientOptions
+from kvorum.embed import Member
+from kvorum.errors import NoSpaceError
+from tests.unit.embed.clusters import cluster_of_three, member_of, new_url
+from tests.unit.server.fakes import Events, recording_log
+from tests.waiting import async_wait_until
+
+DEADLINE_S = 60.0
+"""Three members, and processes that copy their databases, share a core or two."""
+OPTIONS = ClientOptions(timeout_s=DEADLINE_S)
+QUOTA = 2 << 20
+VALUE = b"v" * 20_000
+ROOM = "disarmed the NOSPACE alarm: enough space was freed"
+FULL = "cannot recover from NOSPACE; writes are rejected"
+
+
+def log_of(member: Member) -> Events:
+    """What the member's upkeep tells from now on."""
+    log, events = recording_log()
+    upkeep = member.server.maintenance
+    for part in (upkeep.nospace_recovery, upkeep.defrag_rounds):
+        if part is not None:
+            part._log = log
+    return events
+
+
+async def fill(client: Client, *, keys: int) -> None:
+    """Write over `keys` keys until the cluster refuses."""
+    for number in range(1000):
+        try:
+            await client.kv.put(b"k%d" % (number % keys), VALUE)
+        except NoSpaceError:
+            return
+    pytest.fail("it was never full")
+
+
+@pytest.fixture(autouse=True)
+def _quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvorum.server.maintenance.maintenance.RECOVERY_POLL_INTERVAL_S", 0.2)
+
+
+async def test_a_full_cluster_makes_room_by_itself(tmp_path: Path) -> None:
+    options: dict[str, Any] = {
+        "quota_backend_bytes": QUOTA,
+        "auto_compaction_mode": "revision",
+        "auto_compaction_retention": "20",
+        "kvorum_nospace_cure": True,
+        "unsafe_no_fsync": True,
+    }
+    async with cluster_of_three(tmp_path, **options) as members:
+        leader = members[0]
+        events = log_of(leader)
+        async with Client(
+            [url for one in members for url in one.client_urls], options=OPTIONS
+        ) as client:
+            await fill(client, keys=5)
+            before = (await client.kv.get(b"k0")).kvs[0]
+            await async_wait_until(lambda: ROOM in events.messages)
+            newest = (await client.kv.put(b"again", b"")).header.revision
+            assert (await client.kv.get(b"k0")).kvs[0] == before
+            # What the retention keeps can still be read.
+            assert (await client.kv.get(b"k0", revision=newest - 20)).kvs
+        assert all(one.server.state.backend.size() < 0.9 * QUOTA for one in members)
+
+
+async def test_a_cluster_full_of_data_stays_as_it_is_and_says_what_helps(tmp_path: Path) -> None:
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    async with (
+        member_of(tmp_path, "m1", {"m1": new_url()}, unsafe_no_fsync=True, **options) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        events = log_of(member)
+        await fill(client, keys=1000)
+        await async_wait_until(lambda: FULL in events.messages)
+        told = events.fields_of(FULL)
+        assert "uses" in told["reason"]
+        assert "kvorum keys top" in told["remediation"]
+        with pytest.raises(NoSpaceError):
+            await client.kv.put(b"k", b"")
+        assert not any(member.server.counters.defrag_s.counts)
+
+
+async def waste(client: Client, members: Sequence[Member]) -> None:
+    """Leave much room free in the files."""
+    for _ in range(60):
+        newest = (await client.kv.put(b"k", VALUE)).header.revision
+    databases = [one.server.state.backend for one in members]
+    # What is compacted in the batch that put it never takes room.
+    await async_wait_until(lambda: all(one.size_in_use() > 60 * len(VALUE) for one in databases))
+    await client.kv.compact(newest)
+    await async_wait_until(
+        lambda: all(one.size() - one.size_in_use() > 500_000 for one in databases)
+    )
+
+
+RULE = "dbSizeFree > 100*1024"
+
+
+def defragmented(members: Sequence[Member]) -> list[str]:
+    """The names of members that are defragmented from now on. Two at once are an error."""
+    order: list[str] = []
+
+    def note(member: Member) -> None:
+        busy = [one for one in members if one.server.maintenance.defragmenter.is_running]
+        assert len(busy) < 2
+        if busy == [member]:
+            order.append(member.config.name)
+
+    for member in members:
+        defragmenter = member.server.maintenance.defragmenter
+        defragmenter.listeners.append(lambda member=member: note(member))
+    return order
+
+
+async def test_members_defragment_one_after_the_other_the_leader_last(tmp_path: Path) -> None:
+    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
+        order, leader = defragmented(members), members[0]
+        rounds = leader.server.maintenance.defrag_rounds
+        assert rounds is not None
+        async with Client(leader.client_urls, options=OPTIONS) as client:
+            await waste(client, members)
+            before = [one.server.state.backend.size() for one in members]
+            await rounds.round()
+            assert len(order) == 3
+            assert order[-1] == leader.config.name
+            after = [one.server.state.backend.size() for one in members]
+            assert all(small < large for small, large in zip(after, before, strict=True))
+            await rounds.round()
+            assert len(order) == 3  # there is nothing more to gain
+
+
+async def test_nobody_begins_while_another_member_is_defragmented(tmp_path: Path) -> None:
+    """By a client; or by the schedule, while a full cluster makes room."""
+    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
+        order, leader = defragmented(members), members[0]
+        rounds = leader.server.maintenance.defrag_rounds
+        assert rounds is not None
+        async with Client(leader.client_urls, options=OPTIONS) as client:
+            await waste(client, members)
+            by_client = asyncio.ensure_future(client.maintenance.defragment(leader.client_urls[0]))
+            await async_wait_until(lambda: order)
+            await asyncio.gather(rounds.round(), rounds.round())
+            await by_client
+            assert order[0] == leader.config.name
+            assert sorted(order) == ["m1", "m2", "m3"]

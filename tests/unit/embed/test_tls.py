@@ -1,0 +1,86 @@
+"""The log and a metric tell when a certificate ends."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from kvorum.config.config import Config
+from kvorum.embed import tls
+from kvorum.tls.pem import read_certs
+from tests.certificates import Certificates, Pair
+from tests.servers import start_server
+from tests.unit.peer.transports import SilentLog
+from tests.waiting import wait_until
+
+WARNING = "a certificate expires soon"
+URLS = ("https://127.0.0.1:2379",)
+
+
+def ending(folder: Path, days: int, days_left: int) -> Pair:
+    begin = datetime.now(UTC) - timedelta(days=days - days_left)
+    return Certificates(folder).pair("ending", days=days, valid_from=begin)
+
+
+def security_of(pair: Pair, log: SilentLog) -> tls.Security:
+    config = Config(
+        listen_client_urls=URLS,
+        advertise_client_urls=URLS,
+        cert_file=str(pair.cert),
+        key_file=str(pair.key),
+    )
+    return tls.Security(config, log)  # type: ignore[arg-type]
+
+
+def warnings(log: SilentLog) -> int:
+    return sum(WARNING in line for line in log.told)
+
+
+@pytest.mark.parametrize(
+    ("days", "days_left", "count"), [(365, 31, 0), (365, 29, 1), (40, 11, 0), (40, 9, 1)]
+)
+async def test_the_warning_comes_30_days_or_a_quarter_of_the_lifetime_before_the_end(
+    tmp_path: Path, days: int, days_left: int, count: int
+) -> None:
+    log = SilentLog()
+    security = security_of(ending(tmp_path, days, days_left), log)
+    for _ in range(2):  # the second look on one day adds nothing
+        security.watch_expiry()
+        security.stop()
+    assert warnings(log) == count
+
+
+async def test_the_warning_is_repeated_until_the_files_are_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tls, "EXPIRY_CHECK_INTERVAL_S", 0.001)
+    monkeypatch.setattr(tls, "WARNING_S", 0.0)
+    log, pair = SilentLog(), ending(tmp_path, 365, 1)
+    security = security_of(pair, log)
+    security.watch_expiry()
+    await asyncio.to_thread(wait_until, lambda: warnings(log) > 1, "the warning is repeated")
+    security.stop()
+    for new, old in zip(Certificates(tmp_path / "new").server, pair, strict=True):
+        new.replace(old)
+    log.told.clear()
+    security.watch_expiry()
+    security.stop()
+    assert warnings(log) == 0
+
+
+def test_a_member_tells_the_file_and_its_end_in_the_log_and_in_a_metric(tmp_path: Path) -> None:
+    pair = ending(tmp_path, 365, 1)
+    end = read_certs(pair.cert)[0].not_valid_after_utc
+    flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
+    with start_server(client_schemes=("http", "https"), extra_flags=flags) as server:
+        with urlopen(f"{server.client_url}/metrics") as page:
+            (metric,) = (line for line in page if line.startswith(b"kvorum_certificate_valid"))
+        (warning,) = (line for line in server.log_text().splitlines() if WARNING in line)
+    assert str(pair.cert) in warning
+    assert f"{end:%FT%TZ}" in warning
+    assert bytes(pair.cert) in metric
+    assert float(metric.split()[-1]) == end.timestamp()

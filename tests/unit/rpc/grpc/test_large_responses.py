@@ -1,0 +1,136 @@
+"""An answer in parts leaves at the pace of its client, and its memory is given back in any case."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from kvorum.http2.errors import ErrorCode
+from kvorum.proto.rpc_pb2 import RangeRequest
+from kvorum.rpc.grpc import large_responses
+from kvorum.server.interfaces.read_scheduler import LongResponse
+from tests.unit.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
+from tests.waiting import async_wait_until
+
+PART_BYTES = 100_000
+PARTS = [bytes([number]) * PART_BYTES for number in range(60)]
+SIZE = PART_BYTES * len(PARTS)
+DEADLINE_S = 60.0
+
+
+class Asked:
+    """A client that has asked and is being answered."""
+
+    def __init__(self, *, reads: bool) -> None:
+        self.held_bytes = SIZE
+        self.others_wait = False
+        self.client = H2Client()
+        self.client.reads = reads
+        self.stream = self.client.open(LATER)
+        message = grpc_frame(RangeRequest().SerializeToString())
+        self.client.h2.send_data(self.stream, message, end_stream=True)
+        self.client.exchange()
+
+    async def answer(self, parts: list[bytes] = PARTS) -> None:
+        future = self.client.server.methods.futures.pop()
+        future.set_result(LongResponse(parts, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
+        del future
+        await asyncio.sleep(0)
+        self.client.exchange()
+
+    def _freed(self, size: int) -> None:
+        self.held_bytes -= size
+
+
+async def test_a_client_that_reads_gets_it_whole() -> None:
+    asked = Asked(reads=True)
+    await asked.answer()
+    response = asked.client.responses[asked.stream]
+    assert response.body == grpc_frame(b"".join(PARTS))
+    assert (response.status[0], response.ended) == ("0", True)
+    assert asked.held_bytes == 0
+    assert not asked.client.server.methods.app.deadlines
+
+
+async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
+    asked = Asked(reads=False)
+    await asked.answer()
+    connection = asked.client.server.connection
+    assert 0 < connection.unsent_bytes <= large_responses.UNSENT_BYTES_MAX + PART_BYTES
+    assert asked.held_bytes == SIZE
+    asked.client.h2.increment_flow_control_window(SIZE * 2)
+    asked.client.h2.increment_flow_control_window(SIZE * 2, asked.stream)
+    asked.client.exchange()
+    assert asked.client.responses[asked.stream].body == grpc_frame(b"".join(PARTS))
+    assert asked.held_bytes == 0
+
+
+async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
+    asked = Asked(reads=False)
+    await asked.answer()
+    await async_wait_until(lambda: asked.held_bytes == 0)
+    asked.client.exchange()
+    assert asked.client.responses[asked.stream].reset == ErrorCode.ENHANCE_YOUR_CALM
+    assert asked.client.server.connection.unsent_bytes == 0
+
+
+async def test_a_slow_client_loses_it_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
+    asked = Asked(reads=False)
+    await asked.answer()
+
+    async def read_slowly(rounds: int) -> None:
+        for _ in range(rounds):
+            if asked.client.responses[asked.stream].reset is not None:
+                return
+            asked.client.h2.increment_flow_control_window(PART_BYTES)
+            asked.client.h2.increment_flow_control_window(PART_BYTES, asked.stream)
+            asked.client.exchange()
+            await asyncio.sleep(0.005)
+
+    await read_slowly(30)
+    assert asked.held_bytes == SIZE, "nobody else wants the memory"
+    asked.others_wait = True
+    await read_slowly(300)
+    assert asked.held_bytes == 0
+
+
+async def test_a_client_that_hangs_up_gives_the_memory_back() -> None:
+    asked = Asked(reads=False)
+    await asked.answer()
+    asked.client.h2.reset_stream(asked.stream)
+    asked.client.exchange()
+    assert asked.held_bytes == 0
+    lost = Asked(reads=False)
+    await lost.answer()
+    lost.client.server.connection.lost()
+    assert lost.held_bytes == 0
+
+
+async def test_short_answer_counts_for_the_budget_until_it_is_sent() -> None:
+    asked = Asked(reads=False)
+    asked.held_bytes = 2 * PART_BYTES
+    await asked.answer(PARTS[:2])
+    assert asked.held_bytes == 2 * PART_BYTES
+    asked.client.h2.increment_flow_control_window(SIZE)
+    asked.client.h2.increment_flow_control_window(SIZE, asked.stream)
+    asked.client.exchange()
+    assert (asked.client.responses[asked.stream].status[0], asked.held_bytes) == ("0", 0)
+
+
+async def test_stream_message_in_parts_is_one_message_and_is_not_copied() -> None:
+    client = H2Client()
+    client.reads = False
+    stream = client.open(STREAM)
+    client.exchange()
+    call = client.server.methods.calls[0].call
+    assert not call.send_parts([b"head", *map(memoryview, PARTS)])
+    call.send(grpc_frame(b"next"))
+    assert client.server.connection.streams[stream].pending._chunks[-1].obj is PARTS[-1]
+    client.exchange()
+    client.reads = True
+    client.h2.acknowledge_received_data(len(client.responses[stream].body), stream)
+    client.exchange()
+    assert messages_in(client.responses[stream].body) == [b"head" + b"".join(PARTS), b"next"]

@@ -1,0 +1,117 @@
+"""How many connections are accepted, and what becomes of the others."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import resource
+import socket
+import time
+from collections.abc import AsyncIterator, Iterator
+
+import pytest
+
+from kvorum.config.config import Config
+from kvorum.rpc import acceptor as module
+from kvorum.rpc.acceptor import Acceptor
+from kvorum.rpc.http.messages import HttpRequest, HttpResponse
+from kvorum.rpc.listener import Listener, bind
+from tests.unit.server.fakes import Events, recording_log
+from tests.waiting import async_wait_until
+
+ANSWER_S = 60.0
+
+
+async def answer(request: HttpRequest) -> HttpResponse:
+    return HttpResponse(200, request.target.encode())
+
+
+class Client:
+    """A connection that has asked for something."""
+
+    def __init__(self, port: socket.socket) -> None:
+        self.socket = socket.create_connection(port.getsockname())
+        self.socket.sendall(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+        self.socket.setblocking(False)
+
+    async def is_answered(self) -> bool:
+        async with asyncio.timeout(ANSWER_S):
+            received = await asyncio.get_running_loop().sock_recv(self.socket, 1000)
+        return received.startswith(b"HTTP/1.1 200")
+
+    def has_answer(self) -> bool:
+        try:
+            return bool(self.socket.recv(1, socket.MSG_PEEK))
+        except BlockingIOError:
+            return False
+
+
+@contextlib.asynccontextmanager
+async def two_ports(connections_max: int) -> AsyncIterator[tuple[list[socket.socket], Events]]:
+    """Two listeners that share the number of their connections."""
+    log, events = recording_log()
+    acceptor = Acceptor(log, connections_max)
+    ports = [bind("127.0.0.1", 0) for _ in range(2)]
+    listeners = [
+        Listener([port], answer, None, config=Config(), acceptor=acceptor, log=log)
+        for port in ports
+    ]
+    for listener in listeners:
+        await listener.start()
+    yield ports, events
+    for listener in listeners:
+        await listener.stop()
+        assert not listener.connections
+
+
+async def test_clients_above_the_limit_wait_until_others_leave() -> None:
+    async with two_ports(connections_max=3) as (ports, events):
+        served = [Client(ports[0]), Client(ports[1]), Client(ports[0])]
+        for client in served:
+            assert await client.is_answered()
+        assert not events.messages
+        waiting = [Client(ports[1]), Client(ports[0])]
+        await async_wait_until(lambda: events.messages)
+        assert "new connections are queued" in events.messages[0]
+        assert not any(client.has_answer() for client in waiting)
+        for leaving in served[:2]:
+            leaving.socket.close()
+        for client in waiting:
+            assert await client.is_answered()
+        assert len(events.messages) == 1, "it is told once a minute"
+        for client in (served[2], *waiting):
+            client.socket.close()
+
+
+@contextlib.contextmanager
+def no_file_left() -> Iterator[None]:
+    """This process can open nothing."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    held = [os.dup(0)]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (held[0] + 1, limits[1]))
+    try:
+        with contextlib.suppress(OSError):
+            while True:
+                held.append(os.dup(0))
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        for file in held:
+            os.close(file)
+
+
+async def test_a_process_without_files_tries_again_after_a_while(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "RETRY_S", 0.2)
+    monkeypatch.setattr(module, "WARNING_S", 0.0)  # each attempt is told
+    async with two_ports(connections_max=3) as (ports, events):
+        client = Client(ports[0])
+        begun_s = time.monotonic()
+        with no_file_left():
+            await async_wait_until(lambda: len(events.messages) > 1)
+            assert time.monotonic() - begun_s >= 0.2
+        assert set(events.messages) == {"failed to accept a connection; retrying"}
+        assert await client.is_answered()
+        client.socket.close()

@@ -1,0 +1,230 @@
+"""The member's side of defragmentation: workers, the gate, one run at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum.datadir.defrag import defragment_at_start
+from kvorum.errors import StatusError, StoppedError
+from kvorum.logs.outputs import stdlib_logger
+from kvorum.server.maintenance.defrag import Defragmenter
+from kvorum.server.metrics.counters import MemberCounters
+from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
+from kvorum.storage import Backend
+from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key
+from kvorum.storage.online_defrag import Rewrite
+from tests.rows import hash_all
+from tests.waiting import async_wait_until
+
+HASH_WORKER = "kvorum.server.workers.hash"
+DEADLINE_S = 60.0
+ROWS = 3000
+
+
+@pytest.fixture
+def backend(tmp_path: Path) -> Iterator[Backend]:
+    with Backend.open(tmp_path / "db", fsync=False, batch_interval_s=0) as opened:
+        for number in range(2, ROWS):
+            opened.put(KEY, revision_key(number, 0), b"v" * 100)
+        opened.put(META, CONSISTENT_INDEX, encode_u64(7))
+        opened.commit()
+        for number in range(2, ROWS, 2):
+            opened.delete(KEY, revision_key(number, 0))
+        opened.commit()
+        yield opened
+
+
+@pytest.fixture
+async def workers(backend: Backend) -> AsyncIterator[DatabaseWorkers]:
+    made = DatabaseWorkers(backend)
+    yield made
+    await made.stop()
+
+
+@pytest.fixture
+async def defragmenter(backend: Backend, workers: DatabaseWorkers) -> AsyncIterator[Defragmenter]:
+    made = Defragmenter(backend, workers, MemberCounters(), stdlib_logger())
+    yield made
+    await workers.stop()
+    await made.stop()
+
+
+async def until_running(defragmenter: Defragmenter, *, running: bool = True) -> None:
+    changed = asyncio.Event()
+    defragmenter.listeners.append(changed.set)
+    while defragmenter.is_running is not running:
+        changed.clear()
+        await changed.wait()
+
+
+async def test_the_database_is_written_anew(backend: Backend, defragmenter: Defragmenter) -> None:
+    before, rows = backend.size(), backend.range(KEY, b"", None)
+    told: list[bool] = []
+    defragmenter.listeners.append(lambda: told.append(defragmenter.is_running))
+    async with asyncio.timeout(DEADLINE_S):
+        await defragmenter.defragment()
+    assert backend.size() < before
+    assert backend.range(KEY, b"", None) == rows
+    assert told == [True, False]
+    assert sorted(path.name for path in backend.path.parent.iterdir()) == ["db", "db-lock"]
+
+
+async def test_what_is_put_meanwhile_is_there_afterwards(
+    backend: Backend, defragmenter: Defragmenter
+) -> None:
+    running = asyncio.ensure_future(defragmenter.defragment())
+    number = ROWS
+    async with asyncio.timeout(DEADLINE_S):
+        while not running.done():
+            number += 1
+            backend.put(KEY, revision_key(number, 0), b"meanwhile")
+            backend.delete(KEY, revision_key(min(number - ROWS, ROWS), 0))
+            backend.maybe_commit_nowait()
+            await asyncio.sleep(0)
+        await running
+    assert number > ROWS + 10
+    backend.commit()
+    found = [key for key, _ in backend.range(KEY, revision_key(ROWS, 0), None)]
+    assert found == [revision_key(one, 0) for one in range(ROWS + 1, number + 1)]
+
+
+async def test_who_comes_late_waits_for_the_next_run(
+    defragmenter: Defragmenter, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO)
+    async with asyncio.timeout(DEADLINE_S):
+        first = asyncio.ensure_future(defragmenter.defragment())
+        await until_running(defragmenter)
+        await asyncio.gather(*(defragmenter.defragment() for _ in range(5)), first)
+    begun = [record for record in caplog.records if record.message.startswith("defragmenting ")]
+    assert len(begun) == 2
+
+
+async def test_a_caller_who_leaves_stops_nothing(
+    backend: Backend, defragmenter: Defragmenter
+) -> None:
+    before = backend.size()
+    call = asyncio.ensure_future(defragmenter.defragment())
+    async with asyncio.timeout(DEADLINE_S):
+        await until_running(defragmenter)
+        call.cancel()
+        await until_running(defragmenter, running=False)
+    assert backend.size() < before
+
+
+async def test_a_stop_leaves_the_file_as_it_was(
+    backend: Backend, workers: DatabaseWorkers, defragmenter: Defragmenter
+) -> None:
+    rows = backend.range(KEY, b"", None)
+    call = asyncio.ensure_future(defragmenter.defragment())
+    async with asyncio.timeout(DEADLINE_S):
+        await until_running(defragmenter)
+        await asyncio.sleep(0)
+        await workers.stop()
+        await defragmenter.stop()
+        with pytest.raises((StoppedError, StatusError, asyncio.CancelledError)):
+            await call
+    assert not list(backend.path.parent.glob("db.tmp*"))
+    backend.put(META, b"k", b"goes on")
+    backend.commit()
+    assert backend.range(KEY, b"", None) == rows
+
+
+async def test_a_database_of_the_leader_that_comes_meanwhile_is_used(
+    backend: Backend, defragmenter: Defragmenter
+) -> None:
+    """On a member that applies nothing: it waits for just that database."""
+    received = backend.path.with_name("received.db")
+    with Backend.open(received, fsync=False) as leaders:
+        leaders.put(KEY, revision_key(2 * ROWS, 0), b"leader's")
+    call = asyncio.ensure_future(defragmenter.defragment())
+    copy = backend.path.with_name("db.tmp.1")
+    async with asyncio.timeout(DEADLINE_S):
+        await async_wait_until(copy.exists)
+        backend.replace(received)
+        with pytest.raises(StatusError, match="replaced by the leader's"):
+            await call
+    backend.put(META, b"k", b"goes on")
+    backend.maybe_commit_nowait()
+    backend.commit()
+    assert backend.range(KEY, b"", None) == [(revision_key(2 * ROWS, 0), b"leader's")]
+    assert not list(backend.path.parent.glob("db.tmp*"))
+
+
+async def test_the_hash_is_that_of_all_rows(backend: Backend, workers: DatabaseWorkers) -> None:
+    backend.put(META, b"pending", b"not committed yet")
+    ignored = frozenset((CONSISTENT_INDEX,))
+    wanted = hash_all(backend, ignored)
+    assert int(await workers.run(HASH_WORKER, *map(bytes.decode, ignored))) == wanted
+    assert wanted != hash_all(backend, frozenset())
+
+
+async def test_a_worker_that_fails_says_why(backend: Backend, workers: DatabaseWorkers) -> None:
+    copy = backend.path.with_name("db.tmp.1")
+    copy.touch()
+    with pytest.raises(StatusError, match="already exists"):
+        await workers.run("kvorum.server.workers.defrag", str(copy))
+
+
+async def test_nobody_opens_while_the_file_is_replaced() -> None:
+    gate, order = OpeningGate(), []
+    opened, may_close = asyncio.Event(), asyncio.Event()
+
+    async def opening(name: str) -> None:
+        async with gate.opening():
+            order.append(name)
+            opened.set()
+            await may_close.wait()
+
+    async def replacing() -> None:
+        async with gate.replacing():
+            order.append("replaced")
+
+    async with asyncio.timeout(DEADLINE_S):
+        first = asyncio.ensure_future(opening("first"))
+        await opened.wait()
+        replaced = asyncio.ensure_future(replacing())
+        await asyncio.sleep(0)
+        late = asyncio.ensure_future(opening("late"))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert order == ["first"]
+        may_close.set()
+        await asyncio.gather(first, replaced, late)
+    assert order == ["first", "replaced", "late"]
+
+
+def test_a_start_defragments_from_a_threshold_on(backend: Backend) -> None:
+    free = backend.size() - backend.size_in_use()
+    rows = backend.range(KEY, b"", None)
+    defragment_at_start(backend, free + 1, stdlib_logger())
+    assert backend.size() - backend.size_in_use() == free
+    defragment_at_start(backend, free, stdlib_logger())
+    assert backend.size() - backend.size_in_use() < free
+    assert backend.range(KEY, b"", None) == rows
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("step", ["open_copy", "flush", "install"])
+async def test_defragment_on_a_full_disk_fails_and_leaves_a_working_database(
+    backend: Backend, defragmenter: Defragmenter, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    rows = backend.range(KEY, b"", None)
+    with monkeypatch.context() as patch:
+        patch.setattr(Rewrite, step, fail)
+        with pytest.raises(StatusError, match="No space left"):
+            await defragmenter.defragment()
+    assert not list(backend.path.parent.glob("db.tmp*"))
+    backend.put(META, b"k", b"goes on")
+    backend.commit()
+    await defragmenter.defragment()
+    assert (backend.range(KEY, b"", None), backend.get(META, b"k")) == (rows, b"goes on")

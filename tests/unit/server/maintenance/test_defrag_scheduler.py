@@ -1,0 +1,89 @@
+"""Scheduled defragmentation. For whole members, see `embed/test_member_reclaim_space.py`."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+
+from kvorum.cluster.member import Member
+from kvorum.rules.schedule import Schedule
+from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
+from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
+from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
+from tests.unit.server.clusters import open_cluster, url_of, voter
+from tests.unit.server.fakes import Others, recording_log
+
+NOON = datetime(2026, 12, 17, 12, tzinfo=UTC)
+STATE = DatabaseState(size=9, in_use=1, quota=0, compacted=-1, is_busy=False)
+
+
+class Own(OwnDatabase):
+    """A database that notes when it is to be written anew."""
+
+    def __init__(self) -> None:
+        self.begun: list[DefragReason] = []
+
+    def state(self) -> DatabaseState:
+        return STATE
+
+    def begin(self, reason: DefragReason) -> DatabaseState:
+        self.begun.append(reason)
+        return STATE
+
+
+class Now:
+    def __init__(self) -> None:
+        self.moment = NOON
+
+    def __call__(self) -> datetime:
+        return self.moment
+
+
+def members() -> tuple[Member, ...]:
+    return voter(1), voter(2), voter(3)
+
+
+async def test_a_round_begins_when_it_is_due_on_the_leader_alone() -> None:
+    now, own, leads = Now(), Own(), [False]
+    log, _ = recording_log()
+    with open_cluster(voter(1)) as cluster:
+        rounds = DefragScheduler(
+            Schedule("30 * * * *"),
+            Databases(1, cluster, own, None),
+            is_leader=lambda: leads[0],
+            now=now,
+            log=log,
+        )
+
+        async def after(minutes: int) -> int:
+            now.moment += timedelta(minutes=minutes)
+            rounds.poll()
+            for _ in range(5):
+                await asyncio.sleep(0)
+            return len(own.begun)
+
+        assert await after(29) == 0
+        assert await after(1) == 0  # it is due, and another member leads
+        leads[0] = True
+        assert await after(1) == 0
+        assert await after(59) == 1
+        assert await after(1) == 1
+        assert await after(-300) == 1  # the clock was set back: it is due within the hour
+        assert await after(60) == 2
+
+
+async def test_nobody_is_defragmented_while_a_member_is_away() -> None:
+    others, own = Others(), Own()
+    others.databases = {url_of(2): STATE, url_of(3): PeerError("connection refused")}
+    log, events = recording_log()
+    with open_cluster(*members()) as cluster:
+        databases = Databases(1, cluster, own, others)
+        rounds = DefragScheduler(Schedule("@daily"), databases, is_leader=lambda: True, log=log)
+        await rounds.round()
+        assert not own.begun
+        assert others.reasons == []
+        assert events.messages == ["stopped scheduled defragmentation: a member is unreachable"]
+        others.databases[url_of(3)] = None  # a stock member
+        await rounds.round()
+        assert own.begun == [DefragReason.SCHEDULE]
+        assert others.reasons == [DefragReason.SCHEDULE] * 2

@@ -1,0 +1,127 @@
+"""A member keeps the index of its keys beside the database, and starts from it."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from kvorum.datadir.defrag import defrag
+from kvorum.mvcc.restore import build_index
+from kvorum.mvcc.saved_index import NAME
+from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
+from kvorum.server.maintenance import index_saver
+from kvorum.server.server import EtcdServer
+from kvorum.storage.buckets import MARKS
+from tests.unit.mvcc.stores import put_op
+from tests.unit.server.members import crashed_copy, put, put_many, rows, running
+from tests.waiting import async_wait_until
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(index_saver, "ROWS_MIN", 100)
+    monkeypatch.setattr(index_saver, "CHANGES_MIN", 500)
+    monkeypatch.setattr(index_saver, "PAUSE_FACTOR", 0)
+    monkeypatch.setattr(index_saver, "PAUSE_S_MIN", 0)
+    monkeypatch.setattr("kvorum.server.maintenance.maintenance.INDEX_ROUND_S", 0.02)
+
+
+def saved_file(folder: Path) -> Path:
+    return folder / "member" / "snap" / NAME
+
+
+def is_equal_to_its_rows(server: EtcdServer) -> bool:
+    server.state.backend.commit()
+    store, built = server.state.store, build_index(server.state.backend)
+    return dict(store.index.items()) == built.index.records and store.leases == built.leases
+
+
+async def test_a_stop_saves_it_and_the_next_start_uses_it(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        await put_many(server, 300)
+        before, revision = rows(server), server.state.store.revision
+        assert not saved_file(tmp_path).exists()
+    assert saved_file(tmp_path).stat().st_mode & 0o777 == 0o600
+    async with running(tmp_path) as server:
+        assert server.state.store.saved_revision == revision
+        assert rows(server) == before
+        await put(server, b"k000007", b"new")
+        assert is_equal_to_its_rows(server)
+        made = saved_file(tmp_path).stat()
+    assert saved_file(tmp_path).stat() == made, "one change is not worth a new file"
+
+
+async def test_few_revisions_with_many_keys_count_too(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
+        await server.api.txn(request, request.SerializeToString())
+    assert saved_file(tmp_path).exists()
+
+
+async def test_rows_from_before_a_crash_count_too(tmp_path: Path) -> None:
+    folder = tmp_path / "data"
+    async with running(folder) as server:
+        await put_many(server, 200)
+    async with running(folder) as server:
+        request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
+        await server.api.txn(request, request.SerializeToString())
+        server.state.backend.commit()
+        copy = crashed_copy(folder, tmp_path / "copy")
+    for behind in (1, 0):
+        async with running(copy) as server:
+            assert server.state.store.revision - server.state.store.saved_revision == behind
+
+
+async def test_a_killed_member_starts_from_the_newest_one(tmp_path: Path) -> None:
+    folder = tmp_path / "data"
+    async with running(folder) as server:
+        store = server.state.store
+        await put_many(server, 600)
+        await async_wait_until(lambda: store.saved_revision >= 600)
+        first = store.saved_revision
+        await put_many(server, 600, b"k")
+        await async_wait_until(lambda: store.saved_revision > first)
+        await put_many(server, 50, b"later")
+        await async_wait_until(lambda: len(server.state.backend.range(MARKS, b"", None)) == 1)
+        server.state.backend.commit()
+        before, saved = rows(server), store.saved_revision
+        copy = crashed_copy(folder, tmp_path / "copy")
+    async with running(copy) as server:
+        assert server.state.store.saved_revision == saved
+        assert rows(server) == before
+        assert is_equal_to_its_rows(server)
+
+
+async def test_a_compaction_of_what_is_not_in_it_makes_a_new_one(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        store = server.state.store
+        await put_many(server, 200)
+        assert not store.saved_revision
+        request = CompactionRequest(revision=store.revision, physical=True)
+        await server.api.compact(request, request.SerializeToString())
+        await async_wait_until(lambda: store.saved_revision == store.revision)
+
+
+async def test_a_disk_that_takes_no_file_costs_the_file_alone(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        saved_file(tmp_path).mkdir()
+        await put_many(server, 600)
+    saved_file(tmp_path).rmdir()
+    async with running(tmp_path) as server:
+        assert len(rows(server)) == 600
+
+
+async def test_a_defragmented_database_keeps_its_saved_index(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        await put_many(server, 300)
+        revision = server.state.store.revision
+    async with running(tmp_path) as server:
+        await server.maintenance.defragmenter.defragment()
+        before = rows(server)
+    await asyncio.to_thread(defrag, tmp_path)
+    async with running(tmp_path) as server:
+        assert server.state.store.saved_revision == revision
+        assert rows(server) == before
+        assert is_equal_to_its_rows(server)

@@ -1,0 +1,219 @@
+"""Reads, headers and lease decisions that span a change of leader or term."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvorum.errors import LeaseNotFoundError, NotLeaderError
+from kvorum.proto.raftpb import Message, MessageType
+from kvorum.proto.rpc_pb2 import (
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    PutResponse,
+    RangeRequest,
+    RangeResponse,
+)
+from kvorum.server.server import EtcdServer
+from tests.unit.server.members import DEADLINE_S, Clock, put, put_nowait, rows, running
+from tests.unit.server.memory_cluster import MemoryCluster, memory_cluster
+from tests.waiting import async_wait_until, in_time
+
+LEASE_ID = 7
+
+
+def held_reads(cluster: MemoryCluster) -> list[Message]:
+    return [message for message in cluster.held if message.type == MessageType.READ_INDEX]
+
+
+@pytest.mark.parametrize("answered", [0, 1])
+async def test_read_index_retry_has_a_new_context_and_accepts_any_response(
+    tmp_path: Path, answered: int
+) -> None:
+    """A stock leader confirms other reads too early if a context is repeated."""
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        await put(leader, b"k", b"v")
+        cluster.holds = lambda message: message.type == MessageType.READ_INDEX
+        read = follower.api.range(RangeRequest(key=b"k"))
+        await async_wait_until(lambda: len(held_reads(cluster)) >= 2)
+        contexts = [message.entries[0].data for message in held_reads(cluster)]
+        assert len(set(contexts)) == len(contexts)
+        cluster.deliver(held_reads(cluster)[answered])
+        assert RangeResponse.FromString(await in_time(read, DEADLINE_S)).kvs[0].value == b"v"
+
+
+async def test_read_index_response_of_an_earlier_round_serves_no_later_read(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (_, follower, _)):
+        cluster.holds = lambda message: message.type == MessageType.READ_INDEX_RESP
+        first = follower.api.range(RangeRequest(key=b"k"))
+        await async_wait_until(lambda: len(cluster.held) >= 2)
+        early, late, *_ = cluster.held
+        cluster.deliver(early)
+        await in_time(first, DEADLINE_S)
+        count = len(cluster.held)
+        second = follower.api.range(RangeRequest(key=b"k"))
+        await async_wait_until(lambda: follower.node.read_rounds >= 2 and len(cluster.held) > count)
+        cluster.deliver(late)
+        await put(follower, b"k")
+        assert not second.done()
+        second.cancel()
+
+
+async def test_reads_abandoned_on_a_member_that_cannot_apply_are_freed(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        cluster.holds = lambda m: m.type == MessageType.APP and m.to == follower.member_id
+        await put(leader, b"k")
+        read = follower.api.range(RangeRequest(key=b"k"))
+        await async_wait_until(lambda: follower.reads._behind)
+        read.cancel()
+        await async_wait_until(lambda: not follower.reads._behind)
+
+
+async def test_header_term_after_missed_elections_of_the_same_leader_is_current(
+    tmp_path: Path,
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, other, paused)):
+        cluster.isolate(paused)
+        for server in (other, leader):
+            await cluster.elect(server)
+            await put(server, b"k")
+            await async_wait_until(lambda: rows(other) == rows(leader))
+        cluster.heal()
+        await cluster.wait_applied()
+        response = PutResponse.FromString(await put_nowait(paused, b"k"))
+        assert response.header.raft_term == leader.node.raw.term
+
+
+async def grant_with_key(cluster: MemoryCluster, leader: EtcdServer) -> None:
+    await leader.api.lease_grant(LeaseGrantRequest(ID=LEASE_ID, TTL=100_000))
+    await put(leader, b"leased", lease=LEASE_ID)
+    await cluster.wait_applied()
+
+
+def expire(leader: EtcdServer) -> None:
+    """Let the lease run out on the leader's clock, and have its revoke proposed."""
+    lessor = leader.state.lessor
+    lessor.promote(-(10.0**6))
+    leader.maintenance.leases._revoke()
+
+
+def revoke(server: EtcdServer) -> Awaitable[bytes]:
+    request = LeaseRevokeRequest(ID=LEASE_ID)
+    return server.api.lease_revoke(request, request.SerializeToString())
+
+
+async def renew(leader: EtcdServer) -> int:
+    ttl_s = leader.maintenance.leases.renew(LEASE_ID)
+    return ttl_s if isinstance(ttl_s, int) else await in_time(ttl_s, DEADLINE_S)
+
+
+@contextmanager
+def stalled_disk(server: EtcdServer) -> Iterator[None]:
+    """Block the member's WAL writes, on the WAL thread."""
+    disk, resumed = server.node.disk, threading.Event()
+    save = disk._save
+    disk._save = lambda *args, **kwargs: (resumed.wait(DEADLINE_S), save(*args, **kwargs))
+    disk._write_s = 1.0  # a disk that has been slow is not written on the event loop
+    try:
+        yield
+    finally:
+        resumed.set()
+
+
+async def test_lease_revoke_queued_on_a_deposed_leader_is_not_forwarded(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
+        await grant_with_key(cluster, old)
+        with stalled_disk(old):
+            await put(new, b"keeps later proposals in the queue")
+            expire(old)
+            await cluster.elect(new)
+            assert await renew(new) > 0
+            await async_wait_until(lambda: old.node.leader_id() == new.member_id)
+        await put(old, b"after the queued revoke")
+        assert b"leased" in rows(old)
+
+
+async def test_lease_renewal_on_an_unaware_deposed_leader_never_outlasts_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a transfer, the old leader may go on for two election timeouts."""
+    clock = Clock()
+    monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
+    async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
+        await grant_with_key(cluster, old)
+        await renew(old)
+        cluster.isolate(old)
+        await cluster.elect(new)
+        leases = old.maintenance.leases
+        for _ in range(3):  # a running member's rounds go on
+            clock.now_s += 0.4 * old.options.election_timeout_s
+            leases.round()
+        renewal = leases.renew(LEASE_ID)
+        assert not isinstance(renewal, int)
+        cluster.heal()
+        with pytest.raises(NotLeaderError):
+            await in_time(renewal, DEADLINE_S)
+
+
+async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_revoke(
+    tmp_path: Path,
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        await grant_with_key(cluster, leader)
+        await renew(leader)
+        with stalled_disk(leader):
+            await revoke(follower)
+            renewal = asyncio.ensure_future(renew(leader))
+            await asyncio.sleep(0)
+        with pytest.raises(LeaseNotFoundError):
+            await renewal
+
+
+async def test_lease_renewal_on_a_stalled_leader_is_forwarded_once_it_is_deposed(
+    tmp_path: Path,
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
+        await grant_with_key(cluster, old)
+        with stalled_disk(old):
+            await put(new, b"committed, and not applied on the leader")
+            renewal = asyncio.ensure_future(renew(old))
+            await cluster.elect(new)
+            with pytest.raises(NotLeaderError):
+                await renewal
+
+
+async def test_lease_renewal_fails_if_a_revoke_precedes_its_checkpoint_reset(
+    tmp_path: Path,
+) -> None:
+    async with running(tmp_path, lease_checkpoint=True) as server:
+        await server.api.lease_grant(LeaseGrantRequest(ID=LEASE_ID, TTL=60))
+        server.state.lessor.checkpoint(LEASE_ID, 10)
+        revoked = revoke(server)
+        assert await server.api.lease_renew(LEASE_ID) == 0
+        await revoked
+
+
+async def test_lease_renewal_on_a_reelected_leader_waits_for_an_inherited_revoke(
+    tmp_path: Path,
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (first, second, _)):
+        await grant_with_key(cluster, first)
+        await renew(first)
+        await cluster.elect(second)
+        await cluster.wait_applied()
+        cluster.holds = lambda message: message.type == MessageType.APP_RESP
+        last_index = first.node.raw.raft.log.last_index
+        expire(second)
+        await async_wait_until(lambda: first.node.raw.raft.log.last_index > last_index)
+        await cluster.elect(first)
+        await async_wait_until(lambda: first.state.lessor.is_leader)
+        renewal = asyncio.ensure_future(renew(first))
+        await asyncio.sleep(0)
+        cluster.heal()
+        with pytest.raises(LeaseNotFoundError):
+            await renewal

@@ -1,0 +1,199 @@
+"""The log's writer on a real log."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum.proto.raftpb import Entry, HardState
+from kvorum.server.replication.wal_thread import (
+    LONE_SYNC_S,
+    QUICK_SYNC_S,
+    READS_BESIDE_MAX,
+    AppendJob,
+    WalJob,
+    WalWriter,
+)
+from kvorum.wal import Wal, WalContents, WalSnapshot
+from tests.unit.server.members import DEADLINE_S
+from tests.waiting import async_wait_until, in_time
+
+
+class Bench:
+    """A writer, and what it told."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder / "wal"
+        self.wal = Wal.create(self.folder, b"", fsync=False)
+        self.saved: list[list[int]] = []
+        """What each write held."""
+        self.done: list[object] = []
+        self.failures: list[BaseException] = []
+        self.writer = WalWriter(self.wal, asyncio.get_running_loop(), self.failures.append)
+        self.writer._save = self._save
+
+    def _save(self, state: HardState | None, entries: Sequence[Entry], *, must_sync: bool) -> None:
+        self.saved.append([entry.index for entry in entries])
+        self.wal.save(state, entries, must_sync=must_sync)
+
+    def submit(self, *indexes: int, state: HardState | None = None) -> None:
+        entries = [Entry(0, 1, index, b"data") for index in indexes]
+        self.writer.submit(AppendJob(entries, state, True, lambda: self.done.append(indexes)))
+
+    def hold(self) -> threading.Event:
+        """Keep the thread busy until the event is set."""
+        go_on = threading.Event()
+        self.writer.submit(
+            WalJob(lambda: void(go_on.wait(DEADLINE_S)), lambda: self.done.append("held"))
+        )
+        return go_on
+
+    def read_back(self) -> WalContents:
+        wal, contents = Wal.open(self.folder, WalSnapshot(0, 0), fsync=False)
+        wal.close()
+        return contents
+
+
+def void(_: object) -> None:
+    return
+
+
+@pytest.fixture
+async def bench(tmp_path: Path) -> Bench:
+    return Bench(tmp_path)
+
+
+async def test_what_waits_is_written_together_and_finished_in_order(bench: Bench) -> None:
+    go_on = bench.hold()
+    for index in range(1, 51):
+        bench.submit(index)
+    go_on.set()
+    await async_wait_until(lambda: len(bench.done) == 51)
+    assert bench.done == ["held", *((index,) for index in range(1, 51))]
+    assert bench.saved == [list(range(1, 51))]
+    await bench.writer.stop(None)
+    assert [entry.index for entry in bench.read_back().entries] == list(range(1, 51))
+
+
+async def test_other_work_keeps_its_place_between_appends(bench: Bench) -> None:
+    go_on = bench.hold()
+    seen: list[int] = []
+    bench.submit(1)
+    bench.writer.submit(
+        WalJob(lambda: seen.append(len(bench.saved)), lambda: bench.done.append("work"))
+    )
+    bench.submit(2)
+    go_on.set()
+    await async_wait_until(lambda: len(bench.done) == 4)
+    assert bench.done == ["held", (1,), "work", (2,)]
+    assert seen == [1]
+    await bench.writer.stop(None)
+
+
+async def test_the_newest_of_the_states_that_wait_is_kept(bench: Bench) -> None:
+    go_on = bench.hold()
+    bench.submit(1, state=HardState(1, 1, 0))
+    bench.submit(2, state=HardState(1, 1, 1))
+    bench.submit(3)
+    go_on.set()
+    await bench.writer.stop(None)
+    assert bench.read_back().hard_state == HardState(1, 1, 1)
+
+
+async def test_stop_finishes_what_was_handed_over_and_writes_the_last_state(bench: Bench) -> None:
+    bench.submit(1)
+    bench.submit(2)
+    await bench.writer.stop(HardState(1, 1, 2))
+    contents = bench.read_back()
+    assert [entry.index for entry in contents.entries] == [1, 2]
+    assert contents.hard_state == HardState(1, 1, 2)
+
+
+async def test_a_lone_entry_is_written_at_once_only_when_the_disk_is_quick_and_free(
+    bench: Bench,
+) -> None:
+    entry = [Entry(0, 1, 1, b"data")]
+    assert not bench.writer.write_now(
+        entry, None, is_alone=True
+    )  # nothing is known of the disk yet
+    bench.writer._write_s = QUICK_SYNC_S / 2
+    assert bench.writer.write_now(entry, None, is_alone=True)
+    assert bench.saved == [[1]]
+    go_on = bench.hold()
+    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
+    go_on.set()
+    await bench.writer.stop(None)
+
+
+async def test_the_loop_waits_for_a_slower_disk_while_hardly_anybody_reads(bench: Bench) -> None:
+    reads = 0
+    bench.writer.reads_count = lambda: reads
+    bench.writer._write_s = (QUICK_SYNC_S + LONE_SYNC_S) / 2
+    assert not bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=False)
+    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
+    bench.writer._write_s = (QUICK_SYNC_S + LONE_SYNC_S) / 2
+    reads += READS_BESIDE_MAX + 1
+    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
+    assert bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
+    await bench.writer.stop(None)
+
+
+async def test_a_disk_that_does_not_end_a_job_is_stuck(bench: Bench) -> None:
+    limit_s = 0.05
+    assert not bench.writer.is_stuck(0)
+    go_on = bench.hold()
+    await async_wait_until(lambda: bench.writer.waited_s() > 0)
+    assert not bench.writer.is_stuck(DEADLINE_S)
+    await async_wait_until(lambda: bench.writer.is_stuck(limit_s))
+    go_on.set()
+    await async_wait_until(lambda: not bench.writer.is_stuck(limit_s))
+    await bench.writer.stop(None)
+
+
+async def test_a_disk_that_the_loop_waits_for_is_stuck_at_once(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen: list[bool] = []
+    save = bench.wal.save
+
+    def look_and_save(*args: Any, **more: Any) -> None:
+        seen.append(bench.writer.is_stuck(DEADLINE_S))
+        save(*args, **more)
+
+    monkeypatch.setattr(bench.writer, "_save", look_and_save)
+    bench.writer._write_s = QUICK_SYNC_S / 2
+    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
+    bench.submit(2)
+    await bench.writer.stop(None)
+    assert seen == [True, False]
+
+
+async def test_one_slow_write_gives_the_disk_back_to_the_thread(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bench.writer._write_s = QUICK_SYNC_S / 2
+    times = iter([0.0, 100 * QUICK_SYNC_S])
+    monkeypatch.setattr("kvorum.server.replication.wal_thread.monotonic_s", lambda: next(times))
+    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
+    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
+    monkeypatch.undo()
+    await bench.writer.stop(None)
+
+
+async def test_a_failed_write_is_told_and_finishes_nothing(bench: Bench) -> None:
+    go_on = bench.hold()
+    null = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(null, bench.wal._fd)
+    os.close(null)
+    bench.submit(1)
+    bench.submit(2)
+    go_on.set()
+    await async_wait_until(lambda: bench.failures)
+    assert bench.done == ["held"]
+    await in_time(bench.writer.stop(None), DEADLINE_S)

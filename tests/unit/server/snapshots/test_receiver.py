@@ -1,0 +1,318 @@
+"""A leader's snapshot on its way to being the state, and what a crash there leaves."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvorum.cluster import v2store
+from kvorum.cluster.member import Member
+from kvorum.errors import CorruptionError, StatusError
+from kvorum.logs.logger import NO_LOG
+from kvorum.mvcc.revision import row_key
+from kvorum.proto.auth_pb2 import User
+from kvorum.proto.raftpb import ConfState, Message, MessageType, Snapshot, SnapshotMetadata
+from kvorum.proto.versions import Version
+from kvorum.server.bootstrap import OpenedMember, open_member
+from kvorum.server.server import EtcdServer
+from kvorum.server.snapshots.sender import SnapshotSource
+from kvorum.server.workers.snapshot import Format
+from kvorum.storage import Backend
+from kvorum.storage.buckets import (
+    AUTH,
+    AUTH_ENABLED,
+    AUTH_USERS,
+    BUCKETS,
+    CONSISTENT_INDEX,
+    KEY,
+    MARKS,
+    META,
+    SCHEDULED_COMPACT_REV,
+    TERM,
+    decode_u64,
+)
+from tests.unit.server.members import (
+    NEVER_S,
+    PLAN,
+    crashed_copy,
+    founding,
+    options_of,
+    put_many,
+    put_nowait,
+    rows,
+    running,
+)
+from tests.waiting import async_wait_until
+
+LEADER = Member(id=0xBEEF, peer_urls=("http://127.0.0.1:1",), name="leader")
+AHEAD = 1000
+# A database of such a member does not name its format, and its rows of members are not to be
+# trusted.
+OLD: dict[str, Any] = {"emulated_version": "3.5", "backend_batch_interval_s": NEVER_S}
+
+
+@pytest.fixture(params=[Format.BBOLT, Format.LMDB])
+def form(request: pytest.FixtureRequest) -> Format:
+    return request.param
+
+
+def snapshot_of(server: EtcdServer) -> Snapshot:
+    """What a leader says that is far ahead, and whose cluster has one member more."""
+    own = PLAN.members[0]
+    return Snapshot(
+        v2store.encode([own, LEADER], [], Version(3, 5, 0)),
+        SnapshotMetadata(
+            ConfState(voters=sorted([own.id, LEADER.id])),
+            server.state.applied.index + AHEAD,
+            server.node.raw.term + 1,
+        ),
+    )
+
+
+async def download(source: SnapshotSource, path: Path) -> None:
+    try:
+        with path.open("wb") as file:
+            while piece := await source.read():
+                file.write(piece)
+    finally:
+        await source.close()
+
+
+async def receive(
+    server: EtcdServer, folder: Path, snapshot: Snapshot, source: SnapshotSource | Format
+) -> None:
+    """Have the member take its own database, or an earlier state of it, as that of a leader."""
+    path = folder / "member" / "snap" / "tmp-received"
+    if isinstance(source, Format):
+        source = await server.snapshot_sources.open(form=source)
+    await download(source, path)
+    message = Message(
+        MessageType.SNAP,
+        server.member_id,
+        LEADER.id,
+        snapshot.metadata.term,
+        snapshot=snapshot,
+    )
+    await server.raft_api.receive_snapshot(message, str(path))
+    await async_wait_until(lambda: server.state.applied.index == snapshot.metadata.index)
+
+
+def reopened(folder: Path) -> OpenedMember:
+    return open_member(options_of(folder, emulated_version="3.5"), founding, NO_LOG)
+
+
+def stored(opened: OpenedMember, name: bytes) -> int:
+    return decode_u64(opened.backend.get(META, name) or bytes(8))
+
+
+async def test_a_crash_right_after_a_snapshot_was_taken_is_started_from(
+    tmp_path: Path, form: Format
+) -> None:
+    """Nothing was applied behind it that would have made the database say its index."""
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        before = rows(server)
+        snapshot = snapshot_of(server)
+        await receive(server, tmp_path / "data", snapshot, form)
+        assert rows(server) == before
+        crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
+    opened = reopened(crashed)
+    try:
+        assert opened.applied_index == opened.snapshot_index == snapshot.metadata.index
+        assert stored(opened, CONSISTENT_INDEX) == snapshot.metadata.index
+        assert stored(opened, TERM) == snapshot.metadata.term
+        assert [one.id for one in opened.cluster.members()] == snapshot.metadata.conf_state.voters
+    finally:
+        opened.close()
+
+
+@pytest.mark.pure
+async def test_a_database_that_took_the_place_says_all_that_the_snapshot_says(
+    tmp_path: Path, form: Format, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Killed in the moment when the file has its name."""
+    replace = Backend.replace
+
+    def replace_and_copy(backend: Backend, path: Path) -> None:
+        replace(backend, path)
+        crashed_copy(tmp_path / "data", tmp_path / "crashed")
+
+    monkeypatch.setattr(Backend, "replace", replace_and_copy)
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        snapshot = snapshot_of(server)
+        await receive(server, tmp_path / "data", snapshot, form)
+    opened = reopened(tmp_path / "crashed")
+    try:
+        assert opened.applied_index == snapshot.metadata.index
+        assert [one.id for one in opened.cluster.members()] == snapshot.metadata.conf_state.voters
+        assert (
+            sorted(opened.storage.initial_state()[1].voters) == snapshot.metadata.conf_state.voters
+        )
+    finally:
+        opened.close()
+
+
+async def test_authentication_comes_with_the_database(tmp_path: Path, form: Format) -> None:
+    """It was enabled while this member was away, and its log has no word of it."""
+    folder = tmp_path / "data"
+    async with running(folder, **OLD) as server:
+        await put_many(server, 20)
+        server.state.backend.put(AUTH, AUTH_ENABLED, b"\1")
+        source = await server.snapshot_sources.open(form=form)
+        server.state.backend.delete(AUTH, AUTH_ENABLED)
+        assert not server.state.auth.enabled
+        await receive(server, folder, snapshot_of(server), source)
+        assert server.state.auth.enabled
+
+
+async def test_what_is_written_without_an_entry_leaves_the_term_of_the_snapshot(
+    tmp_path: Path,
+    form: Format,
+) -> None:
+    """A compaction's step, for one. A leader tells this term to whom it sends the database."""
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        snapshot = snapshot_of(server)
+        await receive(server, tmp_path / "data", snapshot, form)
+        server.state.backend.put(META, b"x", b"")
+        server.state.backend.commit()
+        assert decode_u64(server.state.backend.get(META, TERM) or b"") == snapshot.metadata.term
+
+
+async def test_who_waits_for_a_commit_when_the_database_is_replaced_is_let_go(
+    tmp_path: Path,
+    form: Format,
+) -> None:
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        snapshot = snapshot_of(server)
+        await put_many(server, 20)
+        awaited = server.state.backend.expedite()
+        assert server.state.backend.settled_count < awaited
+        await receive(server, tmp_path / "data", snapshot, form)
+        assert server.state.backend.settled_count >= awaited
+
+
+async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path: Path) -> None:
+    """Killed between the log's record of a snapshot and the state that says it is committed.
+
+    The member gets entries instead of the snapshot after that, and is killed when they have passed
+    the snapshot's index in the log and not yet in the database.
+    """
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        snapshot = snapshot_of(server)
+        metadata = snapshot.metadata
+        metadata.index = server.state.applied.index + 10
+        server.installer.save(snapshot)
+        assert server._disk._wal.metrics.bytes_written
+    async with running(tmp_path / "data", **OLD) as server:
+        assert server.state.applied.index < metadata.index
+        await put_many(server, 20)
+        server.node.flush_state()
+        before = rows(server)
+        await async_wait_until(lambda: not server._disk._handed_over)
+        crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
+    async with running(crashed, **OLD) as server:
+        assert server.state.applied.index > metadata.index
+        assert rows(server) == before
+
+
+async def test_the_keys_are_read_before_the_database_takes_its_place(
+    tmp_path: Path, form: Format, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reading all of them takes seconds, and nothing else is done in the turn that replaces."""
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        before, old = rows(server), server.state.store.index
+
+        def read(*_: object) -> None:
+            raise AssertionError("the keys are read while everybody waits")
+
+        monkeypatch.setattr("kvorum.mvcc.store.build_index", read)
+        await receive(server, tmp_path / "data", snapshot_of(server), form)
+        assert server.state.store.index is not old
+        assert rows(server) == before
+        await async_wait_until(lambda: not old.records)
+
+
+async def test_a_damaged_database_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        before, folder = rows(server), tmp_path / "data" / "member" / "snap"
+        received = folder / "tmp-received"
+        received.write_bytes(b"this is no database" * 1000)
+        with pytest.raises(StatusError, match="a worker failed"):
+            await server.installer.take(received, 1234)
+        assert {path.name for path in folder.iterdir()} == {"db", "db-lock", "tmp-received"}
+        assert rows(server) == before
+
+
+async def test_a_compaction_that_the_leader_had_begun_is_finished(
+    tmp_path: Path, form: Format
+) -> None:
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        await put_many(server, 20)
+        before, newest = rows(server), server.state.store.revision
+        server.state.backend.put(META, SCHEDULED_COMPACT_REV, row_key(newest))
+        await receive(server, tmp_path / "data", snapshot_of(server), form)
+        assert server.state.store.compact_revision == newest
+        await async_wait_until(lambda: not server.state.store.compactions)
+        assert len(server.state.backend.range(KEY, b"", None)) == 20
+        assert rows(server) == before
+
+
+def all_rows(backend: Backend) -> dict[bytes, list[tuple[bytes, bytes]]]:
+    return {one.name: backend.range(one, b"", None) for one in BUCKETS if one is not META}
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_snapshot_has_the_rows_of_its_start_whatever_is_written_later(
+    tmp_path: Path, form: Format, seed: int
+) -> None:
+    rng, folder = Random(seed), tmp_path / "data"
+    async with running(folder) as server:
+        backend = server.state.backend
+
+        async def write() -> None:
+            for _ in range(8):
+                sizes = rng.choices([0, 100, 2000, 2100, 5000, 70_000], k=30)
+                await asyncio.gather(
+                    *(
+                        put_nowait(server, b"%d" % rng.randrange(99), rng.randbytes(size))
+                        for size in sizes
+                    )
+                )
+                backend.commit()
+
+        await write()
+        name = b"u" * rng.randrange(600, 2000)  # beyond LMDB's key size
+        backend.put(AUTH_USERS, name, User(name=name).SerializeToString())
+        backend.put(MARKS, b"the sender's", b"")
+        expected, keys = all_rows(backend), rows(server)
+        source = await server.snapshot_sources.open(form=form)
+        await write()  # the worker waits for its reader
+        await receive(server, folder, snapshot_of(server), source)
+        assert (all_rows(backend), rows(server)) == (expected, keys)
+        assert backend.range(MARKS, b"", None) == []
+
+
+async def test_lmdb_with_any_page_lost_is_rejected_and_leaves_nothing(tmp_path: Path) -> None:
+    rng, folder = Random(0), tmp_path / "data" / "member" / "snap"
+    async with running(tmp_path / "data") as server:
+        await put_many(server, 500)
+        await download(await server.snapshot_sources.open(form=Format.LMDB), tmp_path / "whole")
+        whole = (tmp_path / "whole").read_bytes()
+        for at in range(4096, len(whole), 4096):
+            overwritten = whole[:at] + rng.randbytes(4096) + whole[at + 4096 :]
+            for damaged in (overwritten, whole[: at + rng.randrange(4096)]):
+                (folder / "tmp-received").write_bytes(damaged)
+                with pytest.raises(CorruptionError):
+                    await server.installer.take(folder / "tmp-received", 1234)
+                assert {path.name for path in folder.iterdir()} == {"db", "db-lock"}
