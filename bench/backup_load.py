@@ -16,9 +16,9 @@ import time
 from pathlib import Path
 
 from tests.robustness.steady import SteadyLoad
-from tests.runbook.backing_up import backup_service, backups_of
-from tests.runbook.commands import wait_until
+from tests.runbook.backups import backup_service, backups_of
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 PUTS_PER_S = 500
 STRETCH_S = 12.0
@@ -52,7 +52,9 @@ def with_service(watched: Measured, other: Measured, store: Path) -> float:
     flags = [f"--endpoints={watched.server.target}", "--incremental-interval=5s"]
     with backup_service(str(store), *flags, log=store.with_suffix(".log")):
         wait_until(
-            lambda: (found := backups_of(str(store))) and found[0].segments, "changes", READY_S
+            lambda: (found := backups_of(str(store))) and found[0].segments,
+            "changes",
+            timeout_s=READY_S,
         )
         both = watched, other
         for one in both:

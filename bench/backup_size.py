@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 
 from tests.robustness.calls import Calls
-from tests.runbook.operating import KVORUM
+from tests.runbook.ops_cli import KVORUM
 from tests.servers import start_server
 from tests.stock import require_stock_36
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from tests.cluster import Cluster, start_cluster
 from tests.interop.clients import put_for_sure, put_quickly
 from tests.robustness.calls import Calls
-from tests.runbook.operating import answer_of
+from tests.runbook.ops_cli import answer_of
 from tests.servers import server_environment
 
 KEYS = 4_000

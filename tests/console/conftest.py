@@ -15,7 +15,7 @@ from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from tests.certificates import Certificates
 from tests.console.running import Console, start_console
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.servers import start_server
 from tests.stock import require_stock_36
 

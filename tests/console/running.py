@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from tests.runbook.operating import KVORUM
+from tests.runbook.ops_cli import KVORUM
 from tests.servers import server_environment
 
 DEADLINE_S = 120.0

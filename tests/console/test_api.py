@@ -18,7 +18,7 @@ from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import parse_key
 from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site, put_many
 from tests.console.running import start_console
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.seeds import seeds
 from tests.servers import start_server
 from tests.stock import require_stock

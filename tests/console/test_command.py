@@ -16,7 +16,7 @@ from kvorum.console.app import STATIC
 from kvorum.console.server import plan_listener
 from tests.certificates import Certificates
 from tests.console.running import start_console
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.servers import Server, start_server
 
 ROOT = Path(__file__).parents[2]

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import READY_S, wait_for
 from tests.servers import STOP_DEADLINE_S, free_port
+from tests.waiting import wait_until
 
 NGINX = """
 daemon off;
@@ -73,13 +73,13 @@ def start_listener(
     with log.open("wb") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, cwd=directory, env=env)
 
-    def is_listening() -> bool | None:
+    def is_listening() -> bool:
         assert process.poll() is None, f"{command[0]} has exited"
         with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0 or None
+            return probe.connect_ex(("127.0.0.1", port)) == 0
 
     try:
-        wait_for(is_listening, READY_S, f"{command[0]} does not listen")
+        wait_until(is_listening, f"{command[0]} does not listen")
         yield
     finally:
         process.terminate()

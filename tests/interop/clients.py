@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from dataclasses import dataclass, field
 from types import TracebackType
 
@@ -12,6 +11,7 @@ import grpc
 from kvorum.proto import kv_pb2
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls
+from tests.waiting import wait_until
 
 RETRY_S = 60.0
 JOIN_S = 30.0
@@ -72,13 +72,16 @@ def put_quickly(target: str, prefix: bytes, count: int, *, clients: int = 16) ->
 
 def put_for_sure(calls: Calls, key: bytes, value: bytes) -> int:
     """Put, again and again while the cluster cannot take it; the revision."""
-    give_up = time.monotonic() + RETRY_S
-    while True:
+    errors: list[grpc.RpcError] = []
+
+    def try_put() -> int | None:
         try:
             return int(calls.put(key, value).header.revision)
-        except grpc.RpcError:
-            if time.monotonic() > give_up:
-                raise
+        except grpc.RpcError as error:
+            errors.append(error)
+            return None
+
+    return wait_until(try_put, lambda: errors[-1], timeout_s=RETRY_S)
 
 
 @dataclass(slots=True)
@@ -154,9 +157,8 @@ class Watching:
 
     def wait_revision(self, revision: int, deadline_s: float = RETRY_S) -> None:
         """Return once everything up to `revision` has come."""
-        give_up = time.monotonic() + deadline_s
-        while self.revision < revision:
-            assert time.monotonic() < give_up, (
-                f"the watch of {self.target} is at {self.revision}, not at {revision}"
-            )
-            time.sleep(0.02)
+        wait_until(
+            lambda: self.revision >= revision,
+            lambda: f"the watch of {self.target} is at {self.revision}, not at {revision}",
+            timeout_s=deadline_s,
+        )

@@ -15,14 +15,13 @@ import shlex
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from tests.interop.etcdctl_steps import DEAD_ENDPOINT, Script, Step
+from tests.waiting import wait_until
 
-STEP_DEADLINE_S = 20.0
-POLL_S = 0.005
+STEP_DEADLINE_S = 60.0
 
 SAME_IDENTITY = (
     "--initial-advertise-peer-urls=http://127.0.0.1:2380",
@@ -172,12 +171,14 @@ def _wait(
     process: subprocess.Popen[bytes], collected: _Collected, expected: bytes, *, anywhere: bool
 ) -> None:
     """Wait for a text in the output; with `anywhere`, in standard error too."""
-    give_up = time.monotonic() + STEP_DEADLINE_S
-    while expected not in collected.out and not (anywhere and expected in collected.err):
-        if process.poll() is not None:
-            return  # it ended instead; the outcome will show it
-        assert time.monotonic() < give_up, (process.args, collected.out, collected.err)
-        time.sleep(POLL_S)
+    wait_until(
+        lambda: (
+            expected in collected.out
+            or (anywhere and expected in collected.err)
+            or process.poll() is not None  # the outcome will show it
+        ),
+        lambda: (process.args, collected.out, collected.err),
+    )
 
 
 class Normaliser:

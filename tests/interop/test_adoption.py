@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import time
 from pathlib import Path
 
-import grpc
 import pytest
 
 from kvorum.datadir.import_etcd import ImportOptions, import_from_etcd
@@ -21,7 +19,7 @@ from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.server.bootstrap import open_member
-from tests.interop.adopted import (
+from tests.interop.adoption import (
     STOCK_FLAGS,
     Client,
     State,
@@ -35,8 +33,8 @@ from tests.interop.adopted import (
     stock_binary,
     write,
 )
+from tests.interop.clients import put_for_sure
 from tests.servers import (
-    READY_DEADLINE_S,
     Server,
     free_port,
     server_command,
@@ -189,7 +187,8 @@ def test_each_directory_of_a_stock_cluster_is_adopted_with_all_members(tmp_path:
         write(servers["a"], "cluster", 150)
         removed = state_of(servers["c"]).member_id
         etcdctl(servers["a"], "member", "remove", f"{removed:x}")
-        wait_for_leader(servers["b"])
+        with Client(servers["b"].target) as client:  # the removed member may have been the leader
+            put_for_sure(client, b"there is a leader", b"")
         write(servers["b"], "cluster", 20)
         expected = state_of(servers["a"])
         for server in servers.values():
@@ -215,18 +214,6 @@ def check_adopted(data_dir: Path, expected: State, removed: int) -> None:
         assert sorted(opened.storage.initial_state()[1].voters) == ids
     finally:
         opened.close()
-
-
-def wait_for_leader(server: Server) -> None:
-    """The member that was removed may have been the leader."""
-    give_up = time.monotonic() + READY_DEADLINE_S
-    while True:
-        try:
-            with Client(server.target) as client:
-                client.put(b"there is a leader")
-                return
-        except grpc.RpcError:
-            assert time.monotonic() < give_up
 
 
 def test_a_running_stock_member_is_left_alone() -> None:

@@ -12,9 +12,9 @@ import pytest
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
-from tests.runbook.commands import wait_until
 from tests.servers import Server, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 DEADLINE_S = 10.0
 NONE, NOSPACE, CORRUPT = 0, 1, 2

@@ -16,11 +16,11 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
 from tests.certificates import Certificates, Pair
-from tests.cluster import wait_for
 from tests.interop.auth_matrix import CALLERS, Step, Target, steps
 from tests.interop.test_auth_matrix import Answers, check_only_holes_differ, differences
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 UNKNOWN = "unknown"
 NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0}
@@ -63,7 +63,7 @@ def secured(
     given = [f"--{name}={value}" for name, value in flags.items()]
     with start_server(kind, extra_flags=[*given, *more], client_port=port, wait=False) as server:
         root = Certified(server, certificates, pair_of("root", certificates))
-        wait_for(lambda: True if root.answer(GET) == "ok" else None, READY_S, "no answer")
+        wait_until(lambda: root.answer(GET) == "ok", "no answer")
         root.prepare()
         yield server, root
         root.close()

@@ -15,11 +15,12 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import Cluster, start_cluster, start_member, wait_for
+from tests.cluster import Cluster, start_cluster, start_member
 from tests.compat.releases import TODAY
 from tests.interop.auth_matrix import PASSWORD, Step, Target
 from tests.interop.test_auth_advisories import DENIED, NOT_LOGGED_IN, step
 from tests.servers import Server
+from tests.waiting import wait_until
 
 DEADLINE_S = 30.0
 BAD_TOKEN = "UNAUTHENTICATED: etcdserver: invalid auth token"
@@ -119,15 +120,15 @@ def left_behind(cluster: Cluster, index: int, leader_index: int, leader: Target)
     status = step("Maintenance/Status", rpc.StatusRequest(), lambda status: status.raftIndex)
     changed_at = leader.answer(status, root)
 
-    def is_compacted() -> bool | None:
+    def is_compacted() -> bool:
         assert leader.answer(put(b"filler"), root) == "ok"
         indexes = re.findall(r'"compact-index":(\d+)', cluster.members[leader_index].log_text())
-        return any(int(text) > cast("int", changed_at) for text in indexes) or None
+        return any(int(text) > cast("int", changed_at) for text in indexes)
 
-    wait_for(is_compacted, DEADLINE_S, "the Raft log is not compacted", pause_s=0.01)
+    wait_until(is_compacted, "the Raft log is not compacted", interval_s=0.01)
     cluster.network.reset_all()  # drops the entries in transit
     cluster.network.heal()
-    wait_for(lambda: snapshots() > before or None, DEADLINE_S, "no snapshot was applied")
+    wait_until(lambda: snapshots() > before, "no snapshot was applied")
 
 
 def test_follower_takes_users_and_permissions_from_a_snapshot() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import cache
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import wait_for
 from tests.interop.auth_matrix import (
     CALLERS,
     EXPIRED,
@@ -18,6 +17,7 @@ from tests.interop.auth_matrix import (
 )
 from tests.servers import start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 TTL_S = 3
 EXPIRES_S = 30.0
@@ -59,11 +59,10 @@ def answers(version: str, *, stock: bool) -> Answers:
         tokens = {NO_TOKEN: "", WRONG: "wrong.1", EXPIRED: target.token("root")}
         # To use a token is to renew it, so later ones tell when the first has run out.
         later = [target.token("root") for _ in range(TOKENS)]
-        wait_for(
-            lambda: None if target.answer(POLL, later.pop()) == "ok" else True,
-            EXPIRES_S,
+        wait_until(
+            lambda: target.answer(POLL, later.pop()) != "ok",
             "tokens do not run out",
-            pause_s=0.5,
+            interval_s=0.5,
         )
         for number, caller in enumerate(CALLERS):
             for step in steps(number):

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from tests.cluster import Cluster, start_cluster
 from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock_34, require_stock_35
+from tests.waiting import wait_until
 
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
 MEMBER = re.compile(r"&\{ID:.*?\}\}")
@@ -230,11 +230,11 @@ def test_a_removed_member_says_so_and_does_not_start_again() -> None:
             listed = output_of(at, "member", "list").splitlines()
             (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
             cluster.wait_open_to_changes()
-            done = etcdctl(at, "member", "remove", own)
-            deadline_s = time.monotonic() + 60
-            while "unhealthy cluster" in done.stderr and time.monotonic() < deadline_s:
-                done = etcdctl(at, "member", "remove", own)
-            assert done.returncode == 0, done.stderr
+            wait_until(
+                lambda at=at, own=own: etcdctl(at, "member", "remove", own).returncode == 0,
+                "the member is removed",
+                interval_s=0.2,
+            )
             removed = cluster.members[2]
             assert removed.wait_exit(60) == 0
             told = "the member has been permanently removed from the cluster"

@@ -14,10 +14,11 @@ from google.protobuf.message import DecodeError
 from kvorum.proto import capabilities
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.versions import parse_version
-from tests.cluster import start_cluster, wait_for
+from tests.cluster import start_cluster
 from tests.random_requests import LEASES, Connection, Refused, Requests
 from tests.seeds import seeds
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 GRANTS = {"app": {b"a": "READWRITE", b"r": "READ"}, "other": {b"a": "READWRITE", b"s": "WRITE"}}
 STEPS = 250
@@ -152,10 +153,10 @@ def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
 
             def agree(members=members, states=states):
                 states[:] = map(state_of, members)
-                return states[0] == states[1] == states[2] or None
+                return states[0] == states[1] == states[2]
 
             with suppress(AssertionError):  # leases go on expiring; a divergence stays
-                wait_for(agree, 20, "the members differ")
+                wait_until(agree, "the members differ")
             assert states[0] == states[1] == states[2]
         outcomes = first + second
         assert outcomes.count("ok") > STEPS / 5

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from kvorum import Etcd
-from tests.cluster import wait_for
 from tests.interop.balancers import start_listener
 from tests.interop.packages import needs
 from tests.servers import free_port, server_environment, start_server
+from tests.waiting import wait_until
 
 WAIT_S = 60.0
 
@@ -55,7 +55,7 @@ def etcd(target: str) -> Iterator[Etcd]:
 
 
 def wait_for_keys(etcd: Etcd, prefix: str, count: int) -> None:
-    wait_for(lambda: len(etcd.get_prefix(prefix)) == count or None, WAIT_S, f"not {count} {prefix}")
+    wait_until(lambda: len(etcd.get_prefix(prefix)) == count, f"not {count} {prefix}")
 
 
 @needs("gunicorn", "gevent")

@@ -14,9 +14,9 @@ import pytest
 from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError
 from kvorum.client import Client, ClientOptions, PrefixCache
 from kvorum.errors import LeaseNotFoundError
-from tests.cluster import start_cluster, start_member, wait_for
+from tests.cluster import start_cluster, start_member
 from tests.interop.balancers import start_balancer
-from tests.unit.client.fakes import until
+from tests.waiting import async_wait_until, wait_until
 
 WAIT_S = 30.0
 
@@ -70,7 +70,7 @@ def check_locks(etcd: Etcd) -> None:
         with pytest.raises(LockTimeoutError):
             etcd.lock("job", timeout_s=0).acquire()
         acquired = pool.submit(second.acquire)
-        wait_for(lambda: len(etcd.get_prefix("job/")) == 2 or None, WAIT_S, "nobody waits")
+        wait_until(lambda: len(etcd.get_prefix("job/")) == 2, "nobody waits")
         etcd.put("owner", "first", guard=first)
         assert not acquired.done()
     acquired.result()
@@ -97,13 +97,13 @@ async def start_waiters(stack: AsyncExitStack, endpoint: str, name: str) -> dict
     waits = {
         "Client.watch": anext(watcher),
         "AsyncEtcd.watch": anext(watch),
-        "cache": until(lambda: b"key" in cache, WAIT_S),
+        "cache": async_wait_until(lambda: b"key" in cache),
         "lock": lock.acquire(),
     }
     tasks = {f"{kind} by {name}": asyncio.ensure_future(wait) for kind, wait in waits.items()}
     for task in tasks.values():
         stack.callback(task.cancel)
-    await until(lambda: three._watches.stream(require_leader=False)._running, WAIT_S)
+    await async_wait_until(lambda: three._watches.stream(require_leader=False)._running)
     return tasks
 
 

@@ -9,11 +9,12 @@ import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, is_kvorum, start_cluster, wait_for
+from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.commands import OURS, etcdctl
 from tests.servers import Server, free_port
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 HEALTHY_S = 60.0
 """Strict checks want every member to have been connected for 5 s."""
@@ -182,9 +183,8 @@ def test_a_learner_joins_is_promoted_and_a_removed_member_stops_for_good(
         cluster.start(index)
 
         own = f"--endpoints={member.client_url}"
-        wait_for(
-            lambda: "v" in etcdctl(own, "get", "before", "--consistency=s").stdout or None,
-            HEALTHY_S,
+        wait_until(
+            lambda: "v" in etcdctl(own, "get", "before", "--consistency=s").stdout,
             "the learner does not catch up",
         )
         check_learner_refuses(member)
@@ -193,10 +193,8 @@ def test_a_learner_joins_is_promoted_and_a_removed_member_stops_for_good(
             done = etcdctl(f"--endpoints={endpoint}", "member", "promote", "12")
             assert "etcdserver: member not found" in done.stderr
         promote = ("member", "promote", member_id)
-        wait_for(
-            lambda: etcdctl(endpoints, *promote).returncode == 0 or None,
-            HEALTHY_S,
-            "the learner is not promoted",
+        wait_until(
+            lambda: etcdctl(endpoints, *promote).returncode == 0, "the learner is not promoted"
         )
         assert "can only promote a learner member" in etcdctl(endpoints, *promote).stderr
         cluster.wait_healthy(index)
@@ -240,9 +238,8 @@ def wait_removed(cluster: Cluster, index: int, member_id: str) -> None:
     others = [url for n, url in enumerate(cluster.endpoints) if n != index]
     endpoints = f"--endpoints={','.join(others)}"
     cluster.wait_open_to_changes()
-    wait_for(
-        lambda: etcdctl(endpoints, "member", "remove", member_id).returncode == 0 or None,
-        HEALTHY_S,
+    wait_until(
+        lambda: etcdctl(endpoints, "member", "remove", member_id).returncode == 0,
         "the member is not removed",
     )
     member = cluster.members[index]

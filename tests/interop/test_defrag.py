@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import threading
-import time
 from pathlib import Path
 
 import grpc
@@ -14,6 +13,7 @@ from kvorum.storage.lmdb_file import LmdbFile
 from tests.robustness.calls import Calls
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import Server, start_server, under_test_is_stock
+from tests.waiting import wait_until
 
 KEYS = 60
 VALUE = b"x" * 40_000
@@ -142,9 +142,9 @@ def test_health_says_so_where_the_gate_is_on() -> None:
         watch = channel.unary_stream(f"{HEALTH}/Watch")(b"")
         thread = threading.Thread(target=lambda: _collect(watch, told))
         thread.start()
-        _wait(lambda: told == [SERVING])
+        wait_until(lambda: told == [SERVING])
         output_of(f"--endpoints={server.target}", "defrag")
-        _wait(lambda: told == [SERVING, NOT_SERVING, SERVING])
+        wait_until(lambda: told == [SERVING, NOT_SERVING, SERVING])
         assert channel.unary_unary(f"{HEALTH}/Check")(b"") == SERVING
         watch.cancel()
         thread.join()
@@ -156,7 +156,7 @@ def test_health_stays_as_it_is_without_the_gate() -> None:
         watch = channel.unary_stream(f"{HEALTH}/Watch")(b"")
         thread = threading.Thread(target=lambda: _collect(watch, told))
         thread.start()
-        _wait(lambda: told == [SERVING])
+        wait_until(lambda: told == [SERVING])
         output_of(f"--endpoints={server.target}", "defrag")
         watch.cancel()
         thread.join()
@@ -167,7 +167,7 @@ def test_a_start_defragments_if_it_is_worth_it() -> None:
     with start_server(extra_flags=("--bootstrap-defrag-threshold-megabytes=1",)) as server:
         fill(server)
         # Free pages are counted when the transaction that freed them is committed.
-        _wait(lambda: sizes(server)[0] - sizes(server)[1] > 2 << 20)
+        wait_until(lambda: sizes(server)[0] - sizes(server)[1] > 2 << 20)
         keys = all_keys(server)
         server.stop()
         server.restart()
@@ -187,10 +187,3 @@ def _collect(watch: object, told: list[bytes]) -> None:
         told.extend(watch)  # type: ignore[call-overload]
     except grpc.RpcError:
         return
-
-
-def _wait(condition: object, deadline_s: float = 10.0) -> None:
-    give_up = time.monotonic() + deadline_s
-    while not condition():  # type: ignore[operator]
-        assert time.monotonic() < give_up
-        time.sleep(0.01)

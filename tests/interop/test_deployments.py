@@ -15,10 +15,10 @@ import pytest
 
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.upgrade.process_lookup import Process
-from tests.cluster import wait_for
 from tests.network.namespace import why_not
 from tests.servers import Server, free_port, server_command, server_environment, start_server
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 
 def etcdctl(server: Server, *words: str) -> str:
@@ -82,9 +82,7 @@ def test_member_of_another_cluster_logs_the_mismatch() -> None:
         start_server(stock, name="m0", peer_port=ports[0], extra_flags=[both], wait=False),
         start_server(name="m1", peer_port=ports[1], extra_flags=other, wait=False) as server,
     ):
-        wait_for(
-            lambda: '"error":"cluster ID mismatch"' in server.log_text() or None, 30, "no line"
-        )
+        wait_until(lambda: '"error":"cluster ID mismatch"' in server.log_text(), "no line")
 
 
 def test_wal_dir_that_is_a_link_stays_one_through_export_and_adoption(tmp_path: Path) -> None:

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, wait_for
+from tests.cluster import Cluster
 from tests.robustness.calls import Calls
 from tests.servers import start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 TOKEN = "6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
 
@@ -105,4 +106,4 @@ def test_a_service_that_is_away_is_waited_for(tmp_path: Path) -> None:
             server.start()
             server.wait_ready()
             cluster.wait_healthy()
-            wait_for(lambda: cluster.status(0).leader or None, 30, "a leader")
+            wait_until(lambda: cluster.status(0).leader, "a leader")

@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
+import operator
 import re
 import shlex
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls
 from tests.servers import server_environment
 from tests.stock import BinDir, StockEtcd, require_stock_36, start_stock_etcd
+from tests.waiting import wait_until
 
 SETTLED_S = 10.0
 FORMS = ("simple", "json", "fields", "table")
@@ -99,12 +100,13 @@ def told(done: subprocess.CompletedProcess[str]) -> tuple[int, str, list[str]]:
 @pytest.mark.parametrize("line", READS)
 def test_prints_what_stock_prints(line: str, member: StockEtcd, stock: BinDir) -> None:
     words = [f"--endpoints={member.client_url}", *shlex.split(line)]
-    give_up_s = time.monotonic() + SETTLED_S
-    while True:
-        theirs, ours = told(run("etcdctl", *words, stock=stock)), told(run("etcdctl", *words))
-        # The sizes in a status change with the commit after the last write.
-        if theirs == ours or time.monotonic() > give_up_s:
-            break
+
+    def run_both() -> list[tuple[int, str, list[str]]]:
+        return [told(run("etcdctl", *words, stock=client)) for client in (stock, None)]
+
+    if line.startswith("endpoint status"):  # its sizes change with the commit after the last write
+        wait_until(lambda: operator.eq(*run_both()), run_both)
+    theirs, ours = run_both()
     assert ours == theirs
     assert theirs[1] or theirs[2]
 

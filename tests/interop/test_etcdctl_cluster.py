@@ -22,11 +22,12 @@ import grpc
 import pytest
 
 from kvorum.proto.rpc_pb2 import MemberAddRequest
-from tests.cluster import ELECTION_S, Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.interop.etcdctl_steps import FORMATS
 from tests.robustness.calls import Calls
 from tests.servers import server_environment
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 KINDS = ("stock3.5", "kvorum3.5")
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
@@ -257,24 +258,24 @@ def add_learners(clusters: Sequence[Named]) -> None:
         cluster = named.cluster
         index = cluster.add_server(kind, state="existing")
         request = MemberAddRequest(peerURLs=[cluster.advertised[index]], isLearner=True)
-        wait_for(lambda named=named, request=request: _add(named, request), ADD_S, "not added")
+        wait_until(lambda named=named, request=request: _add(named, request), "not added")
         cluster.start(index)
         cluster.wait_healthy(index)
         named.look()
 
 
-def _add(named: Named, request: MemberAddRequest) -> bool | None:
+def _add(named: Named, request: MemberAddRequest) -> bool:
     """Members that have just met each other are not called healthy yet."""
     with Calls(named.cluster.targets[named.order[0]]) as calls:
         try:
             calls.member_add_call(request, timeout=10)
         except grpc.RpcError:
-            return None
+            return False
         return True
 
 
-def _leaderless(named: Named) -> bool | None:
-    return None if named.cluster.status(named.order[1]).leader else True
+def _leaderless(named: Named) -> bool:
+    return not named.cluster.status(named.order[1]).leader
 
 
 @pytest.mark.soak
@@ -285,5 +286,5 @@ def test_a_cluster_with_members_down_is_told_of_alike(clusters: list[Named]) -> 
     for named in clusters:
         named.cluster.kill(named.order[0])
     for named in clusters:
-        wait_for(lambda named=named: _leaderless(named), ELECTION_S, "there still is a leader")
+        wait_until(lambda named=named: _leaderless(named), "there still is a leader")
     compare(clusters, NO_LEADER)

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 
 import pytest
 
 from tests.servers import server_environment, start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
-SETTLED_S = 10.0
 
 
 @pytest.fixture(scope="module")
@@ -31,20 +30,16 @@ def endpoint() -> Iterator[str]:
 @pytest.mark.parametrize("form", ["simple", "json", "json --hex", "fields", "table", "protobuf"])
 @pytest.mark.parametrize("command", ["member list", "endpoint status --cluster"])
 def test_members_are_printed_as_stock_prints_them(endpoint: str, command: str, form: str) -> None:
-    give_up_s = time.monotonic() + SETTLED_S
-    while True:
-        stock, ours = (
-            subprocess.run(
-                [*client, f"--endpoints={endpoint}", *command.split(), "-w", *form.split()],
-                capture_output=True,
-                check=False,
-                env=server_environment(),
-            )
-            for client in ((str(require_stock_35().etcdctl),), OURS)
+    def run(*client: str) -> tuple[int, bytes, bytes]:
+        done = subprocess.run(
+            [*client, f"--endpoints={endpoint}", *command.split(), "-w", *form.split()],
+            capture_output=True,
+            check=False,
+            env=server_environment(),
         )
-        told = (stock.returncode, stock.stdout, stock.stderr)
-        # The sizes in a status change with the commit after the member was added.
-        if told == (ours.returncode, ours.stdout, ours.stderr) or time.monotonic() > give_up_s:
-            break
-    assert told == (ours.returncode, ours.stdout, ours.stderr)
-    assert stock.stdout or stock.returncode
+        assert done.stdout or done.returncode
+        return done.returncode, done.stdout, done.stderr
+
+    stock = str(require_stock_35().etcdctl)
+    # The sizes in a status change with the commit after the member was added.
+    wait_until(lambda: run(stock) == run(*OURS), lambda: (run(stock), run(*OURS)))

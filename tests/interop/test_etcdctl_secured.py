@@ -11,12 +11,13 @@ from contextlib import contextmanager
 import pytest
 
 from tests.certificates import Certificates, Pair
-from tests.cluster import is_kvorum, start_member, wait_for
+from tests.cluster import is_kvorum, start_member
 from tests.dns import name_server
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
 from tests.servers import Server, free_port, server_environment
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 KINDS = ("stock3.5", "kvorum3.5")
 """Servers that both clients are compared on: the outputs are those of 3.5."""
@@ -58,10 +59,8 @@ def server_with_tls(kind: str, pair: Pair, *flags: str) -> Iterator[Server]:
     )
     every_flag = (*SAME_IDENTITY, *tls_flags, *flags)
     with start_member(kind, *every_flag, client_port=port, wait=False) as server:
-        wait_for(
-            lambda: "ready to serve client requests" in server.log_text() or None,
-            DEADLINE_S,
-            "it does not serve",
+        wait_until(
+            lambda: "ready to serve client requests" in server.log_text(), "it does not serve"
         )
         yield server
 
@@ -200,11 +199,7 @@ def test_a_mirror_logs_in_at_its_destination(kind: str, monkeypatch: pytest.Monk
         monkeypatch.undo()
         try:
             reading = (f"--endpoints={theirs.target}", "--user=u:pw", "get", "foo")
-            wait_for(
-                lambda: ours(*reading).stdout == "foo\nmirrored\n" or None,
-                DEADLINE_S,
-                "nothing was mirrored",
-            )
+            wait_until(lambda: ours(*reading).stdout == "foo\nmirrored\n", "nothing was mirrored")
         finally:
             process.kill()
             _, errors = process.communicate()
@@ -231,9 +226,8 @@ def test_a_mirror_has_its_own_certificates_for_the_destination(certificates: Cer
         mirror = [*OURS, *here, "make-mirror", theirs.secure_url, *files(other, "dest-")]
         process = subprocess.Popen(mirror, stderr=subprocess.PIPE, env=server_environment())
         try:
-            wait_for(
-                lambda: ours(*there, "get", "foo").stdout == "foo\nmirrored\n" or None,
-                DEADLINE_S,
+            wait_until(
+                lambda: ours(*there, "get", "foo").stdout == "foo\nmirrored\n",
                 "nothing was mirrored",
             )
         finally:

@@ -9,7 +9,12 @@ import pytest
 
 from kvorum.cli.etcd.gateway import start
 from tests.certificates import Certificates
-from tests.interop.betweens import defaults, own_refusal, refusal, start_between
+from tests.interop.proxy_processes import (
+    flag_defaults,
+    kvorum_startup_error,
+    start_proxy,
+    stock_startup_error,
+)
 from tests.interop.test_secured_clients import curl, secured
 from tests.runbook.commands import CLIENTS, output_of
 from tests.servers import free_port, start_server
@@ -18,7 +23,7 @@ from tests.stock import require_stock_35, require_stock_36
 
 @pytest.mark.parametrize("stock", [require_stock_35, require_stock_36])
 def test_it_has_the_flags_and_defaults_of_stock(stock: object) -> None:
-    known = defaults(os.fspath(stock().etcd), "gateway")  # type: ignore[operator]
+    known = flag_defaults(os.fspath(stock().etcd), "gateway")  # type: ignore[operator]
     del known["help"]
     assert known == {
         flag.name: "" if flag.default in ("", False) else flag.kind.show(flag.default)
@@ -42,7 +47,7 @@ def test_it_refuses_to_start_as_stock_does(
 ) -> None:
     require_stock_35()
     flags = [f"--listen-addr=127.0.0.1:{free_port()}", *flags]
-    assert own_refusal(capfd, "gateway", *flags) == refusal("gateway", *flags)
+    assert kvorum_startup_error(capfd, "gateway", *flags) == stock_startup_error("gateway", *flags)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
@@ -53,13 +58,13 @@ def test_a_gateway_refuses_itself_as_an_endpoint(
     require_stock_35()
     port = free_port()
     flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.1:1,{host}:{port}"]
-    assert own_refusal(capfd, "gateway", *flags) == refusal("gateway", *flags)
+    assert kvorum_startup_error(capfd, "gateway", *flags) == stock_startup_error("gateway", *flags)
 
 
 def test_a_gateway_on_all_addresses_refuses_each_of_them(capfd: pytest.CaptureFixture[str]) -> None:
     port = free_port()
     flags = [f"--listen-addr=0.0.0.0:{port}", f"--endpoints=127.0.0.2:{port}"]
-    code, told = own_refusal(capfd, "gateway", *flags)
+    code, told = kvorum_startup_error(capfd, "gateway", *flags)
     assert code == 1
     assert "should not resolve to the gateway listen addr" in told
 
@@ -67,7 +72,7 @@ def test_a_gateway_on_all_addresses_refuses_each_of_them(capfd: pytest.CaptureFi
 def test_an_endpoint_at_another_address_may_have_the_port_of_the_gateway() -> None:
     port = free_port()
     flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.2:{port}"]
-    with start_between("gateway", *flags) as gateway:
+    with start_proxy("gateway", *flags) as gateway:
         assert gateway.process.poll() is None
 
 
@@ -77,7 +82,7 @@ def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
     ca = certificates.ca
     with (
         secured("kvorum", certificates.server) as server,
-        start_between(
+        start_proxy(
             "gateway", f"--endpoints={server.secure_url}", f"--trusted-ca-file={ca}"
         ) as gateway,
     ):
@@ -93,7 +98,7 @@ def test_clients_notice_nothing() -> None:
     dead = f"127.0.0.1:{free_port()}"
     with (
         start_server("stock") as server,
-        start_between("gateway", f"--endpoints={dead},{server.client_url}") as gateway,
+        start_proxy("gateway", f"--endpoints={dead},{server.client_url}") as gateway,
     ):
         for name, client in CLIENTS.items():
             through = f"--endpoints={gateway.target}"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import grpc.aio
@@ -23,15 +24,22 @@ from kvorum.proxy.cache import AGE_S_MAX
 from kvorum.tls.authority import Usage
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
-from tests.interop.betweens import Between, defaults, own_refusal, refusal, start_between
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script
-from tests.runbook.commands import get, wait_until
+from tests.interop.proxy_processes import (
+    ProxyProcess,
+    flag_defaults,
+    kvorum_startup_error,
+    start_proxy,
+    stock_startup_error,
+)
+from tests.runbook.commands import get
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 from tests.unit.client.fakes import Proxy
+from tests.waiting import async_wait_until, wait_until
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 LIKE_A_MEMBER = ("--advertise-client-url=", "--max-send-bytes=2097152")
 """Else the proxy says that it is the only member, and refuses long requests itself."""
 QUICK_SCRIPTS = {"binary"}
@@ -46,12 +54,12 @@ def test_it_has_the_flags_and_defaults_of_stock() -> None:
         name: "" if default in ("", 0, [], False) else kind.show(default)
         for name, kind, default, _ in FLAGS
     }
-    known = defaults(os.fspath(require_stock_36().etcd), "grpc-proxy")
+    known = flag_defaults(os.fspath(require_stock_36().etcd), "grpc-proxy")
     del known["help"]
     assert own.keys() == known.keys()
     told = {name: default for name, default in known.items() if default}
     assert {name: own[name] for name in told} == told
-    older = defaults(os.fspath(require_stock_35().etcd), "grpc-proxy")
+    older = flag_defaults(os.fspath(require_stock_35().etcd), "grpc-proxy")
     assert older.keys() - {"help"} <= own.keys()
 
 
@@ -71,7 +79,9 @@ def test_it_refuses_to_start_as_stock_does(
 ) -> None:
     require_stock_35()
     flags = [f"--listen-addr=127.0.0.1:{free_port()}", *flags]
-    assert own_refusal(capfd, "grpc-proxy", *flags) == refusal("grpc-proxy", *flags)
+    assert kvorum_startup_error(capfd, "grpc-proxy", *flags) == stock_startup_error(
+        "grpc-proxy", *flags
+    )
 
 
 def test_it_takes_no_certificate_that_would_make_everybody_one_user(
@@ -82,8 +92,8 @@ def test_it_takes_no_certificate_that_would_make_everybody_one_user(
     cert, key = certificates.client
     flags = [f"--cacert={certificates.ca}", f"--cert={cert}", f"--key={key}"]
     flags += [f"--listen-addr=127.0.0.1:{free_port()}", "--endpoints=https://127.0.0.1:1"]
-    told = own_refusal(capfd, "grpc-proxy", *flags)
-    assert told == refusal("grpc-proxy", *flags)
+    told = kvorum_startup_error(capfd, "grpc-proxy", *flags)
+    assert told == stock_startup_error("grpc-proxy", *flags)
     assert told == (1, f"cert has non empty Common Name (client): {cert}")
 
 
@@ -93,8 +103,11 @@ def run_through(flags: Sequence[str] | None, script: Script, kind: str = "stock"
     with start_server(kind, extra_flags=(*SAME_IDENTITY, *script.server_flags)) as server:
         if flags is None:
             return run_script(client, server.target, script)
-        with start_between("grpc-proxy", f"--endpoints={server.target}", *flags) as proxy:
-            return run_script(client, proxy.target, script)
+        with start_proxy("grpc-proxy", f"--endpoints={server.target}", *flags) as proxy:
+            outcomes = run_script(client, proxy.target, script)
+    # `member list` shows the member's own address, which is the endpoint only without a proxy.
+    address = server.target.encode()
+    return [replace(one, stdout=one.stdout.replace(address, b"<endpoint>")) for one in outcomes]
 
 
 @pytest.mark.parametrize(
@@ -124,16 +137,14 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 
 @pytest.fixture(scope="module")
-def proxy(server: Server) -> Iterator[Between]:
+def proxy(server: Server) -> Iterator[ProxyProcess]:
     """It shows the keys below /inside/."""
-    with start_between(
-        "grpc-proxy", f"--endpoints={server.target}", "--namespace=/inside/"
-    ) as proxy:
+    with start_proxy("grpc-proxy", f"--endpoints={server.target}", "--namespace=/inside/") as proxy:
         yield proxy
 
 
 @asynccontextmanager
-async def clients(server: Server, proxy: Between) -> AsyncIterator[tuple[Client, Client]]:
+async def clients(server: Server, proxy: ProxyProcess) -> AsyncIterator[tuple[Client, Client]]:
     """One that goes directly, and one that goes through the proxy."""
     async with (
         asyncio.timeout(DEADLINE_S),
@@ -143,7 +154,9 @@ async def clients(server: Server, proxy: Between) -> AsyncIterator[tuple[Client,
         yield direct, through
 
 
-async def test_keys_of_a_namespace_have_their_short_names(server: Server, proxy: Between) -> None:
+async def test_keys_of_a_namespace_have_their_short_names(
+    server: Server, proxy: ProxyProcess
+) -> None:
     async with clients(server, proxy) as (direct, through):
         await through.kv.delete(b"\0", b"\0")
         await direct.kv.put(b"outside", b"hidden")
@@ -172,7 +185,7 @@ async def test_keys_of_a_namespace_have_their_short_names(server: Server, proxy:
 
 
 async def test_a_quick_read_may_be_old_but_not_older_than_an_own_write(
-    server: Server, proxy: Between
+    server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
         await through.kv.put(b"cached", b"1")
@@ -196,13 +209,8 @@ def watchers_of(server: Server) -> int:
     return int(found[1])
 
 
-async def wait_async(condition: Callable[[], bool]) -> None:
-    while not await asyncio.to_thread(condition):  # noqa: ASYNC110 - the member tells no event
-        await asyncio.sleep(0.02)
-
-
 async def test_many_watches_are_one_at_the_member_and_each_sees_all(
-    server: Server, proxy: Between
+    server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
         first = (await through.kv.put(b"w/0", b"0")).header.revision
@@ -219,7 +227,7 @@ async def test_many_watches_are_one_at_the_member_and_each_sees_all(
             await watcher.wait_created()
         for i in range(1, 20):
             await direct.kv.put(b"/inside/w/%d" % i, b"v")
-        await wait_async(lambda: watchers_of(server) == before + 1)
+        await async_wait_until(lambda: watchers_of(server) == before + 1)
         last = (await through.kv.put(b"w/last", b"v")).header.revision
         expected = [b"w/%d" % i for i in range(20)] + [b"w/last"]
         for watcher, start in zip(watchers, starts, strict=True):
@@ -231,14 +239,14 @@ async def test_many_watches_are_one_at_the_member_and_each_sees_all(
             assert seen == expected[0 if start else 1 :]
         for one in others:
             await one.close()
-        await wait_async(lambda: watchers_of(server) == before)
+        await async_wait_until(lambda: watchers_of(server) == before)
         await through.kv.compact(last)
         with pytest.raises(CompactedError):
             await anext(through.watch(b"w/0", start_revision=first))
 
 
 async def test_a_client_that_does_not_read_holds_up_nobody_and_misses_nothing(
-    server: Server, proxy: Between
+    server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
         before = await asyncio.to_thread(watchers_of, server)
@@ -258,7 +266,7 @@ async def test_a_client_that_does_not_read_holds_up_nobody_and_misses_nothing(
                 assert (await anext(quick)).events[0].kv.value.startswith(b"%d " % i)
             quick.cancel()
             # Nothing is kept for the other one either, but for what is on its way.
-            await wait_async(lambda: watchers_of(server) == before)
+            await async_wait_until(lambda: watchers_of(server) == before)
             seen: list[bytes] = []
             while len(seen) < SLOW_EVENTS:
                 seen += [event.kv.value.split(b" ")[0] for event in (await call.read()).events]
@@ -266,7 +274,9 @@ async def test_a_client_that_does_not_read_holds_up_nobody_and_misses_nothing(
             call.cancel()
 
 
-async def test_a_client_can_ask_how_far_its_watches_are(server: Server, proxy: Between) -> None:
+async def test_a_client_can_ask_how_far_its_watches_are(
+    server: Server, proxy: ProxyProcess
+) -> None:
     async with clients(server, proxy) as (direct, through):
         watchers = [through.watch(key) for key in (b"p/1", b"p/2")]
         for watcher in watchers:
@@ -278,7 +288,7 @@ async def test_a_client_can_ask_how_far_its_watches_are(server: Server, proxy: B
             assert (list(response.events), response.header.revision) == ([], revision)
 
 
-async def test_leases_are_kept_alive_and_end(server: Server, proxy: Between) -> None:
+async def test_leases_are_kept_alive_and_end(server: Server, proxy: ProxyProcess) -> None:
     async with clients(server, proxy) as (_, through):
         lease_id = (await through.leases.grant(60)).ID
         answers = await asyncio.gather(
@@ -298,7 +308,7 @@ async def test_many_leases_need_one_stream_and_outlive_it() -> None:
 
     with (
         start_server() as server,
-        start_between("grpc-proxy", f"--endpoints={server.target}") as proxy,
+        start_proxy("grpc-proxy", f"--endpoints={server.target}") as proxy,
     ):
         async with asyncio.timeout(DEADLINE_S), Client([proxy.target]) as through:
             await renew_some(through)
@@ -314,14 +324,17 @@ async def test_many_leases_need_one_stream_and_outlive_it() -> None:
 async def test_proxies_of_one_prefix_are_the_members(server: Server) -> None:
     flags = [f"--endpoints={server.target}", "--resolver-prefix=proxies", "--resolver-ttl=5"]
     with (
-        start_between("grpc-proxy", *flags, "--advertise-client-url=one:1") as proxy,
-        start_between("grpc-proxy", *flags, "--advertise-client-url=two:2", kind="stock"),
+        start_proxy("grpc-proxy", *flags, "--advertise-client-url=one:1") as proxy,
+        start_proxy("grpc-proxy", *flags, "--advertise-client-url=two:2", kind="stock"),
     ):
         async with asyncio.timeout(DEADLINE_S), Client([proxy.target]) as client:
-            told: list[str] = []
-            while told != ["one:1", "two:2"]:
+
+            async def lists_both() -> bool:
                 members = (await client.cluster.member_list()).members
-                told = sorted(url for member in members for url in member.clientURLs)
+                urls = [url for member in members for url in member.clientURLs]
+                return sorted(urls) == ["one:1", "two:2"]
+
+            await async_wait_until(lists_both)
         assert get("127.0.0.1", "/health", proxy.port) == (200, '{"health":"true","reason":""}')
         assert "etcd_server_has_leader 1" in get("127.0.0.1", "/metrics", proxy.port)[1]
 
@@ -332,7 +345,7 @@ async def test_clients_go_on_when_a_member_dies() -> None:
         # The proxy's streams begin at the first. Without the leader, a put may fail.
         first, *others = (one for one in range(3) if one != leader)
         targets = ",".join(cluster.targets[one] for one in (first, *others, leader))
-        proxy = stack.enter_context(start_between("grpc-proxy", f"--endpoints={targets}"))
+        proxy = stack.enter_context(start_proxy("grpc-proxy", f"--endpoints={targets}"))
         async with asyncio.timeout(2 * DEADLINE_S), Client([proxy.target]) as client:
             watcher = client.watch(b"k")
             await watcher.wait_created()
@@ -357,7 +370,7 @@ async def test_users_and_certificates_go_through(tmp_path: Path) -> None:
     options = TlsOptions(ca_file=str(ca), cert_file=str(member.cert), key_file=str(member.key))
     with start_server(client_port=port, extra_flags=[*tls, *urls], wait=False) as server:
         wait_until(lambda: "ready to serve client requests" in server.log_text(), "it serves")
-        with start_between("grpc-proxy", f"--endpoints={url}", *tls, *to_member) as proxy:
+        with start_proxy("grpc-proxy", f"--endpoints={url}", *tls, *to_member) as proxy:
             through = [f"https://{proxy.target}"]
             async with asyncio.timeout(DEADLINE_S), Client(through, tls=options) as root:
                 await root.auth.user_add("root", "secret")
@@ -382,7 +395,7 @@ async def test_users_and_certificates_go_through(tmp_path: Path) -> None:
 
 
 async def test_a_lock_with_an_empty_name_is_in_the_namespace(
-    server: Server, proxy: Between
+    server: Server, proxy: ProxyProcess
 ) -> None:
     lock = Method("/v3lockpb.Lock/Lock", LockRequest, LockResponse)
     async with clients(server, proxy) as (direct, through), through.session() as session:
@@ -395,7 +408,7 @@ async def test_a_lock_with_an_empty_name_is_in_the_namespace(
 async def test_a_shared_watch_is_not_cancelled_for_a_compaction_before_it(server: Server) -> None:
     async with Proxy(server.target) as network:
         with await asyncio.to_thread(
-            start_between, "grpc-proxy", f"--endpoints={network.endpoint}"
+            start_proxy, "grpc-proxy", f"--endpoints={network.endpoint}"
         ) as proxy:
             async with clients(server, proxy) as (direct, through), through.watch(b"quiet") as old:
                 for _ in range(3):

@@ -16,10 +16,11 @@ from itertools import count
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import Cluster, is_kvorum, start_cluster, wait_for
+from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.interop.clients import Watching, put_for_sure, put_quickly, use_every_kind_of_write
 from tests.proxy import Proxy
 from tests.robustness.calls import Calls
+from tests.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
 KVORUM_FLAGS = (
@@ -63,15 +64,15 @@ def write_far_ahead(cluster: Cluster) -> None:
         calls.compact(calls.revision() - 10)
 
 
-def is_compacted(cluster: Cluster, index: int) -> bool | None:
+def is_compacted(cluster: Cluster, index: int) -> bool:
     """Whether the log of the first member does not reach back to `index`."""
     indexes = _COMPACTED.findall(cluster.members[0].log_text())
-    return True if indexes and int(indexes[-1]) > index else None
+    return bool(indexes) and int(indexes[-1]) > index
 
 
 def wait_compacted(cluster: Cluster, index: int) -> None:
     problem = f"the log is not compacted beyond {index}"
-    wait_for(lambda: is_compacted(cluster, index), PASS_S, problem)
+    wait_until(lambda: is_compacted(cluster, index), problem)
 
 
 def outrun_last_member(cluster: Cluster) -> None:
@@ -79,11 +80,11 @@ def outrun_last_member(cluster: Cluster) -> None:
     index = cluster.status(0).raftIndex
     behind = KVORUM_BEHIND if is_kvorum(cluster.kinds[0]) else STOCK_BEHIND
 
-    def write_more() -> bool | None:
+    def write_more() -> bool:
         put_quickly(cluster.targets[0], b"more%d" % next(_numbers), behind)
         return is_compacted(cluster, index)
 
-    wait_for(write_more, PASS_S, f"the log is not compacted beyond {index}", pause_s=1.0)
+    wait_until(write_more, f"the log is not compacted beyond {index}", interval_s=1.0)
 
 
 _COMPACTED = re.compile(r'compacted [rR]aft logs?(?: at |","compact-index":)(\d+)')
@@ -96,7 +97,7 @@ def had_snapshot(cluster: Cluster, index: int) -> bool:
 
 def wait_snapshot(cluster: Cluster, index: int) -> None:
     """Return once the member says that it has used a snapshot; stock serves from it before."""
-    wait_for(lambda: had_snapshot(cluster, index) or None, PASS_S, "no snapshot was used")
+    wait_until(lambda: had_snapshot(cluster, index), "no snapshot was used")
 
 
 def keeps_serving(cluster: Cluster, index: int) -> None:
@@ -263,11 +264,7 @@ def test_a_damaged_transfer_is_not_used(kinds: tuple[str, ...]) -> None:
 
         proxy_of(cluster).change = change
         cluster.members[LAST].start()
-        wait_for(
-            lambda: True if state["damaged"] == len(damages) else None,
-            PASS_S,
-            f"only {state} transfers were tried",
-        )
+        wait_until(lambda: state["damaged"] == len(damages), f"only {state} transfers were tried")
         cluster.wait_healthy()
         cluster.wait_equal_hashes()
         assert not leftovers(cluster)
@@ -286,11 +283,8 @@ def test_a_receiver_killed_at_any_point_gets_the_database_in_the_end(
         folder = cluster.members[LAST].data_dir / "member" / "snap"
         for patience_s in (0.0, 0.001, 0.02, 0.1, 0.2, 0.3, 0.5):
             cluster.members[LAST].start()
-            wait_for(
-                lambda: (
-                    True if any(folder.glob("tmp*")) or any(folder.glob("*.snap.db*")) else None
-                ),
-                PASS_S,
+            wait_until(
+                lambda: any(folder.glob("tmp*")) or any(folder.glob("*.snap.db*")),
                 "nothing has come",
             )
             time.sleep(patience_s * rng.uniform(0.5, 1.5))  # not a wait: the point of the kill
@@ -312,7 +306,7 @@ def test_another_leader_sends_the_database_when_the_sender_is_killed(
         sent = count_snapshot_bytes(cluster)
         proxy_of(cluster).link(0, LAST).bytes_per_s = SLOW_BYTES_PER_S
         cluster.members[LAST].start()
-        wait_for(lambda: True if sum(sent) > 2_000_000 else None, PASS_S, "nothing is being sent")
+        wait_until(lambda: sum(sent) > 2_000_000, "nothing is being sent")
         cluster.kill(0)
         assert sum(sent) < BIG_VALUE * BIG_COUNT, "the sender was done before it was killed"
         assert not had_snapshot(cluster, LAST)
@@ -337,13 +331,12 @@ def test_a_sender_that_falls_silent_is_given_up(kinds: tuple[str, ...]) -> None:
         sent = count_snapshot_bytes(cluster)
         proxy_of(cluster).link(0, LAST).bytes_per_s = SLOW_BYTES_PER_S
         cluster.members[LAST].start()
-        wait_for(lambda: True if sum(sent) > 2_000_000 else None, PASS_S, "nothing is being sent")
+        wait_until(lambda: sum(sent) > 2_000_000, "nothing is being sent")
         partial = started_files(cluster)
         assert partial
         cluster.pause(0)
-        wait_for(
-            lambda: None if set(partial) & set(started_files(cluster)) else True,
-            PASS_S,
+        wait_until(
+            lambda: not (set(partial) & set(started_files(cluster))),
             "what a silent sender has begun is kept",
         )
         proxy_of(cluster).heal()

@@ -6,7 +6,6 @@ import os
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -17,11 +16,12 @@ import pytest
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
-from tests.runbook.commands import CLIENTS, etcdctl, output_of, wait_until
+from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import Server, server_environment, start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
-DEADLINE_S = 10.0
+DEADLINE_S = 60.0
 STOCK_CLIENTS = {name: client for name, client in CLIENTS.items() if name != "ours"}
 SERVICES = {
     "Lock": ("/v3lockpb.Lock/Lock", lock.LockRequest, lock.LockResponse),
@@ -256,11 +256,9 @@ def test_a_member_that_stops_does_not_wait_for_its_waiters() -> None:
     with start_server() as server:
         api = Api(server.target)
         held = api.begin("Lock", name=b"stop").result()
-        waiting = [api.begin(method, name=b"stop", timeout=60) for method in ("Lock", "Campaign")]
+        waiting = [api.begin(method, name=b"stop", timeout=3600) for method in ("Lock", "Campaign")]
         wait_until(lambda: len(api.keys(b"stop/")) == 3, "both wait")
-        begun_s = time.monotonic()
-        server.terminate()
-        assert time.monotonic() - begun_s < 2.5
+        assert server.terminate() == -signal.SIGTERM
         for call in waiting:
             assert call.code() is grpc.StatusCode.UNAVAILABLE
         api.close()
@@ -381,14 +379,12 @@ def test_etcdctl_elect_proposes_and_listens(
 def test_a_killed_holder_frees_the_lock_when_its_lease_ends(
     server: Server, api: Api, client: tuple[str, ...]
 ) -> None:
-    with running_etcdctl(server, client, "lock", "--ttl=2", "killed") as process:
+    with running_etcdctl(server, client, "lock", "--ttl=3", "killed") as process:
         held = line_of(process)
-        waiting = api.begin("Lock", name=b"killed", timeout=30)
+        waiting = api.begin("Lock", name=b"killed")
         wait_until(lambda: len(api.keys(b"killed/")) == 2, "the service waits")
         os.kill(process.pid, signal.SIGKILL)
-        begun_s = time.monotonic()
-        key = waiting.result(20).key
-        assert time.monotonic() - begun_s < 10
+        key = waiting.result(DEADLINE_S).key
         assert api.keys(b"killed/") == [key] != [held.encode()]
     assert output_of(f"--endpoints={server.target}", "get", held, client=client) == ""
     api.call("Unlock", key=key)

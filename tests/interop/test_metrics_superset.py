@@ -15,11 +15,12 @@ from dataclasses import dataclass, field
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_cluster, wait_for
+from tests.cluster import start_cluster
 from tests.interop.etcdctl_runner import SAME_IDENTITY
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 EXTENSIVE = "--metrics=extensive"
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
@@ -264,7 +265,7 @@ def test_what_goes_between_members_is_counted_as_stock_counts_it() -> None:
             probed = [one[BETWEEN_MEMBERS[2]].values for one in shown if BETWEEN_MEMBERS[2] in one]
             return shown if len(list(filter(None, probed))) == 2 else None
 
-        shown = wait_for(both_probed, PROBED_S, "no round trip was measured")
+        shown = wait_until(both_probed, "no round trip was measured")
         ids = [f"{cluster.status(index).header.member_id:x}" for index in (0, 1)]
         leads = cluster.wait_leader()
     for own, other in ((0, 1), (1, 0)):

@@ -12,11 +12,12 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.interop.auth_matrix import LEASES, Step, Target
 from tests.interop.backups import rows_of
 from tests.robustness.calls import Calls
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 STOCK = 2
 KINDS = ("kvorum3.5", "kvorum3.5", "stock3.5")
@@ -179,18 +180,13 @@ def _use(targets: list[Target], number: int, *, newest: bool) -> None:
     request = rpc.LeaseGrantRequest(TTL=1)
     granted = here.must("/etcdserverpb.Lease/LeaseGrant", request, rpc.LeaseGrantResponse, root)
     assert here.answer(put(key, lease=granted.ID), root) == "ok"
-    wait_for(
-        lambda: True if here.answer(get(key), root) == 0 else None,
-        LEASE_ENDS_S,
-        "the lease does not end",
-    )
+    wait_until(lambda: here.answer(get(key), root) == 0, "the lease does not end")
 
 
 def _wait_known(stock: Target, token: str) -> None:
     """A stock member of 3.6 may not have heard of a login yet that another has answered."""
-    wait_for(
-        lambda: None if "invalid auth token" in str(stock.answer(get(b"a1"), token)) else True,
-        LOGIN_S,
+    wait_until(
+        lambda: "invalid auth token" not in str(stock.answer(get(b"a1"), token)),
         "the login does not get there",
     )
 

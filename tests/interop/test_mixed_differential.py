@@ -4,7 +4,6 @@ Meanwhile roles change, tokens go stale, leases expire, history is compacted and
 goes. The seed fixes the requests of each client, but not how they interleave.
 """
 
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -15,9 +14,9 @@ import pytest
 from tests.cluster import is_kvorum, start_cluster
 from tests.random_requests import LEASES, Connection, Refused, Requests, jwt_flag
 from tests.seeds import seeds
+from tests.waiting import wait_until
 
 CLIENTS, STEPS = 3, 350
-CONVERGE_S = 20.0
 GRANTS = {
     "app": {b"a": "READWRITE", b"r": "READ", b"w": "WRITE"},
     "other": {b"a": "READWRITE", b"s": "READWRITE"},
@@ -103,17 +102,17 @@ def state_of(member):
 
 def converged_state(members):
     """Leases go on expiring, so one look may differ; a divergence stays."""
-    deadline, states, refusals = time.monotonic() + CONVERGE_S, None, Counter()
-    while time.monotonic() < deadline:
+    seen = []
+
+    def common_state():
         try:
-            states = [state_of(member) for member in members]
-            if all(state == states[0] for state in states):
-                return states[0]
+            seen[:] = map(state_of, members)
         except Refused as refusal:  # a stock member may not know its own token yet
-            refusals[refusal.args] += 1
-    assert states is not None, refusals
-    assert states[1:] == [states[0]] * len(states[1:])
-    raise AssertionError("unreachable")
+            seen[:] = [refusal]
+            return None
+        return all(state == seen[0] for state in seen) and seen[0]
+
+    return wait_until(common_state, lambda: seen)
 
 
 def run(seed, kinds, folder):

@@ -16,7 +16,7 @@ import pytest
 
 from kvorum.peer.buffer import block_of
 from kvorum.proto.raftpb import Message
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.interop.peer_rows import (
     SENDER,
     SHARED,
@@ -27,6 +27,7 @@ from tests.interop.peer_rows import (
 )
 from tests.servers import Server
 from tests.stock import require_stock_34, require_stock_35
+from tests.waiting import wait_until
 
 ANSWER_S = 10.0
 CHANGE_S = 30.0
@@ -75,7 +76,7 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
         ids = f"{status[STOCK].header.member_id:x}", f"{status[OURS].header.member_id:x}"
         cluster_id = f"{status[STOCK].header.cluster_id:x}"
         found = Pair(cluster, version, ids, cluster_id, gone)
-        wait_for(lambda: knows_removed(found), CHANGE_S, "the removal is not known")
+        wait_until(lambda: knows_removed(found), "the removal is not known")
         yield found
         assert [member.returncode for member in cluster.members] == [None, None]
         cluster.wait_equal_hashes()
@@ -97,9 +98,8 @@ def remove_a_learner(cluster: Cluster, version: str) -> str:
         return done.stdout if done.returncode == 0 else None
 
     cluster.wait_open_to_changes()
-    added = wait_for(
+    added = wait_until(
         lambda: etcdctl("member", "add", "gone", "--learner", "--peer-urls=http://127.0.0.1:1"),
-        CHANGE_S,
         "the learner was not added",
     )
     gone = added.split()[1]
@@ -108,10 +108,10 @@ def remove_a_learner(cluster: Cluster, version: str) -> str:
     return gone
 
 
-def knows_removed(pair: Pair) -> bool | None:
+def knows_removed(pair: Pair) -> bool:
     row = Row(path="/raft/stream/message/{gone}", headers=SENDER)
     told = [ask(pair.cluster.members[index], pair.words(index), row)[0] for index in (0, 1)]
-    return True if told == [410, 410] else None
+    return told == [410, 410]
 
 
 def ask(member: Server, words: dict[str, Any], row: Row, kind: str = "") -> Answer:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -22,7 +21,7 @@ from tests.interop.backups import (
     stock_snapshot,
     stock_status,
 )
-from tests.servers import READY_DEADLINE_S, Server, free_port, start_server
+from tests.servers import Server, free_port, start_server
 from tests.stock import (
     BinDir,
     StockEtcd,
@@ -30,6 +29,7 @@ from tests.stock import (
     require_stock_35,
     start_stock_etcd,
 )
+from tests.waiting import wait_until
 
 QUOTA = 16_777_216
 BUMP = 1_000_000
@@ -86,11 +86,7 @@ def raise_alarm(member: StockEtcd) -> None:
 
 def wait_serving(server: Server) -> None:
     """Return once the member serves clients, healthy or not."""
-    give_up = time.monotonic() + READY_DEADLINE_S
-    while "ready to serve client requests" not in server.log_text():
-        assert server.returncode is None, server.log_text()
-        assert time.monotonic() < give_up, server.log_text()
-        time.sleep(0.02)
+    wait_until(lambda: "ready to serve client requests" in server.log_text(), server.log_text)
 
 
 def restored(snapshot: Path, data_dir: Path, peer_port: int, **more: object) -> Path:

@@ -15,9 +15,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.certificates import Certificates, Pair
-from tests.cluster import wait_for
-from tests.servers import READY_DEADLINE_S, Server, free_port, start_server
+from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 KINDS = ["kvorum", "stock3.5", "stock3.6"]
 BOTH = ("http", "https")
@@ -213,9 +213,8 @@ def test_a_revoked_certificate_gets_in_nowhere(certificates: Certificates) -> No
         f"--listen-client-http-urls={url}",
     ]
     with start_server(client_schemes=("https",), extra_flags=flags, wait=False) as server:
-        wait_for(
-            lambda: curl(f"{url}/health", certificates.ca, certificates.client)[0] or None,
-            READY_DEADLINE_S,
+        wait_until(
+            lambda: curl(f"{url}/health", certificates.ca, certificates.client)[0],
             server.log_text(),
         )
         assert not curl(f"{url}/health", certificates.ca, revoked)[0]
@@ -255,4 +254,4 @@ def test_the_audit_log_names_the_certificate(certificates: Certificates, tmp_pat
         put = ("--data", '{"key":"aw=="}')
         assert curl(f"{server.secure_url}/v3/kv/put", certificates.ca, pair, *put)[0]
         named = '"certificate":"client"'
-        wait_for(lambda: path.read_text().count(named) == 2 or None, READY_DEADLINE_S, "two lines")
+        wait_until(lambda: path.read_text().count(named) == 2, "two lines")

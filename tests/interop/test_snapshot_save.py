@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable
 from itertools import chain
 from pathlib import Path
@@ -31,6 +30,7 @@ from tests.stock import (
     require_stock_36,
     start_stock_etcd,
 )
+from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 VALUE = b"v" * 3_000
@@ -68,13 +68,6 @@ async def put_many(url: str, count: int, prefix: bytes = b"k", size: int = 300) 
 
 def snapshot_workers(server: Server) -> list[str]:
     return list(workers_of(server.pid, "kvorum.server.workers.snapshot").values())
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
 
 
 @Stocks

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.betweens import start_between
+from tests.interop.proxy_processes import start_proxy
 from tests.interop.third_party import DEADLINE_S
 from tests.interop.third_party.go_program import build
 from tests.servers import free_port, start_server
@@ -67,7 +67,7 @@ def endpoints() -> Iterator[dict[str, str]]:
             )
             flags = [f"--advertise-client-url={url}"] if what == "grpc-proxy" else []
             stack.enter_context(
-                start_between(what, f"--endpoints={member.target}", *flags, kind=kind, port=port)
+                start_proxy(what, f"--endpoints={member.target}", *flags, kind=kind, port=port)
             )
         yield found
 

@@ -12,11 +12,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.certificates import Certificates
-from tests.cluster import wait_for
 from tests.interop.test_secured_clients import BOTH, curl, reaches_member
 from tests.interop.test_secured_clusters import peer_flags
 from tests.servers import READY_DEADLINE_S, Server, start_server
 from tests.stock import require_stock_36
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize(
     "kind", ["kvorum", pytest.param("stock3.6", marks=pytest.mark.soak)]
@@ -88,7 +88,7 @@ def test_a_revoked_member_is_refused(kind: str, certificates: Certificates) -> N
         url = f"{server.peer_url}/members"
         assert reaches_member(url, certificates.ca, certificates.peer)
         assert not reaches_member(url, certificates.ca, revoked)
-        wait_for(lambda: ' revoked"' in server.log_text() or None, READY_DEADLINE_S, "no reason")
+        wait_until(lambda: ' revoked"' in server.log_text(), "no reason")
 
 
 def test_the_gateway_works_with_a_separate_client_certificate(

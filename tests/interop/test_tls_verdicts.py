@@ -21,10 +21,10 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.embed.tls import find_tls_error
 from tests import chains
-from tests.runbook.commands import wait_until
 from tests.seeds import seeds
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 CHAINS_PER_SEED = 60
 WAIT_S = 60.0

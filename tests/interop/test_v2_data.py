@@ -11,9 +11,10 @@ import pytest
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from tests.cluster import start_cluster, wait_for
+from tests.cluster import start_cluster
 from tests.random_requests import Connection
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 KINDS = ["kvorum3.3", "stock3.3", "stock3.3"]
 SKIP_CHECK = "--v2-deprecation=write-only-skip-check"
@@ -32,7 +33,7 @@ def put_many(member, count):
 
 
 def wait_refusal(member):
-    wait_for(lambda: member.returncode, 60, "the member goes on")
+    wait_until(lambda: member.returncode, "the member goes on")
     assert "the cluster has v2 data" in member.log_text().splitlines()[-1]
 
 

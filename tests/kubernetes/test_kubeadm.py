@@ -26,7 +26,7 @@ from kvorum.proto.versions import server_version
 from tests.kubernetes.control_plane import WAIT_S, until
 from tests.network.namespace import why_not
 from tests.network.network import Network
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.servers import server_command, server_environment
 from tests.stock import require_kubernetes
 

@@ -18,7 +18,7 @@ import pytest
 from tests.certificates import Certificates
 from tests.kubernetes.control_plane import WAIT_S, ControlPlane, start_control_plane, until
 from tests.kubernetes.load import start_load
-from tests.runbook.operating import KVORUM, STATE
+from tests.runbook.ops_cli import KVORUM, STATE
 from tests.servers import free_port, server_environment
 from tests.stock import require_kubernetes, require_stock
 

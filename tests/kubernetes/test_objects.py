@@ -19,7 +19,7 @@ from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.proto.rpc_pb2 import CompactionRequest, RangeRequest
 from tests.kubernetes.control_plane import ControlPlane, start_control_plane, until
 from tests.robustness.calls import Calls
-from tests.runbook.operating import DONE, REFUSED, kvorum
+from tests.runbook.ops_cli import DONE, REFUSED, kvorum
 from tests.seeds import seeds
 from tests.servers import start_server
 

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adopted import Client, State, run_as, state_of, stock_binary
+from tests.interop.adoption import Client, State, run_as, state_of, stock_binary
 from tests.servers import Server, ServerError, server_environment, start_server, under_test_is_stock
 from tests.unit.datadir.stock_directory import StockDirectory
 

@@ -34,8 +34,8 @@ from kvorum.ops.backup.verification import verify_store
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member, wait_for
 from tests.random_requests import Connection
-from tests.runbook.backing_up import backup_service
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.backups import backup_service
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.seeds import seeds
 
 STEPS = 14

@@ -32,7 +32,7 @@ from tests.interop.packages import needs
 from tests.robustness import unwell_s3
 from tests.robustness.calls import Calls
 from tests.robustness.steady import SteadyLoad
-from tests.runbook.backing_up import (
+from tests.runbook.backups import (
     DEADLINE_S,
     Keys,
     ObjectStore,
@@ -40,10 +40,10 @@ from tests.runbook.backing_up import (
     keys_in,
     object_store,
 )
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.runbook.test_backup_service import iso_ms, page
 from tests.servers import free_port
+from tests.waiting import wait_until
 
 MINUTES = float(os.environ.get("KVORUM_BACKUP_MINUTES", "3"))
 SEED = int(os.environ.get("KVORUM_BACKUP_SEED", "0")) or random.SystemRandom().randrange(10**6)
@@ -102,7 +102,7 @@ class World:
         wait_until(
             lambda: int(str(page(f"{self.status_url}/").get("covered_revision", 0))) >= newest,
             f"revision {newest} is stored; {self.log.read_text()[-3000:]}",
-            COVERED_S,
+            timeout_s=COVERED_S,
         )
 
 

@@ -10,15 +10,14 @@ import random
 import re
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from tests.servers import server_command, server_environment
 from tests.stock import stock_34, stock_35
+from tests.waiting import wait_until
 
 DEADLINE_S = 30.0
-POLL_S = 0.02
 LOG_TAIL_CHARS = 4000
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -89,13 +88,6 @@ def is_well(address: str, port: int = 2379) -> bool:
         return bool(json.loads(get(address, "/health", port)[1]).get("health") == "true")
     except (OSError, http.client.HTTPException, ValueError):
         return False
-
-
-def wait_until(condition: Callable[[], object], what: str, deadline_s: float = DEADLINE_S) -> None:
-    give_up = time.monotonic() + deadline_s
-    while not condition():
-        assert time.monotonic() < give_up, f"not within {deadline_s} s: {what}"
-        time.sleep(POLL_S)
 
 
 def shell_blocks(page: str, heading: str = "") -> list[str]:

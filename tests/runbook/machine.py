@@ -24,8 +24,8 @@ from shutil import which
 
 import pytest
 
-from tests.runbook.commands import wait_until
 from tests.servers import server_environment
+from tests.waiting import wait_until
 
 ADDRESS = "10.0.0.1"
 SYSTEMD = Path("/lib/systemd/systemd")

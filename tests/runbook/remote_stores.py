@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from shutil import which
 
-from tests.runbook.backing_up import DEADLINE_S, ObjectStore
-from tests.runbook.commands import wait_until
+from tests.runbook.backups import DEADLINE_S, ObjectStore
 from tests.servers import free_port
+from tests.waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
 AZURITE = "azurite-blob"
@@ -51,7 +51,7 @@ def running(
     with log.open("wb") as file:
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
     try:
-        wait_until(is_ready, f"{command[0]} answers", DEADLINE_S)
+        wait_until(is_ready, f"{command[0]} answers")
         assert process.poll() is None, log.read_text()
         yield process
     finally:

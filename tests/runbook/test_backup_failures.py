@@ -37,7 +37,7 @@ from kvorum.ops.backup.workdir import WorkDir
 from kvorum.rules.schedule import Schedule
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
-from tests.runbook.backing_up import (
+from tests.runbook.backups import (
     DEADLINE_S,
     History,
     backup_service,
@@ -45,13 +45,11 @@ from tests.runbook.backing_up import (
     keys_in,
     newest_of,
 )
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import KVORUM, answer_of, kvorum
+from tests.runbook.ops_cli import KVORUM, answer_of, kvorum
 from tests.servers import server_environment, start_server
 from tests.stock import stock_35
 from tests.unit.cli.kvorum.test_interface import BACKUP
-from tests.unit.server.members import eventually
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time, wait_until
 
 
 def needs_stock(kind: str) -> object:
@@ -284,12 +282,12 @@ async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
         async with Client([server.target]) as client:
             service = Service(client, [store], Packer(), plan, place, figures)
             running = asyncio.create_task(service.run(ending))
-            await eventually(lambda: figures.next_full == "2026-12-17T14:00:00Z")
+            await async_wait_until(lambda: figures.next_full == "2026-12-17T14:00:00Z")
             now -= timedelta(days=1)
-            await eventually(lambda: figures.next_full == "2026-12-16T14:00:00Z")
+            await async_wait_until(lambda: figures.next_full == "2026-12-16T14:00:00Z")
             assert figures.full_backups_total == 1
             now += timedelta(minutes=16)
-            await eventually(lambda: figures.full_backups_total == 2)
+            await async_wait_until(lambda: figures.full_backups_total == 2)
             ending.set()
             await running
 
@@ -322,10 +320,10 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
         async with Client([server.target]) as client:
             service = Service(client, [store], Packer(), plan, place, figures)
             running = asyncio.create_task(service.run(ending))
-            await eventually(lambda: figures.full_backups_total == 1)
+            await async_wait_until(lambda: figures.full_backups_total == 1)
             store.well.clear()
             await client.kv.put(b"key", b"value")
-            await eventually(lambda: bool(list(place.rglob("*.segment"))))
+            await async_wait_until(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
             await in_time(running, 10)
     assert "lacks the last changes" in figures.last_error

@@ -27,16 +27,10 @@ from tests.cluster import start_cluster
 from tests.random_requests import Connection
 from tests.robustness.calls import Calls
 from tests.robustness.test_backup_model import contents_of
-from tests.runbook.backing_up import DEADLINE_S, backup_service, backups_of, keys_in, newest_of
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import FAILED, answer_of, kvorum
+from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, keys_in, newest_of
+from tests.runbook.ops_cli import FAILED, answer_of, kvorum
 from tests.servers import start_server
-
-
-async def until(condition):
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
+from tests.waiting import async_wait_until, wait_until
 
 
 @asynccontextmanager
@@ -53,7 +47,7 @@ async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
             service = Service(client, stores, Packer(), plan, place.directory, figures)
             running = asyncio.create_task(service.run(ending))
             try:
-                await until(lambda: figures.healthy or running.done())
+                await async_wait_until(lambda: figures.healthy or running.done())
                 yield client, figures
             finally:
                 ending.set()
@@ -62,7 +56,7 @@ async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
 
 async def stored(client, figures, key=b"key", value=b"value"):
     revision = (await client.kv.put(key, value)).header.revision
-    await until(lambda: figures.covered_revision >= revision)
+    await async_wait_until(lambda: figures.covered_revision >= revision)
     return revision
 
 
@@ -99,8 +93,8 @@ async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
             segment.unlink()
         else:
             segment.write_bytes(segment.read_bytes()[::-1])
-        await until(lambda: not figures.healthy)
-        await until(lambda: figures.full_backups_total == 2 and figures.healthy)
+        await async_wait_until(lambda: not figures.healthy)
+        await async_wait_until(lambda: figures.full_backups_total == 2 and figures.healthy)
         await stored(client, figures, b"later")
     assert keys_in(restore(tmp_path)) == {b"key": b"value", b"later": b"value"}
 
@@ -114,9 +108,9 @@ async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_pat
     monkeypatch.setattr(Spool, "add", losing_a_write)
     async with serving(DirectoryStore(tmp_path), verify_interval_s=0.2) as (client, figures):
         good = await stored(client, figures)
-        await until(lambda: figures.verified_revision == good)
+        await async_wait_until(lambda: figures.verified_revision == good)
         await client.kv.commit(TxnRequest(success=[op_put(b"kept", b"1"), op_put(b"lost", b"1")]))
-        await until(lambda: figures.full_backups_total == 2)
+        await async_wait_until(lambda: figures.full_backups_total == 2)
     first, _ = backups_of(str(tmp_path))
     assert (first.newest, len(first.stranded)) == (good, 1)
     assert b"lost" in keys_in(restore(tmp_path, f"--to-revision={good + 1}"))
@@ -128,9 +122,9 @@ async def test_idle_service_is_not_healthy_while_its_store_is_gone(tmp_path):
     async with serving(DirectoryStore(store), verify_interval_s=0.1) as (_, figures):
         figures.healthy_s_max = 1
         store.rename(tmp_path / "away")
-        await until(lambda: not figures.healthy and figures.lag_seconds < 1)
+        await async_wait_until(lambda: not figures.healthy and figures.lag_seconds < 1)
         (tmp_path / "away").rename(store)
-        await until(lambda: figures.healthy)
+        await async_wait_until(lambda: figures.healthy)
     assert figures.full_backups_total == 1
 
 
@@ -182,15 +176,15 @@ async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
     async with serving(store) as (client, figures):
         store.room = 0
         first = (await client.kv.put(b"first", b"")).header.revision
-        await until(lambda: figures.failures_total)
+        await async_wait_until(lambda: figures.failures_total)
         await client.kv.put(b"second", b"")
         written_s = recording.monotonic_s()
-        await until(lambda: figures.failures_total > 2)
+        await async_wait_until(lambda: figures.failures_total > 2)
         store.room = 1
-        await until(lambda: figures.covered_revision == first)
+        await async_wait_until(lambda: figures.covered_revision == first)
         assert figures.complete_s < written_s
         store.room = 10**6
-        await until(lambda: figures.complete_s > written_s)
+        await async_wait_until(lambda: figures.complete_s > written_s)
 
 
 @pytest.mark.parametrize("down", [0, 1], ids=["first store", "second store"])
@@ -202,7 +196,7 @@ async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, dow
         await stored(client, figures)
         assert figures.stores_differ
         stores[down].directory.mkdir()
-        await until(lambda: not figures.stores_differ)
+        await async_wait_until(lambda: not figures.stores_differ)
     assert read_catalog(stores[0]) == read_catalog(stores[1])
     assert figures.last_error == ""
 

@@ -15,8 +15,9 @@ from urllib.request import urlopen
 import pytest
 
 from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, wait_until
+from tests.runbook.commands import DOCS
 from tests.servers import free_port, server_environment, start_server
+from tests.waiting import wait_until
 
 PROGRAMS = ("etcdctl", "etcdutl", "kvorum")
 TOOLS = ("age", "age-keygen", "curl", "zstd")

@@ -19,8 +19,7 @@ from kvorum.ops.backup.errors import MANIFEST
 from tests.cluster import start_cluster
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
-from tests.runbook.backing_up import (
-    DEADLINE_S,
+from tests.runbook.backups import (
     History,
     backup_service,
     backups_of,
@@ -28,10 +27,10 @@ from tests.runbook.backing_up import (
     newest_of,
     object_store,
 )
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, stock_35
+from tests.waiting import wait_until
 
 needs_stock = pytest.mark.skipif(stock_35() is None, reason="no stock etcd 3.5")
 KINDS = [
@@ -47,9 +46,7 @@ _random = random.SystemRandom()
 
 def wait_stored(store: Path | str, revision: int) -> None:
     """Return when it is; after a kill the next service waits for DEAD_S first."""
-    wait_until(
-        lambda: newest_of(str(store)) >= revision, f"revision {revision} is stored", DEADLINE_S
-    )
+    wait_until(lambda: newest_of(str(store)) >= revision, f"revision {revision} is stored")
 
 
 @pytest.mark.parametrize("kinds", KINDS)

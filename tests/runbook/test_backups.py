@@ -16,18 +16,11 @@ from pathlib import Path
 import pytest
 
 from tests.robustness.calls import Calls
-from tests.runbook.commands import (
-    DOCS,
-    etcdctl,
-    is_well,
-    output_of,
-    own_address,
-    path_with_etcdctl,
-    wait_until,
-)
-from tests.runbook.test_restoring import etcdutl
+from tests.runbook.commands import DOCS, etcdctl, is_well, output_of, own_address, path_with_etcdctl
+from tests.runbook.test_snapshot_restore import etcdutl
 from tests.servers import free_port, server_command, server_environment, start_server
 from tests.stock import stock_34, stock_35
+from tests.waiting import wait_until
 
 KEYS = 30
 

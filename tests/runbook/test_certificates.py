@@ -13,9 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.runbook.commands import DEADLINE_S, own_address, shell_blocks, wait_until
+from tests.runbook.commands import DEADLINE_S, own_address, shell_blocks
 from tests.servers import server_command, server_environment
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 MEMBERS = ("m1", "m2", "m3")
 

@@ -10,8 +10,9 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.commands import etcdctl, output_of, wait_until
+from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server
+from tests.waiting import wait_until
 
 CHECKED = "finished peer corruption check"
 

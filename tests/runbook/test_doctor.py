@@ -15,11 +15,11 @@ from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.server.api.metrics import IS_COMPILED
 from tests.cluster import is_kvorum, start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.changing import runs_in
+from tests.runbook.background import background_runs
 from tests.runbook.commands import get
-from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.test_corruption import damage
-from tests.runbook.test_maintaining import QUOTA_BYTES, fill
 
 
 def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
@@ -133,7 +133,7 @@ def test_a_hot_key_and_a_client_that_reads_nothing_are_found(kind: str, tmp_path
         start_cluster([kind], flags=["--unsafe-no-fsync"]) as cluster,
         Calls(cluster.targets[0]) as calls,
         Calls(cluster.targets[0]) as slow,
-        runs_in(tmp_path) as begin,
+        background_runs(tmp_path) as begin,
     ):
         (member,), bundle = cluster.members, tmp_path / "bundle"
         unread = slow.watch(WatchCreateRequest(key=b"large"))

@@ -18,9 +18,10 @@ from typing import Any
 
 import pytest
 
-from tests.runbook.commands import output_of, wait_until
-from tests.runbook.operating import answer_of
+from tests.runbook.commands import output_of
+from tests.runbook.ops_cli import answer_of
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="no curl")
 

@@ -14,7 +14,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest
 from tests.cluster import command_of
 from tests.robustness.calls import DEADLINE_S, Calls
-from tests.runbook.operating import REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import REFUSED, WRONG_USE, answer_of, kvorum
 from tests.servers import Server, start_server
 
 

@@ -7,7 +7,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
 from kvorum.proto.versions import EMULATED_MINORS
 from tests.robustness.calls import Calls
-from tests.runbook.operating import DONE, REFUSED, answer_of, kvorum
+from tests.runbook.ops_cli import DONE, REFUSED, answer_of, kvorum
 from tests.servers import start_server
 from tests.stock import require_stock
 

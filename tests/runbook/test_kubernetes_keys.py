@@ -12,7 +12,7 @@ import pytest
 
 from kvorum.ops.keys.kubernetes import decode, object_prefix, to_serializable
 from tests.robustness.calls import Calls
-from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.servers import start_server
 
 POD = (

@@ -11,9 +11,9 @@ import pytest
 
 from kvorum.ops.local.cluster import LocalCluster
 from tests.cluster import Cluster, start_cluster
-from tests.runbook.changing import runs_in, start_as_told
+from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
-from tests.runbook.operating import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.writer import Writer
 from tests.servers import free_port, server_command
 
@@ -41,7 +41,7 @@ def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_
     with (
         start_cluster(kinds) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,
-        runs_in(tmp_path) as begin,
+        background_runs(tmp_path) as begin,
     ):
         cluster.kill(2)
         cluster.wait_leader()
@@ -50,8 +50,8 @@ def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_
         for point in ("remove m3", "add m4", "wait until m4", "it has started", "promote m4"):
             run = begin(*words)
             if started is None and point == "it has started":
-                started = start_as_told(cluster, kinds[1], run.command_of("m4"))
-            run.wait_told(point)
+                started = start_with_printed_flags(cluster, kinds[1], run.command_of("m4"))
+            run.wait_for_output(point)
             run.kill()
         assert started is not None
 
@@ -75,12 +75,12 @@ def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
     with (
         start_cluster(KINDS["mixed"]) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,
-        runs_in(tmp_path) as begin,
+        background_runs(tmp_path) as begin,
     ):
         leader = cluster.members[cluster.wait_leader()]
         words = ["member", "replace", leader.name, "--name=m4", *new_flags(), at(cluster)]
         runs = [begin(*words), begin(*words)]
-        fourth = start_as_told(cluster, "kvorum3.5", runs[0].command_of("m4"))
+        fourth = start_with_printed_flags(cluster, "kvorum3.5", runs[0].command_of("m4"))
         for run in runs:
             run.wait_done()
             assert run.text.index("promote m4") < run.text.index(f"remove {leader.name}")
@@ -90,14 +90,14 @@ def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
 
 
 def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
-    with start_cluster() as cluster, runs_in(tmp_path) as begin:
+    with start_cluster() as cluster, background_runs(tmp_path) as begin:
         lost = cluster.members[2]
         cluster.kill(2)
         urls = (f"--peer-url={lost.peer_url}", f"--client-url={lost.client_url}")
         unit = tmp_path / "etcd.service"
         words = ["member", "replace", "m3", "--name=m3", *urls, at(cluster)]
         run = begin(*words, "--start=systemd", f"--start-file={unit}")
-        assert run.wait_told(f"Also written to {unit}")
+        assert run.wait_for_output(f"Also written to {unit}")
         lines = unit.read_text().replace("\\\n", "").splitlines()
         (line,) = [one for one in lines if one.startswith("ExecStart=")]
         flags = shlex.split(line.removeprefix("ExecStart="))[1:]
@@ -109,7 +109,7 @@ def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
 
 
 def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
-    with start_cluster(["stock3.6"] * 3) as cluster, runs_in(tmp_path) as begin:
+    with start_cluster(["stock3.6"] * 3) as cluster, background_runs(tmp_path) as begin:
         for words in ("user add root:pw", "user grant-role root root", "auth enable"):
             output_of(at(cluster), *words.split())
         refused = kvorum("member", "list", at(cluster))
@@ -118,7 +118,7 @@ def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
             "Error: etcdserver: user name is empty: authentication is enabled; pass --user\n",
         )
         run = begin("member", "add", "m4", *new_flags(), at(cluster), "--user=root:pw")
-        start_as_told(cluster, "stock3.6", run.command_of("m4"))
+        start_with_printed_flags(cluster, "stock3.6", run.command_of("m4"))
         run.wait_done()
 
 
@@ -127,7 +127,7 @@ def test_a_member_joins_a_cluster_with_tls(tmp_path: Path) -> None:
     cluster = LocalCluster(
         tmp_path, size=1, client_ports=ports[:1], peer_ports=ports[1:2], secured=True
     )
-    with cluster, runs_in(tmp_path) as begin:
+    with cluster, background_runs(tmp_path) as begin:
         peer, client = (f"https://127.0.0.1:{port}" for port in ports[2:])
         urls = (f"--peer-url={peer}", f"--client-url={client}", f"--data-dir={tmp_path / 'm2'}")
         run = begin(

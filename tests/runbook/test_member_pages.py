@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 
 from tests.cluster import Cluster, start_cluster
-from tests.runbook.changing import Run, runs_in, start_as_told
+from tests.runbook.background import Run, background_runs, start_with_printed_flags
 from tests.runbook.commands import own_address, shell_blocks
 from tests.runbook.test_upgrade_command import follow
 
@@ -27,13 +27,13 @@ def variables_of(cluster: Cluster) -> dict[str, str]:
 
 def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path) -> None:
     addresses = {f"10.0.0.{number}": own_address() for number in range(4, 8)}
-    with start_cluster() as cluster, runs_in(tmp_path) as begin:
+    with start_cluster() as cluster, background_runs(tmp_path) as begin:
         first_endpoints = variables_of(cluster)
         for words in commands_of("clusters.md"):
             here = [re.sub(r"10\.0\.0\.\d", lambda m: addresses[m[0]], word) for word in words]
             run: Run = begin(*here, env=first_endpoints)
             for name in re.findall(r"(m\d)(?: --peer-url)?=http", " ".join(words)):
-                start_as_told(cluster, "kvorum", run.command_of(name))
+                start_with_printed_flags(cluster, "kvorum", run.command_of(name))
             run.wait_done()
             if words[1] == "list":
                 cluster.kill(2)
@@ -42,7 +42,7 @@ def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path)
 
 
 def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
-    with start_cluster() as cluster, runs_in(tmp_path) as begin:
+    with start_cluster() as cluster, background_runs(tmp_path) as begin:
         ask, recover = commands_of("disaster-recovery.md", "Recover from quorum loss")
         cluster.kill(1)
         cluster.kill(2)
@@ -56,7 +56,7 @@ def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
 
 
 def test_a_cluster_is_upgraded_as_the_page_says(tmp_path: Path) -> None:
-    with start_cluster(["kvorum3.5"] * 3) as cluster, runs_in(tmp_path) as begin:
+    with start_cluster(["kvorum3.5"] * 3) as cluster, background_runs(tmp_path) as begin:
         check, upgrade = commands_of("upgrading.md")
         begin(*check, env=variables_of(cluster)).wait_done()
         run = begin(*upgrade, f"--backup={tmp_path / 'backup'}", env=variables_of(cluster))

@@ -14,10 +14,11 @@ import yaml
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, shell_blocks, wait_until
-from tests.runbook.operating import DEADLINE_S, answer_of
+from tests.runbook.commands import DOCS, shell_blocks
+from tests.runbook.ops_cli import DEADLINE_S, answer_of
 from tests.servers import free_port, server_environment, start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 PROGRAMS = {
     "etcd": "kvorum.cli.etcd",

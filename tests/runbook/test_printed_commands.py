@@ -14,11 +14,11 @@ import pytest
 
 import kvorum as package
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, AlarmResponse, DeleteRangeRequest
-from tests.cluster import start_cluster, wait_for
+from tests.cluster import start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.changing import runs_in, start_as_told
+from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import OURS, output_of
-from tests.runbook.operating import (
+from tests.runbook.ops_cli import (
     DEADLINE_S,
     FAILED,
     KVORUM,
@@ -28,8 +28,9 @@ from tests.runbook.operating import (
     answer_of,
     kvorum,
 )
-from tests.runbook.test_maintaining import QUOTA_BYTES, fill
+from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.servers import free_port, server_environment, start_server
+from tests.waiting import wait_until
 
 NAMES = {"etcd grpc-proxy", "kvorum keys rollback", "kvorum member replace", "kvorum {}"}
 """Commands that a text names without advising to run them."""
@@ -184,7 +185,7 @@ def test_advice_enables_and_cancels_a_downgrade() -> None:
 
 
 def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) -> None:
-    with start_cluster() as cluster, runs_in(tmp_path) as begin:
+    with start_cluster() as cluster, background_runs(tmp_path) as begin:
         endpoint = cluster.endpoints[0]
         at = f"--endpoints={endpoint}"
         (other,) = quoted(run("kvorum recover-quorum", endpoint, REFUSED))
@@ -197,7 +198,7 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
             cluster.stop(2)
             shutil.rmtree(cluster.members[2].data_dir)
             replacing = begin(*shlex.split(replace)[1:], at)
-            third = start_as_told(cluster, "kvorum", replacing.command_of("m3"))
+            third = start_with_printed_flags(cluster, "kvorum", replacing.command_of("m3"))
             assert replacing.process.wait(DEADLINE_S) == FAILED
             assert replacing.text.endswith(" has an active CORRUPT alarm\n")
             run(disarm, endpoint)
@@ -217,7 +218,10 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
 
 def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) -> None:
     quota = "--quota-backend-bytes=900000000"
-    with start_cluster(["kvorum3.7"] * 3, flags=[quota]) as cluster, runs_in(tmp_path) as begin:
+    with (
+        start_cluster(["kvorum3.7"] * 3, flags=[quota]) as cluster,
+        background_runs(tmp_path) as begin,
+    ):
         at = f"--endpoints={cluster.endpoints[0]}"
         cluster.kill(2)
         shutil.rmtree(cluster.members[2].data_dir)
@@ -242,10 +246,8 @@ def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) ->
         started = begin("member", "replace", "m3", *flags)
         start = started.command_of("m4")
         started.kill()
-        start_as_told(cluster, "kvorum", start)  # the version is the printed one
-        assert (
-            wait_for(lambda: version_of(at), DEADLINE_S, "m4 answers") == cluster.status(0).version
-        )
+        start_with_printed_flags(cluster, "kvorum", start)  # the version is the printed one
+        assert wait_until(lambda: version_of(at), "m4 answers") == cluster.status(0).version
         output_of(*advice(at, "members", code=0))
         assert "learner" not in kvorum("member", "list", at).stdout
 

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import start_cluster
-from tests.runbook.changing import runs_in, start_as_told
-from tests.runbook.commands import output_of, wait_until
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.background import background_runs, start_with_printed_flags
+from tests.runbook.commands import output_of
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.servers import free_port
+from tests.waiting import wait_until
 
 
 def is_listening(port: int) -> bool:
@@ -31,7 +32,7 @@ def is_listening(port: int) -> bool:
     ],
 )
 def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: Path) -> None:
-    with start_cluster([kind] * 3) as cluster, runs_in(tmp_path) as begin:
+    with start_cluster([kind] * 3) as cluster, background_runs(tmp_path) as begin:
         everybody = f"--endpoints={','.join(cluster.endpoints)}"
         last = cluster.members[0]
         at, data_dir = f"--endpoints={last.client_url}", f"--data-dir={last.data_dir}"
@@ -59,7 +60,7 @@ def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: 
         cluster.kill(1)
 
         run = begin("recover-quorum", data_dir)
-        run.wait_told("removing the other members")
+        run.wait_for_output("removing the other members")
         run.kill()
         told = answer_of("recover-quorum", data_dir)
         assert Path(told["copy"]).name == "m1.before-recovery-1"
@@ -73,6 +74,6 @@ def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: 
         _, *printed = shlex.split(told["next"][0])
         run = begin(*printed, at, f"--client-url=http://127.0.0.1:{free_port()}")
         shutil.rmtree(cluster.members[1].data_dir)
-        fourth = start_as_told(cluster, kind, run.command_of("m2"))
+        fourth = start_with_printed_flags(cluster, kind, run.command_of("m2"))
         run.wait_done()
         cluster.wait_equal_hashes([0, fourth])

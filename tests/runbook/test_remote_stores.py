@@ -11,15 +11,14 @@ import pytest
 
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
-from tests.runbook.backing_up import (
+from tests.runbook.backups import (
     DEADLINE_S,
     ObjectStore,
     backup_service,
     keys_in,
     newest_of,
 )
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.runbook.remote_stores import (
     AZURITE,
     SSHD,
@@ -28,6 +27,7 @@ from tests.runbook.remote_stores import (
     sftp_server,
 )
 from tests.servers import start_server
+from tests.waiting import wait_until
 
 needs_sshd = pytest.mark.skipif(not Path(SSHD).exists(), reason="install Debian's openssh-server")
 needs_azurite = pytest.mark.skipif(not which(AZURITE), reason="`npm install --global azurite`")
@@ -57,9 +57,9 @@ def test_a_service_stores_all_changes_there(
         calls.put(b"key", b"old")
         at = f"--endpoints={server.target}"
         with backup_service(url, at, log=tmp_path / "log") as service:
-            wait_until(lambda: newest_of(url) == 2, "a full backup", DEADLINE_S)
+            wait_until(lambda: newest_of(url) == 2, "a full backup")
             calls.put(b"key", b"new")
-            wait_until(lambda: newest_of(url) == 3, "the change", DEADLINE_S)
+            wait_until(lambda: newest_of(url) == 3, "the change")
             service.terminate()
             assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
         told = answer_of("restore", f"--store={url}", f"--save-snapshot={snapshot}")

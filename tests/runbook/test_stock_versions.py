@@ -4,7 +4,7 @@ import pytest
 
 from tests.cluster import command_of, start_cluster
 from tests.random_requests import Connection
-from tests.runbook.operating import REFUSED, answer_of, kvorum
+from tests.runbook.ops_cli import REFUSED, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
 from tests.runbook.writer import Writer
 from tests.stock import require_stock, start_stock_etcd

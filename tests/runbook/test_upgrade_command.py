@@ -6,9 +6,9 @@ from pathlib import Path
 
 from kvorum.datadir.status import snapshot_status
 from tests.cluster import Cluster, start_cluster
-from tests.runbook.changing import Run, runs_in
-from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
-from tests.runbook.test_upgrading import put_v2
+from tests.runbook.background import Run, background_runs
+from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.runbook.test_upgrade_notes import put_v2
 from tests.runbook.writer import Writer
 
 
@@ -66,11 +66,11 @@ def follow(run: Run, cluster: Cluster, version: str, count: int) -> list[str]:
     """Do what a run asks for, until `count` members have moved."""
     moved: list[str] = []
     while len(moved) < count:
-        assert run.wait_told(f"stop it, and start {version}"), run.text
+        assert run.wait_for_output(f"stop it, and start {version}"), run.text
         if name := next_member(run, version, moved):
             move(cluster, name, version)
             moved.append(name)
-            assert run.wait_told(f"{name} runs {version}"), run.text
+            assert run.wait_for_output(f"{name} runs {version}"), run.text
     return moved
 
 
@@ -78,7 +78,7 @@ def test_members_move_one_at_a_time_and_back(tmp_path: Path) -> None:
     with (
         start_cluster(["kvorum3.5"] * 3) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,
-        runs_in(tmp_path) as begin,
+        background_runs(tmp_path) as begin,
     ):
         (tmp_path / "backup").write_text("junk")
         words = ["upgrade", "run", at(cluster), f"--backup={tmp_path / 'backup'}"]

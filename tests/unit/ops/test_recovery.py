@@ -18,7 +18,7 @@ from kvorum.ops.recovery.quorum import Survivor, force_new_cluster, read_survivo
 from kvorum.proto.rpc_pb2 import StatusResponse
 from tests.cluster import start_member
 from tests.robustness.calls import Calls
-from tests.runbook.operating import answer_of
+from tests.runbook.ops_cli import answer_of
 from tests.unit.embed.clusters import NAMES, member_of, new_url
 from tests.unit.server.members import eventually
 

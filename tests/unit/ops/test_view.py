@@ -14,7 +14,7 @@ from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.operating import FAILED, REFUSED, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
 

@@ -12,8 +12,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.robustness.calls import Calls
-from tests.runbook.commands import OURS, etcdctl, output_of, wait_until
+from tests.runbook.commands import OURS, etcdctl, output_of
 from tests.servers import Server, server_environment, start_server
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

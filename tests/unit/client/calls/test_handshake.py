@@ -28,7 +28,7 @@ from kvorum.tls.der import Cert
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session, use_chain
 from tests.chains import SERVER, Case, authority, member, name
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.unit.tls.test_acceptance import ACCEPTED, CA, files, issued, named, usage
 
 WAIT_S = 30.0

@@ -1,6 +1,6 @@
 """Alert rules and the dashboard, read by the tool of Prometheus.
 
-That members have the metrics is shown in tests/runbook/test_deploying.py.
+That members have the metrics is shown in tests/runbook/test_deployment.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What `kvorum deploy` prints is read by the tools that it is for.
 
-That the units run is shown in tests/runbook/test_deploying.py, that the alerts fire in
+That the units run is shown in tests/runbook/test_deployment.py, that the alerts fire in
 tests/unit/ops/deploy/.
 """
 

@@ -17,9 +17,10 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import Cluster, start_cluster
-from tests.runbook.commands import etcdctl, get, output_of, wait_until
+from tests.runbook.commands import etcdctl, get, output_of
 from tests.runbook.writer import Writer
 from tests.servers import under_test_is_stock
+from tests.waiting import wait_until
 
 OLD, NEW = "3.2", "3.3"
 GAP_S_MAX = 10.0

@@ -13,16 +13,17 @@ from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
 from tests.interop.test_v2_data import v2
-from tests.runbook.changing import runs_in
-from tests.runbook.commands import is_well, wait_until
+from tests.runbook.background import background_runs
+from tests.runbook.commands import is_well
 from tests.runbook.machine import start_machine
-from tests.runbook.operating import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
-from tests.runbook.test_upgrade_exchange import QUICK, local_cluster
+from tests.runbook.test_upgrade_local import QUICK, local_cluster
 from tests.runbook.writer import Writer
 from tests.seeds import seeds
 from tests.servers import server_command
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 
 def migrate(cluster, *flags):
@@ -70,7 +71,7 @@ def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
 def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
     for seed in seeds(1):
         random = Random(seed)
-        with local_cluster(["stock3.6"] * 3) as cluster, runs_in(tmp_path) as begin:
+        with local_cluster(["stock3.6"] * 3) as cluster, background_runs(tmp_path) as begin:
             ways = {True: ["--local"], False: back_to("3.6")}
             with Writer(cluster.endpoints) as writer:
                 for _ in range(3):
@@ -78,7 +79,7 @@ def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
                     count = sum(is_kvorum(one.args()) for one in before)
                     forward = random.choice([True] * (count < 3) + [False] * (count > 0))
                     run = begin(*migrate(cluster, *ways[forward]))
-                    assert run.wait_told("local member: will"), run.text
+                    assert run.wait_for_output("local member: will"), run.text
                     assert "stop it, and" not in run.text
                     wait_until(
                         lambda before=before: not all(map(is_running, before)), "a member stops"
@@ -202,12 +203,12 @@ def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, t
 
 
 def test_an_operator_restarts_the_members_by_hand(tmp_path):
-    with local_cluster(["kvorum3.5"]) as cluster, runs_in(tmp_path) as begin:
+    with local_cluster(["kvorum3.5"]) as cluster, background_runs(tmp_path) as begin:
         (member,) = cluster.members
         run = begin(
             *migrate(cluster, "--to=etcd", "--restart-command=echo restart $MEMBER as $VERSION")
         )
-        assert run.wait_told("restart m1 as 3.5"), run.text
+        assert run.wait_for_output("restart m1 as 3.5"), run.text
         os.kill(member.pid, signal.SIGTERM)
         member.process.wait()
         member.command = command_of("stock3.5")[0]
@@ -221,7 +222,7 @@ def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_pa
     manifest = tmp_path / "etcd.yaml"
     with (
         local_cluster(["stock3.5"]) as cluster,
-        runs_in(tmp_path) as begin,
+        background_runs(tmp_path) as begin,
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.setenv("PYTHONFAULTHANDLER", "1")

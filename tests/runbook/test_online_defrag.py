@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
-from tests.runbook.test_maintaining import NO_SPACE, QUOTA_BYTES, fill, status_fields
+from tests.runbook.test_compaction_and_quota import NO_SPACE, QUOTA_BYTES, fill, status_fields
 from tests.servers import start_server, under_test_is_stock
 
 

@@ -15,10 +15,11 @@ from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
 from tests.cluster import start_cluster, start_member
-from tests.runbook.commands import get, shell_blocks, wait_until
+from tests.runbook.commands import get, shell_blocks
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
-from tests.runbook.operating import kvorum
+from tests.runbook.ops_cli import kvorum
 from tests.servers import free_port, start_server
+from tests.waiting import wait_until
 
 CERTIFICATES = "--cacert /etc/etcd/ca.crt --cert /etc/etcd/root.crt --key /etc/etcd/root.key"
 

@@ -1,7 +1,7 @@
 """Data directories that a stopped member of ours leaves to stock etcd.
 
 A member that is stopped while a downgrade is under way does so, and with `--leave-format=etcd` it
-does so at every stop. Clusters under writes are in `tests/runbook/test_downgrading.py`.
+does so at every stop. Clusters under writes are in `tests/runbook/test_downgrade.py`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import signal
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adopted import State, run_as, state_of, stock_binary, write
+from tests.interop.adoption import State, run_as, state_of, stock_binary, write
 from tests.runbook.commands import output_of
 from tests.servers import Server, start_server, under_test_is_stock
 

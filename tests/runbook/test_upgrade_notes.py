@@ -34,7 +34,6 @@ from tests.runbook.commands import (
     output_of,
     own_address,
     running_etcd,
-    wait_until,
 )
 from tests.servers import (
     Server,
@@ -46,6 +45,7 @@ from tests.servers import (
     under_test_is_stock,
 )
 from tests.stock import require_stock_34, require_stock_35
+from tests.waiting import wait_until
 
 MIB = 1 << 20
 INVALID_ARGUMENT, RESOURCE_EXHAUSTED = 3, 8

@@ -27,9 +27,9 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from tests.robustness.calls import Calls
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import KVORUM
+from tests.runbook.ops_cli import KVORUM
 from tests.servers import free_port, server_environment
+from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 KEYS = 12
@@ -173,9 +173,7 @@ def object_store(
             env=os.environ | dict(server_env or {}),
         )
     try:
-        wait_until(
-            lambda: _makes_bucket(port) or process.poll() is not None, "the S3 server", DEADLINE_S
-        )
+        wait_until(lambda: _makes_bucket(port) or process.poll() is not None, "the S3 server")
         assert process.poll() is None, log.read_text()
         yield ObjectStore("s3://backups/of/etcd", env, process)
     finally:

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.etcd.proxy_commands import run
-from tests.runbook.commands import wait_until
 from tests.servers import STOP_DEADLINE_S, free_port, server_command, server_environment
+from tests.waiting import wait_until
 
 READY = {"gateway": "ready to proxy client requests", "grpc-proxy": "started gRPC proxy"}
 
 
-class Between:
-    """One that runs."""
+class ProxyProcess:
+    """A running gateway or gRPC proxy."""
 
     def __init__(self, process: subprocess.Popen[bytes], port: int, log: Path) -> None:
         self.process, self.port, self._log = process, port, log
@@ -30,42 +30,49 @@ class Between:
 
 
 @contextlib.contextmanager
-def start_between(
-    what: str,
+def start_proxy(
+    subcommand: str,
     *flags: str,
     kind: str = "kvorum",
     env: Mapping[str, str] | None = None,
     port: int = 0,
-) -> Iterator[Between]:
-    """Start one; it listens at `target`. Its end must be quick and quiet."""
+) -> Iterator[ProxyProcess]:
+    """Run `etcd <subcommand> start`, and check that it stops without a traceback."""
     port = port or free_port()
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder, "log")
-        command = [*server_command(kind), what, "start", f"--listen-addr=127.0.0.1:{port}", *flags]
+        command = [
+            *server_command(kind),
+            subcommand,
+            "start",
+            f"--listen-addr=127.0.0.1:{port}",
+            *flags,
+        ]
         with log.open("wb") as output:
             process = subprocess.Popen(
                 command, stdout=output, stderr=output, cwd=folder, env=server_environment(env)
             )
-        between = Between(process, port, log)
+        proxy = ProxyProcess(process, port, log)
         try:
             wait_until(
-                lambda: READY[what] in between.log_text() or process.poll() is not None, "it serves"
+                lambda: READY[subcommand] in proxy.log_text() or process.poll() is not None,
+                "it serves",
             )
-            assert process.poll() is None, between.log_text()
-            yield between
+            assert process.poll() is None, proxy.log_text()
+            yield proxy
         finally:
             process.terminate()
             process.wait(STOP_DEADLINE_S)
-        assert "Traceback" not in between.log_text(), between.log_text()
+        assert "Traceback" not in proxy.log_text(), proxy.log_text()
 
 
-def refusal(what: str, *flags: str) -> tuple[int, str]:
-    """How one of stock's ends that cannot start: exit code, and the last line that is no log.
+def stock_startup_error(subcommand: str, *flags: str) -> tuple[int, str]:
+    """Return the exit code and the last plain line of a stock proxy that cannot start.
 
     Some of these lines go to standard output; all of ours are errors.
     """
     done = subprocess.run(
-        [*server_command("stock"), what, "start", *flags],
+        [*server_command("stock"), subcommand, "start", *flags],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env=server_environment(),
@@ -76,9 +83,11 @@ def refusal(what: str, *flags: str) -> tuple[int, str]:
     return done.returncode, _last_line(done.stdout)
 
 
-def own_refusal(capfd: pytest.CaptureFixture[str], what: str, *flags: str) -> tuple[int, str]:
-    """The same of ours, which runs in this process: that is ten times quicker."""
-    code = run([what, "start", *flags])
+def kvorum_startup_error(
+    capfd: pytest.CaptureFixture[str], subcommand: str, *flags: str
+) -> tuple[int, str]:
+    """Like `stock_startup_error`, but in this process, which is ten times faster."""
+    code = run([subcommand, "start", *flags])
     return code, _last_line(capfd.readouterr().err)
 
 
@@ -87,10 +96,14 @@ def _last_line(text: str) -> str:
     return lines[-1].removeprefix("Error: ")
 
 
-def defaults(binary: str, what: str) -> dict[str, str]:
+def flag_defaults(binary: str, subcommand: str) -> dict[str, str]:
     """The flags that a stock binary lists, and the defaults that its help tells."""
     done = subprocess.run(
-        [binary, what, "start", "--help"], capture_output=True, text=True, timeout=30, check=True
+        [binary, subcommand, "start", "--help"],
+        capture_output=True,
+        text=True,
+        timeout=30,
+        check=True,
     )
     found = {}
     for line in done.stdout.splitlines():

@@ -6,7 +6,6 @@ For tests that hand a data directory from stock etcd to Kvorum and back.
 from __future__ import annotations
 
 import subprocess
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,12 +16,11 @@ from kvorum.storage.files import open_database
 from tests.robustness.calls import DEADLINE_S, Calls
 from tests.servers import (
     LOG_TAIL_CHARS,
-    POLL_INTERVAL_S,
-    READY_DEADLINE_S,
     Server,
     server_command,
 )
 from tests.stock import COMMAND_S, require_stock_34, require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
 STOCK_FLAGS = [f"--snapshot-count={SNAPSHOT_COUNT}"]
@@ -48,11 +46,8 @@ def run_as(server: Server, kind: str, *flags: str) -> None:
 def start(server: Server) -> None:
     """Start it again; an alarm may keep it from being healthy."""
     server.restart(wait=False)
-    give_up = time.monotonic() + READY_DEADLINE_S
-    while not is_serving(server):
-        assert server.returncode is None, server.log_text()[-LOG_TAIL_CHARS:]
-        assert time.monotonic() < give_up, server.log_text()[-LOG_TAIL_CHARS:]
-        time.sleep(POLL_INTERVAL_S)
+    wait_until(lambda: server.returncode is not None or is_serving(server), server.log_text)
+    assert server.returncode is None, server.log_text()[-LOG_TAIL_CHARS:]
 
 
 def is_serving(server: Server) -> bool:

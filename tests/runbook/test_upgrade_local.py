@@ -13,14 +13,15 @@ import yaml
 
 from kvorum.ops.upgrade.process_lookup import find_process
 from tests.cluster import Cluster, command_of, start_cluster
-from tests.runbook.changing import runs_in
-from tests.runbook.commands import is_well, wait_until
+from tests.runbook.background import background_runs
+from tests.runbook.commands import is_well
 from tests.runbook.machine import start_machine
-from tests.runbook.operating import FAILED, WRONG_USE, answer_of, kvorum
-from tests.runbook.test_broken_off import UPGRADES
+from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_interrupted_commands import UPGRADES
 from tests.runbook.test_upgrade_command import at, move
 from tests.runbook.writer import Writer
 from tests.stock import require_stock_34, require_stock_35
+from tests.waiting import wait_until
 
 QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
 """A stock member that is alone waits for one election at each start."""
@@ -91,7 +92,7 @@ def test_a_process_that_fails_gets_its_old_program_again(broken: Path) -> None:
 def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_path: Path) -> None:
     """It is killed at the backup, and at each stop: one member goes up, back, and then all up."""
     old, new = ("3.5", "3.6") if kinds[0] == "kvorum3.5" else ("3.4", "3.5")
-    with local_cluster(kinds) as cluster, runs_in(tmp_path) as begin:
+    with local_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
         headers = [cluster.status(index).header for index in range(3)]
 
         def processes() -> list[object]:
@@ -105,9 +106,9 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
                 (program,), _ = command_of(f"stock{version}")
                 words = [*upgrade(cluster, version), "--local", f"--binary={program}"]
                 before, run = processes(), begin(*words)
-                assert run.wait_told("local member: will" if number else "saving a snapshot"), (
-                    run.text
-                )
+                assert run.wait_for_output(
+                    "local member: will" if number else "saving a snapshot"
+                ), run.text
                 if number:
                     wait_until(lambda before=before: processes() != before, "a member stops")
                 run.kill()
@@ -130,7 +131,7 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
 def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Path) -> None:
     """The test plays the kubelet, and an image is a kind of member."""
     manifest = tmp_path / "etcd.yaml"
-    with local_cluster([kind]) as cluster, runs_in(tmp_path) as begin:
+    with local_cluster([kind]) as cluster, background_runs(tmp_path) as begin:
         (member,) = cluster.members
         container = {"image": kind, "command": ["etcd", *member.flags()]}
         manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
@@ -143,7 +144,7 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
         (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
         member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
         cluster.restart(0)
-        assert run.wait_told("m1 runs 3.5" if starts else "It was rolled back"), run.text
+        assert run.wait_for_output("m1 runs 3.5" if starts else "It was rolled back"), run.text
 
 
 @pytest.mark.parametrize(
@@ -186,10 +187,10 @@ def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) 
 
 
 def test_a_command_of_the_operator_exchanges_a_member(tmp_path: Path) -> None:
-    with start_cluster(["kvorum3.4"]) as cluster, runs_in(tmp_path) as begin:
+    with start_cluster(["kvorum3.4"]) as cluster, background_runs(tmp_path) as begin:
         done = kvorum(*upgrade(cluster), "--restart-command=exit 7")
         assert (done.returncode, "exited with 7 for m1" in done.stderr) == (FAILED, True)
         run = begin(*upgrade(cluster), "--restart-command=echo please move $MEMBER")
-        assert run.wait_told("please move m1"), run.text
+        assert run.wait_for_output("please move m1"), run.text
         move(cluster, "m1", "3.5")
         run.wait_done()

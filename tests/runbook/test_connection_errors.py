@@ -8,7 +8,7 @@ import pytest
 
 from tests.certificates import Certificates, Pair
 from tests.runbook.commands import output_of, own_address, running_etcd
-from tests.runbook.operating import FAILED, kvorum
+from tests.runbook.ops_cli import FAILED, kvorum
 from tests.servers import start_server
 
 SECURED_PORT = 2389

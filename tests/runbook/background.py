@@ -1,4 +1,4 @@
-"""Runs of `kvorum` that are broken off or waited for, and the new members that they ask for."""
+"""`kvorum` commands in the background, and the new members that they ask the operator to start."""
 
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from tests.cluster import Cluster
-from tests.runbook.operating import KVORUM, STATE
+from tests.runbook.ops_cli import KVORUM, STATE
 from tests.servers import server_environment
+from tests.waiting import wait_until
 
 RUN_S = 120.0
 POLL_S = 0.01
 
 
 class Run:
-    """A run that is going on; what it has told is in a file."""
+    """A running command, whose output goes to a file."""
 
     def __init__(self, folder: Path, *words: str, env: Mapping[str, str] | None = None) -> None:
         self.log_path = folder / f"run{time.monotonic_ns()}"
@@ -33,15 +34,15 @@ class Run:
     def text(self) -> str:
         return self.log_path.read_text()
 
-    def wait_told(self, text: str) -> bool:
-        """Return when it has told `text`; False: it has ended without."""
-        give_up = time.monotonic() + RUN_S
-        while text not in self.text:
-            if self.process.poll() is not None:
-                return text in self.text
-            assert time.monotonic() < give_up, f"nothing of {text!r}: {self.text}"
-            time.sleep(POLL_S)
-        return True
+    def wait_for_output(self, text: str) -> bool:
+        """Wait until it prints `text` or exits, and return whether it printed it."""
+        wait_until(
+            lambda: text in self.text or self.process.poll() is not None,
+            lambda: f"no {text!r} in: {self.text}",
+            timeout_s=RUN_S,
+            interval_s=POLL_S,
+        )
+        return text in self.text
 
     def kill(self) -> None:
         """`kill -9`."""
@@ -53,15 +54,15 @@ class Run:
 
     def command_of(self, name: str) -> list[str]:
         """The command line that it prints for a new member."""
-        assert self.wait_told(f"Start {name}"), self.text
-        assert self.wait_told("--initial-cluster-state=existing"), self.text
+        assert self.wait_for_output(f"Start {name}"), self.text
+        assert self.wait_for_output("--initial-cluster-state=existing"), self.text
         (found,) = re.findall(rf"(etcd \\\n  --name={name} (?:.*\\\n)*.*\n)", self.text)
         return shlex.split(found.replace("\\\n", ""))
 
 
 @contextmanager
-def runs_in(folder: Path) -> Iterator[Callable[..., Run]]:
-    """What begins runs; those that have not ended are killed in the end."""
+def background_runs(folder: Path) -> Iterator[Callable[..., Run]]:
+    """Yield a function that starts a `Run`. All of them are killed when the block ends."""
     begun: list[Run] = []
 
     def begin(*words: str, env: Mapping[str, str] | None = None) -> Run:
@@ -75,7 +76,7 @@ def runs_in(folder: Path) -> Iterator[Callable[..., Run]]:
             run.kill()
 
 
-def start_as_told(cluster: Cluster, kind: str, told: Sequence[str]) -> int:
+def start_with_printed_flags(cluster: Cluster, kind: str, told: Sequence[str]) -> int:
     """Start a new member with the flags that a run has printed; its index in the cluster."""
     flags = dict(word.split("=", 1) for word in told[1:])
     peers, clients = (urlsplit(flags[f"--listen-{who}-urls"]) for who in ("peer", "client"))

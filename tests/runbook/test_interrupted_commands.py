@@ -17,11 +17,11 @@ from kvorum.proto.rpc_pb2 import DeleteRangeRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.robustness.replacing import change_program
-from tests.runbook.backing_up import keys_in
-from tests.runbook.changing import Run, runs_in, start_as_told
+from tests.runbook.background import Run, background_runs, start_with_printed_flags
+from tests.runbook.backups import keys_in
 from tests.runbook.commands import own_address
-from tests.runbook.operating import answer_of
-from tests.runbook.test_defrag_by_rule import write_old_revisions
+from tests.runbook.ops_cli import answer_of
+from tests.runbook.test_defrag_command import write_old_revisions
 from tests.runbook.test_member_changes import KINDS, at, new_flags
 from tests.runbook.writer import Writer
 
@@ -38,7 +38,7 @@ def under_load(kinds: list[str], folder: Path) -> Iterator[tuple[Cluster, Writer
     with (
         start_cluster(kinds) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,
-        runs_in(folder) as begin,
+        background_runs(folder) as begin,
     ):
         yield cluster, writer, begin
         writer.close()
@@ -72,15 +72,15 @@ def test_a_cluster_grows_and_shrinks(kinds: list[str], tmp_path: Path) -> None:
             for number, point in enumerate(points):
                 run = begin(*grow)
                 if number == 1:
-                    start_as_told(cluster, kinds[1], run.command_of(name))
-                run.wait_told(point)
+                    start_with_printed_flags(cluster, kinds[1], run.command_of(name))
+                run.wait_for_output(point)
                 run.kill()
         begin(*grow).wait_done()
         assert len(answer_of("member", "list", at(cluster))["members"]) == 5
         shrink = ["member", "scale", "3", at(cluster)]
         for _ in range(2):
             run = begin(*shrink)
-            run.wait_told("remove")
+            run.wait_for_output("remove")
             run.kill()
         begin(*shrink).wait_done()
         told = answer_of("member", "list", at(cluster))
@@ -100,8 +100,8 @@ def test_a_member_joins_and_leaves(kinds: list[str], tmp_path: Path) -> None:
         for point in points:
             run = begin(*add)
             if point == "caught up":
-                fourth = start_as_told(cluster, kinds[1], run.command_of("m4"))
-            run.wait_told(point)
+                fourth = start_with_printed_flags(cluster, kinds[1], run.command_of("m4"))
+            run.wait_for_output(point)
             run.kill()
         begin(*add).wait_done()
         assert len(answer_of("member", "list", at(cluster))["members"]) == 4
@@ -168,7 +168,7 @@ def test_the_doctor_finds_no_problem(kinds: list[str], tmp_path: Path) -> None:
 
 @each_kind
 def test_the_newest_survivor_goes_on(kinds: list[str], tmp_path: Path) -> None:
-    with start_cluster(kinds) as cluster, runs_in(tmp_path) as begin:
+    with start_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
         with Writer([cluster.endpoints[cluster.wait_leader()]]) as writer:
             write_old_revisions(cluster, cluster.wait_leader())
         cluster.wait_equal_hashes()
@@ -235,7 +235,7 @@ def test_members_are_upgraded(kinds: list[str], tmp_path: Path) -> None:
         moved: list[str] = []
         while len(moved) < 3:
             run = begin(*words)
-            assert run.wait_told(f"stop it, and start {version}"), run.text
+            assert run.wait_for_output(f"stop it, and start {version}"), run.text
             (line,) = [one for one in run.text.splitlines() if f"start {version}" in one]
             run.kill()
             name = line.partition(":")[0]

@@ -17,11 +17,11 @@ from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.commands import wait_until
-from tests.runbook.operating import DEADLINE_S, DONE, KVORUM, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.runbook.test_maintaining import QUOTA_BYTES, fill
+from tests.runbook.ops_cli import DEADLINE_S, DONE, KVORUM, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.writer import Writer
 from tests.servers import free_port, server_environment, start_server
+from tests.waiting import wait_until
 
 RULE = "dbQuotaUsage > 0.8 || dbSize - dbSizeInUse > 1024*1024"
 VALUE = b"x" * 100_000

@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import start_cluster
-from tests.runbook.backing_up import keys_in
-from tests.runbook.commands import output_of, wait_until
-from tests.runbook.operating import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.runbook.test_upgrade_exchange import QUICK
+from tests.runbook.backups import keys_in
+from tests.runbook.commands import output_of
+from tests.runbook.ops_cli import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.test_upgrade_local import QUICK
+from tests.waiting import wait_until
 
 VERSION_ROW = b"clusterVersion3.5.0"
 ONLY_SOCKET_FILES = """\

@@ -12,10 +12,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.cluster import Cluster, command_of, start_cluster, wait_for
-from tests.runbook.commands import get, output_of, wait_until
+from tests.cluster import Cluster, command_of, start_cluster
+from tests.runbook.commands import get, output_of
 from tests.runbook.writer import Writer
 from tests.servers import under_test_is_stock
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format"),
@@ -36,12 +37,12 @@ def cluster() -> Iterator[Cluster]:
 
 
 def wait_version(cluster: Cluster, version: str) -> None:
-    def agreed() -> bool | None:
+    def agreed() -> bool:
         ports = [cluster.members[index].client_port for index in cluster.running()]
         told = [json.loads(get("127.0.0.1", "/version", port)[1]) for port in ports]
-        return all(one["etcdcluster"] == version for one in told) or None
+        return all(one["etcdcluster"] == version for one in told)
 
-    wait_for(agreed, VERSION_S, f"the cluster's version does not become {version}")
+    wait_until(agreed, f"the cluster's version does not become {version}")
 
 
 def downgrade(cluster: Cluster, *arguments: str) -> str:

@@ -18,8 +18,8 @@ from kvorum.errors import LeaseNotFoundError, PermissionDeniedError
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
 from tests.random_requests import Connection
-from tests.runbook.commands import wait_until
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 PASSWORD, WRONG, VALUE = "pa55word", "wr0ng", b"va1ue"
 PADDING = [{"request_txn": {"compare": [{"key": b"c"}] * 60}}] * 60

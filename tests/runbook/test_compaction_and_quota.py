@@ -18,9 +18,10 @@ import pytest
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CompactionRequest, StatusRequest
 from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import CLIENTS, DEADLINE_S, etcdctl, output_of, wait_until
+from tests.runbook.commands import CLIENTS, DEADLINE_S, etcdctl, output_of
 from tests.servers import Server, server_environment, start_server, under_test_is_stock
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 QUOTA_BYTES = 2 << 20
 VALUE = b"x" * (64 << 10)

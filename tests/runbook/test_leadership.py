@@ -8,10 +8,11 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import etcdctl, output_of, wait_until
+from tests.runbook.commands import etcdctl, output_of
 from tests.runbook.writer import Writer
+from tests.waiting import wait_until
 
 NO_LEADER_S_MAX = 20.0
 TOLD_S_MAX = 5.0
@@ -100,11 +101,7 @@ def test_M4_a_leader_that_is_cut_off_steps_down_and_takes_no_change() -> None:
         assert output_of(own, "put", "k", "before") == "OK\n"
         assert cluster.proxy is not None
         cluster.proxy.cut([alone], others)
-        wait_for(
-            lambda: True if leader_by(cluster, alone) == 0 else None,
-            NO_LEADER_S_MAX,
-            "the leader does not step down",
-        )
+        wait_until(lambda: leader_by(cluster, alone) == 0, "the leader does not step down")
         # Nobody leads this member: changes and reads that must be new are refused, old reads not.
         refused = etcdctl(own, "put", "k", "never")
         assert refused.returncode == 1
@@ -125,11 +122,7 @@ def test_M4_without_a_majority_no_change_is_accepted() -> None:
             assert output_of(f"--endpoints={target}", "put", "k", "v") == "OK\n"
         for lost in (1, 2):
             cluster.kill(lost)
-        wait_for(
-            lambda: True if leader_by(cluster, 0) == 0 else None,
-            NO_LEADER_S_MAX,
-            "the last member goes on knowing a leader",
-        )
+        wait_until(lambda: leader_by(cluster, 0) == 0, "the last member goes on knowing a leader")
         left = f"--endpoints={cluster.targets[0]}"
         before = cluster.status(0).header.revision
         for words in (("put", "k", "never"), ("del", "k"), ("lease", "grant", "60")):

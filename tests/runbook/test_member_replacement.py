@@ -11,10 +11,11 @@ import shutil
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster, wait_for
-from tests.runbook.commands import CLIENTS, etcdctl, wait_until
+from tests.cluster import Cluster, start_cluster
+from tests.runbook.commands import CLIENTS, etcdctl
 from tests.runbook.writer import Writer
 from tests.servers import free_port
+from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 
@@ -33,7 +34,7 @@ def add(cluster: Cluster, endpoints: str, name: str, peer_url: str, client: tupl
         return done.stdout if done.returncode == 0 else None
 
     cluster.wait_open_to_changes()
-    return wait_for(added, DEADLINE_S, "the member is not added")
+    return wait_until(added, "the member is not added")
 
 
 def start_added(cluster: Cluster, printed: str, peer_port: int, kind: str = "kvorum") -> int:
@@ -121,9 +122,8 @@ def test_R2_a_member_that_is_removed_while_it_runs_stops_serving() -> None:
         )
         endpoints = endpoints_of(cluster, removed)
         cluster.wait_open_to_changes()
-        wait_for(
-            lambda: etcdctl(endpoints, "member", "remove", member_id).returncode == 0 or None,
-            DEADLINE_S,
+        wait_until(
+            lambda: etcdctl(endpoints, "member", "remove", member_id).returncode == 0,
             "the member is not removed",
         )
         assert member.wait_exit(DEADLINE_S) == 0
@@ -155,9 +155,8 @@ def test_R6_three_members_become_five() -> None:
             cluster.kill(gone)
         cluster.wait_leader(other_than=leader)
         left = endpoints_of(cluster, leader, other)
-        wait_for(
-            lambda: etcdctl(left, "put", "still", "here").returncode == 0 or None,
-            DEADLINE_S,
+        wait_until(
+            lambda: etcdctl(left, "put", "still", "here").returncode == 0,
             "three of five members do not serve",
         )
 
@@ -178,7 +177,7 @@ def lose_and_replace(cluster: Cluster, lost: int, living: list[int], name: str) 
             etcdctl(endpoints, "member", "remove", one)
         return listed.returncode == 0 and not ids
 
-    wait_until(removed, "the lost member is removed", DEADLINE_S)
+    wait_until(removed, "the lost member is removed")
     peer_port = free_port()
     url = f"http://127.0.0.1:{peer_port}"
     printed = add(cluster, endpoints, name, url, CLIENTS["ours"])

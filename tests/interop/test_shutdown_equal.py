@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import wait_for
 from tests.servers import Server, server_command, start_server
 from tests.stock import require_stock_35
+from tests.waiting import wait_until
 
 STEP_S = 30.0
 TOLD = '"msg":"received signal; shutting down"'
@@ -42,7 +42,7 @@ def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.S
     with start_server(kind_of(kind)) as server:
         if kind == "stock":  # it serves clients before it handles signals
             notified = "notifying init daemon"
-            wait_for(lambda: notified in server.log_text() or None, STEP_S, "no signal handler")
+            wait_until(lambda: notified in server.log_text(), "no signal handler")
         assert end_by(server, number, server.pid) == -number
 
 
@@ -56,9 +56,7 @@ def test_a_signal_ends_a_member_that_waits_for_the_others(kind: str) -> None:
         others = f"{server.name}={server.peer_url},other=http://127.0.0.1:1"
         server.extra_flags.append(f"--initial-cluster={others}")
         server.start()
-        wait_for(
-            lambda: "started remote peer" in server.log_text() or None, STEP_S, "nothing happened"
-        )
+        wait_until(lambda: "started remote peer" in server.log_text(), "nothing happened")
         assert server.terminate() == -signal.SIGTERM
 
 
