@@ -48,7 +48,7 @@ from tests.runbook.backups import (
 from tests.runbook.ops_cli import KVORUM, answer_of, kvorum
 from tests.servers import server_environment, start_server
 from tests.stock import stock_35
-from tests.unit.cli.kvorum.test_interface import BACKUP
+from tests.unit.cli.kvorum.test_kvorum_interface import BACKUP
 from tests.waiting import async_wait_until, in_time, wait_until
 
 

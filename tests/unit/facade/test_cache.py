@@ -1,4 +1,4 @@
-"""The cache of `Etcd` and `AsyncEtcd`. test_model.py compares its contents with a dict."""
+"""The cache of `Etcd` and `AsyncEtcd`. test_etcd_model.py compares its contents with a dict."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from kvorum.mvcc.txn_fast_path import compare_and_put
 from kvorum.proto.fast_path import parse_fast_txn
 from kvorum.proto.rpc_pb2 import TxnRequest
 from tests.unit.mvcc.stores import delete_op, open_client
-from tests.unit.proto.test_plain import kube_txn
+from tests.unit.proto.test_fast_path import kube_txn
 
 KEYS = st.sampled_from([b"a", b"b", b"c" * 110])
 LEASE = 7

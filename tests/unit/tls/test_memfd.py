@@ -23,7 +23,7 @@ from kvorum.tls import memfd
 from tests import chains
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
-from tests.unit.tls.test_acceptance import files, issued
+from tests.unit.tls.test_verifier import files, issued
 
 BUILD_DEPENDENT = re.compile(
     r"\b(?:os\.(?:memfd_create|MFD_|pidfd_|P_PIDFD|copy_file_range|RWF_|eventfd|getrandom|timerfd_)"

@@ -17,7 +17,7 @@ from kvorum.client.calls import methods
 from kvorum.errors import StatusError
 from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, start_server
-from tests.unit.cli.shared.test_imports import imported_by
+from tests.unit.cli.shared.test_program_imports import imported_by
 
 LIBRARY = "--max-recv-bytes=100000000"
 """What only the client library can do."""

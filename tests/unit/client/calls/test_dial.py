@@ -25,7 +25,7 @@ from tests.chains import Case, authority, member
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
 from tests.unit.server.members import eventually
-from tests.unit.tls.test_acceptance import ACCEPTED, REJECTED, files, issued, named
+from tests.unit.tls.test_verifier import ACCEPTED, REJECTED, files, issued, named
 
 CASES = ACCEPTED | {kind: lambda kind=kind: issued(member(kind)) for kind in ("ed25519", "p521")}
 

@@ -29,7 +29,7 @@ from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session, use_chain
 from tests.chains import SERVER, Case, authority, member, name
 from tests.runbook.ops_cli import kvorum
-from tests.unit.tls.test_acceptance import ACCEPTED, CA, files, issued, named, usage
+from tests.unit.tls.test_verifier import ACCEPTED, CA, files, issued, named, usage
 
 WAIT_S = 30.0
 NETSCAPE_SGC, MICROSOFT_SGC = "2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"

@@ -27,7 +27,8 @@ from kvorum.tls.reload import Reloaded
 from tests.certificates import Certificates, Pair
 from tests.seeds import seeds
 from tests.unit.tls import hostile
-from tests.unit.tls.test_chains import (
+from tests.unit.tls.test_contexts import info
+from tests.unit.tls.test_contexts_chains import (
     INTERMEDIATE,
     LEAF,
     ROOT,
@@ -36,8 +37,7 @@ from tests.unit.tls.test_chains import (
     connect,
     write,
 )
-from tests.unit.tls.test_contexts import info
-from tests.unit.tls.test_limits import meet, remote_context
+from tests.unit.tls.test_session_limits import meet, remote_context
 
 
 def point(link: Path, target: Path) -> None:

@@ -39,7 +39,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.storage import Backend
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
-from tests.unit.proto.test_plain import kube_txn
+from tests.unit.proto.test_fast_path import kube_txn
 
 LEASED = {1: [b"a1"], 2: [b"a1", b"z"]}
 KEYS = [b"a", b"a\0", b"b", b"c", b"d"]

@@ -21,7 +21,7 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from tests.unit.client.fakes import FakeMember, Proxy, serving, until
-from tests.unit.client.watched import WatchedMember, revisions
+from tests.unit.client.watch_member import WatchedMember, revisions
 
 
 async def test_many_watches_share_one_stream_and_get_their_own_events() -> None:

@@ -30,7 +30,7 @@ from tests.unit.client.calls.test_token import GuardedMember
 from tests.unit.client.calls.test_transport import go_away
 from tests.unit.client.fakes import serving
 from tests.unit.server.members import eventually
-from tests.unit.tls.test_acceptance import issued
+from tests.unit.tls.test_verifier import issued
 from tests.waiting import in_time
 
 READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)

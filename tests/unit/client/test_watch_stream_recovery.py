@@ -34,7 +34,7 @@ from kvorum.proto.rpc_pb2 import (
 from tests.interop.test_client_auth import ann, member_with_users, next_value
 from tests.servers import Server, free_port, start_server
 from tests.unit.client.fakes import Proxy, fail, serving, until
-from tests.unit.client.watched import WatchedMember, revisions
+from tests.unit.client.watch_member import WatchedMember, revisions
 from tests.unit.embed.test_member import config_of
 
 QUICK = ClientOptions(timeout_s=20, watch_progress_interval_s=0.02, retry_delay_s_max=0.02)

@@ -28,7 +28,7 @@ from kvorum.tls.verifier import Verifier
 from tests.chains import Case, authority, key_of, member, name
 from tests.seeds import seeds
 from tests.unit.tls import hostile
-from tests.unit.tls.test_acceptance import CA, files, issued, named
+from tests.unit.tls.test_verifier import CA, files, issued, named
 
 CPU_S_MAX = 0.05
 LOG_BYTES_MAX = 2000
