@@ -230,10 +230,10 @@ class LeaseRenewer:
         return keep_alive
 
     def remove(self, keep_alive: KeepAlive) -> None:
-        kept = self._leases.get(keep_alive.lease_id, [])
-        if keep_alive in kept:
-            kept.remove(keep_alive)
-        if not kept:
+        keep_alives = self._leases.get(keep_alive.lease_id, [])
+        if keep_alive in keep_alives:
+            keep_alives.remove(keep_alive)
+        if not keep_alives:
             self._leases.pop(keep_alive.lease_id, None)
             self._due.pop(keep_alive.lease_id, None)
 
@@ -248,7 +248,9 @@ class LeaseRenewer:
         self._fail_all(ClientClosedError())
 
     def _fail_all(self, error: WireError) -> None:
-        for keep_alive in [keep_alive for kept in self._leases.values() for keep_alive in kept]:
+        for keep_alive in [
+            keep_alive for keep_alives in self._leases.values() for keep_alive in keep_alives
+        ]:
             keep_alive.fail(error)
 
     async def _run(self) -> None:
@@ -269,9 +271,9 @@ class LeaseRenewer:
 
     async def _serve(self, stream: _Stream) -> None:
         """Write and read until either fails, and raise the reason, or return to dial again."""
-        for lease_id, kept in self._leases.items():
+        for lease_id, keep_alives in self._leases.items():
             self.renew(lease_id)  # a request on an earlier stream may have been lost
-            for keep_alive in kept:
+            for keep_alive in keep_alives:
                 keep_alive.unanswered = False
         sent: _SendTimes = {}
         reader = asyncio.create_task(self._read(stream, sent), name="kvorum-keep-alive-reader")
@@ -285,7 +287,11 @@ class LeaseRenewer:
             stream.cancel()
             raise
         self._transport.redial(stream.endpoint)
-        intervals_s = (one.interval_s for kept in self._leases.values() for one in kept)
+        intervals_s = (
+            keep_alive.interval_s
+            for keep_alives in self._leases.values()
+            for keep_alive in keep_alives
+        )
         timer = asyncio.get_running_loop().call_later(
             2 * max(intervals_s, default=0), reader.cancel
         )
@@ -328,15 +334,15 @@ class LeaseRenewer:
                 self._has_due.clear()
                 await self._has_due.wait()
             lease_id, _ = self._due.popitem(last=False)
-            kept = self._leases[lease_id]
-            if all(keep_alive.unanswered for keep_alive in kept):
+            keep_alives = self._leases[lease_id]
+            if all(keep_alive.unanswered for keep_alive in keep_alives):
                 if len(self._transport.ring) == 1:
                     return
                 raise ConnectionLostError(
                     "no response to a keep-alive request", stream.endpoint.text
                 )
             sent.setdefault(lease_id, deque()).append(monotonic())
-            for keep_alive in kept:
+            for keep_alive in keep_alives:
                 keep_alive.on_request()
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
 

@@ -100,11 +100,11 @@ class Maintenance(Service):
         if member_id or alarm != NONE:
             request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=alarm)
             return await self._call(ALARM, request, timeout_s)
-        found = AlarmResponse()
-        for one in (await self.alarms(timeout_s=timeout_s)).alarms:
-            response = await self.disarm(one.memberID, one.alarm, timeout_s=timeout_s)
-            found.alarms.extend(response.alarms)
-        return found
+        disarmed = AlarmResponse()
+        for active in (await self.alarms(timeout_s=timeout_s)).alarms:
+            response = await self.disarm(active.memberID, active.alarm, timeout_s=timeout_s)
+            disarmed.alarms.extend(response.alarms)
+        return disarmed
 
     async def defragment(
         self, endpoint: str | None = None, *, timeout_s: Timeout = DEFAULT

@@ -39,10 +39,10 @@ class Progress:
 
 
 def is_reliable_version(version: str) -> bool:
-    found = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
-    if found is None:
+    parts = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
+    if parts is None:
         return False
-    major, minor, patch = map(int, found.groups())
+    major, minor, patch = map(int, parts.groups())
     first = FIRST_RELIABLE_PATCH.get((major, minor))
     return (major, minor) > (3, 5) if first is None else patch >= first
 

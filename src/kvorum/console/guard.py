@@ -1,4 +1,4 @@
-"""Who is answered: the checks of Host, Origin and the token, and every response's headers.
+"""Validates Host, Origin and the bearer token, and defines the security headers of responses.
 
 The token travels in a header and not in a cookie, which the browser would also send to other ports
 of the host. So no other site can make a browser send it. The page has no data, and needs none.
@@ -53,7 +53,7 @@ class Guard:
         headers = Headers(scope=scope)
         host = headers.get("host", "").lower()
         match = _HOST.fullmatch(host)
-        if match is None or not self.identity.is_called(match[1]):
+        if match is None or not self.identity.matches_host(match[1]):
             return error_response(421, "host", "the console is not served under this host name")
         origin = f"{scope['scheme']}://{host}"
         if headers.get("origin", origin) != origin:

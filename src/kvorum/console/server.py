@@ -59,7 +59,7 @@ def plan_listener(listen: str, cert_file: str, key_file: str) -> Listener:
     if cert_file:
         cert = read_chain(cert_file)[0]
         identity = PeerIdentity("", cert.dns_names, cert.addresses)
-        if not identity.is_called(host):
+        if not identity.matches_host(host):
             names = [name for name in (*cert.dns_names, *cert.addresses) if "*" not in name]
             if not (names and is_wildcard(address)):
                 raise ConfigError(f"--listen-cert {cert_file} is not valid for {host}")

@@ -50,7 +50,7 @@ class _Loop:
         selector.select = partial(self._select, selector.select)
         self.loop = asyncio.SelectorEventLoop(selector)
         self.thread_id = 0
-        self.kept: set[object] = set()
+        self.strong_references: set[object] = set()
         """Tasks and clients that nothing else refers to."""
         self._submitted: deque[Callable[[], object]] = deque()
         self._is_woken = False
@@ -59,14 +59,14 @@ class _Loop:
 
     @staticmethod
     def current() -> _Loop:
-        if (found := _loops.get(os.getpid())) is None:
+        if (registered := _loops.get(os.getpid())) is None:
             new = _Loop()
-            found = _loops.setdefault(os.getpid(), new)
-            if found is new:
+            registered = _loops.setdefault(os.getpid(), new)
+            if registered is new:
                 threading.Thread(target=new._run, name="kvorum-client", daemon=True).start()
             else:
                 new.loop.close()
-        return found
+        return registered
 
     def check_caller(self) -> None:
         if self.thread_id == threading.get_ident():
@@ -95,8 +95,8 @@ class _Loop:
     def start(self, work: Coroutine[Any, Any, object]) -> None:
         """Start `work` from the loop's own thread."""
         task = self.loop.create_task(work)
-        self.kept.add(task)
-        task.add_done_callback(self.kept.discard)
+        self.strong_references.add(task)
+        task.add_done_callback(self.strong_references.discard)
 
     def submit(self, callback: Callable[[], object]) -> None:
         """Schedule a callback from any thread. Concurrent ones share one wake-up of the loop."""
@@ -308,7 +308,7 @@ def _close(twin: Any, pid: int) -> None:
     if pid == os.getpid() and not twin._context.resources:
         _Loop.current().spawn(twin.close)
     else:
-        _loops[pid].kept.add(twin)
+        _loops[pid].strong_references.add(twin)
 
 
 class BlockingWatch(Blocking):

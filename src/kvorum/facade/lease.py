@@ -19,18 +19,18 @@ class AsyncLease(Resource):
     def __init__(self, context: Context[Any], ttl_s: int) -> None:
         super().__init__(context)
         self._ttl_s = checked_ttl(ttl_s)
-        self._kept: KeepAlive | None = None
+        self._keep_alive: KeepAlive | None = None
 
     @property
     def id(self) -> int:
-        return self._started(self._kept).lease_id
+        return self._started(self._keep_alive).lease_id
 
     @property
     def is_alive(self) -> bool:
         """Whether the lease is still being renewed. Sends no request."""
         # `is_done` may change the keep-alive, so other threads must not reach that case.
-        kept = self._kept
-        return kept is not None and monotonic() < kept.ends_s and not kept.is_done
+        keep_alive = self._keep_alive
+        return keep_alive is not None and monotonic() < keep_alive.ends_s and not keep_alive.is_done
 
     async def remaining_ttl_s(self) -> int:
         """Ask the cluster for the remaining seconds: -1 if the lease has ended."""
@@ -38,7 +38,7 @@ class AsyncLease(Resource):
 
     async def wait_lost(self) -> None:
         """Wait until the lease has expired or was revoked."""
-        await self._started(self._kept).wait_done()
+        await self._started(self._keep_alive).wait_done()
 
     async def revoke(self) -> None:
         """Revoke the lease and delete its keys. If no member is reachable, it expires instead."""
@@ -46,14 +46,14 @@ class AsyncLease(Resource):
 
     async def _start(self) -> None:
         leases = self._context.client.leases
-        self._kept = leases.keep_alive((await leases.grant(self._ttl_s)).ID)
+        self._keep_alive = leases.keep_alive((await leases.grant(self._ttl_s)).ID)
         async with self._context.time_limit():
-            await anext(self._kept)  # only a renewal gives a reliable expiry time
+            await anext(self._keep_alive)  # only a renewal gives a reliable expiry time
 
     async def _stop(self) -> None:
-        if self._kept is None:
+        if self._keep_alive is None:
             return
-        self._kept.cancel()
+        self._keep_alive.cancel()
         client = self._context.client
         backoff = client.transport.backoff()
         try:

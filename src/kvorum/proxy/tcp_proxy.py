@@ -66,7 +66,7 @@ class Gateway:
         self._retry_delay_s = retry_delay_s
         self._log = log
         self.acceptor = acceptor
-        self._turn = -1
+        self._rotation = -1
         self._retrying: asyncio.Task[None] | None = None
         self.ends: set[ProxyConnection] = set()
         """The open client connections."""
@@ -100,10 +100,10 @@ class Gateway:
 
     def _in_turn(self) -> list[Remote]:
         """Return all remotes in dial order: round-robin first, inactive ones last."""
-        self._turn += 1
+        self._rotation += 1
         rest = sorted(self._remotes, key=lambda one: (not one.is_active, one.priority))
         best = [one for one in rest if one.is_active and one.priority == rest[0].priority]
-        first = self._turn % len(best) if best else 0
+        first = self._rotation % len(best) if best else 0
         return best[first:] + best[:first] + rest[len(best) :]
 
     def _activate(self, remote: Remote) -> None:

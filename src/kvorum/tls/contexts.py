@@ -133,7 +133,7 @@ class _Side:
                 text = f"tls: failed to verify certificate: x509: {error}"
                 raise RejectedError(text, alert) from None
         is_allowed = (not info.allowed_cns or holder.common_name in info.allowed_cns) and (
-            not info.allowed_hostnames or any(map(holder.is_called, info.allowed_hostnames))
+            not info.allowed_hostnames or any(map(holder.matches_host, info.allowed_hostnames))
         )
         if not is_allowed:
             raise RejectedError("client certificate authentication failed")

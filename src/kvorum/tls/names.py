@@ -33,7 +33,7 @@ class PeerIdentity(NamedTuple):
     addresses: tuple[str, ...] = ()
     """IP addresses in canonical form."""
 
-    def is_called(self, host: str) -> bool:
+    def matches_host(self, host: str) -> bool:
         """Return whether the certificate is valid for a host name or IP address."""
         address = canonical_address(host.removeprefix("[").removesuffix("]"))
         if address:
@@ -42,7 +42,7 @@ class PeerIdentity(NamedTuple):
 
     def check_host(self, host: str) -> None:
         """Raise PermissionError unless the certificate is valid for `host`."""
-        if self.is_called(host):
+        if self.matches_host(host):
             return
         names = ", ".join((*self.dns_names, *self.addresses))
         if not names and _covers(self.common_name, host):
@@ -95,7 +95,7 @@ def names_to_look_up(holder: PeerIdentity, address: str) -> tuple[str, ...]:
     Raises:
         PermissionError: The certificate has only other IP addresses.
     """
-    if not (holder.dns_names or holder.addresses) or holder.is_called(address):
+    if not (holder.dns_names or holder.addresses) or holder.matches_host(address):
         return ()
     if not holder.dns_names:
         known = ", ".join(holder.addresses)

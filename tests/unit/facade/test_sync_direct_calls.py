@@ -24,14 +24,14 @@ from kvorum.client.calls import blocking, direct
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.chains import member
+from tests.seeds import SEED
 from tests.unit.client.calls.h2_server import ECHO, EchoServer, Peer
 from tests.unit.client.calls.test_dial import secured
 from tests.unit.client.calls.test_token import GuardedMember
 from tests.unit.client.calls.test_transport import go_away
 from tests.unit.client.fakes import serving
-from tests.unit.server.members import eventually
 from tests.unit.tls.test_verifier import issued
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
 
@@ -40,7 +40,7 @@ READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
 def always_direct(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(direct, "CALLS_BEFORE_DIAL", 0)
     monkeypatch.setattr(direct, "IDLE_S", 60)
-    monkeypatch.setattr(direct, "patience_s", lambda _: 30)
+    monkeypatch.setattr(direct, "optional_step_timeout_s", lambda _: 30)
 
 
 async def echo(
@@ -70,7 +70,7 @@ async def busy(server: EchoServer, ssl: Any = None, **settings: Any) -> AsyncIte
 @pytest.mark.parametrize("is_secured", [False, True])
 async def test_messages_of_any_size(tmp_path: Path, is_secured: bool) -> None:
     context, tls = secured(tmp_path, issued(member())) if is_secured else (None, None)
-    rng = random.Random(1)
+    rng = random.Random(SEED)
     server = EchoServer(rng, {SettingCodes.INITIAL_WINDOW_SIZE: 20_000})
     async with busy(server, context, tls=tls) as etcd:
         before = server.peers[0].sent_bytes
@@ -122,18 +122,22 @@ async def test_a_waiting_call_ends_by_deadline_keepalive_or_close(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(blocking, "KEEPALIVE_TIME_S_MIN", 0)
-    options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=1)
+    options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=3600)
     server = EchoServer()
     async with busy(server, options=options) as etcd:
         server.intercept = lambda *_: True
         with pytest.raises(DeadlineExceededError):
             await echo(etcd, timeout_s=0.05)
-        await eventually(lambda: server.requests and not server.peers[1].h2.open_inbound_streams)
+        await async_wait_until(
+            lambda: server.requests and not server.peers[1].h2.open_inbound_streams
+        )
         server.peers[1].is_silent = True
+        (silenced,) = etcd._start().direct._connections.values()
+        silenced._ping_timeout_s = 0.01
         with pytest.raises(ConnectionLostError, match="keepalive ping failed"):
             await echo(etcd, timeout_s=None)
         call = asyncio.create_task(echo(etcd, timeout_s=None))
-        await eventually(lambda: len(server.peers) == 3 and server.peers[2].pings > 0)
+        await async_wait_until(lambda: len(server.peers) == 3 and server.peers[2].pings > 0)
         etcd.close()
         with pytest.raises(ClientClosedError):
             await call
@@ -168,7 +172,7 @@ def test_an_interrupted_call_leaves_the_client_usable(
     etcd: Etcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C may come at any point of a response."""
-    rng, read = random.Random(2), blocking.BlockingConnection._read
+    rng, read = random.Random(SEED), blocking.BlockingConnection._read
 
     def interrupted_read(self: blocking.BlockingConnection) -> bool:
         assert threading.current_thread() is threading.main_thread()

@@ -10,7 +10,7 @@ HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1
 
 
 @pytest.mark.parametrize(
-    ("host", "is_called"),
+    ("host", "matches_host"),
     [
         ("one.example", True),
         ("ONE.example.", True),
@@ -28,8 +28,8 @@ HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1
         ("", False),
     ],
 )
-def test_a_certificate_is_good_for_its_hosts(host: str, is_called: bool) -> None:
-    assert HOLDER.is_called(host) is is_called
+def test_a_certificate_is_good_for_its_hosts(host: str, matches_host: bool) -> None:
+    assert HOLDER.matches_host(host) is matches_host
 
 
 def test_a_member_comes_from_where_its_certificate_says() -> None:

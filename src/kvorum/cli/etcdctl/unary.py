@@ -15,7 +15,7 @@ from time import monotonic, perf_counter_ns
 from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
 from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
 from kvorum.cli.shared.settings import Settings, tls_options
-from kvorum.client.calls.blocking import BlockingConnection, patience_s
+from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
@@ -84,7 +84,7 @@ def _run_with_library(
 def show_if_healthy(settings: Settings, key: bytes) -> bool:
     """Print the endpoints' health if all prove healthy at once, and return whether they did."""
     healths = []
-    limit_s = patience_s(settings.command_timeout_s)
+    limit_s = optional_step_timeout_s(settings.command_timeout_s)
     for endpoint in settings.endpoints:
         start_ns = perf_counter_ns()
         if (connection := _dial(settings, endpoint)) is None:
@@ -125,7 +125,9 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
     except (OSError, ConfigError):
         return None
     keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
-    end_s = monotonic() + patience_s(min(settings.command_timeout_s, settings.dial_timeout_s))
+    end_s = monotonic() + optional_step_timeout_s(
+        min(settings.command_timeout_s, settings.dial_timeout_s)
+    )
     for family, *_, address in addresses:
         connection = BlockingConnection(endpoint, authority, RECEIVE_BYTES_MAX, keepalive_s)
         left_s = end_s - monotonic()

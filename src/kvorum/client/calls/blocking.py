@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from kvorum.client.calls.token import Metadata
 
-PATIENCE_S: Final = 0.25
+OPTIONAL_STEP_TIMEOUT_S: Final = 0.25
 """The longest that an optional step, such as a dial, may delay the transport."""
 _READ_BYTES: Final = 64 * 1024
 _CATCH_UP_READS_MAX: Final = 16
@@ -42,9 +42,13 @@ _WAIT_S_MAX: Final = 3600.0
 _NEVER: Final = float("inf")
 
 
-def patience_s(timeout_s: float | None) -> float:
+def optional_step_timeout_s(timeout_s: float | None) -> float:
     """Return how long an optional step may take, leaving most of `timeout_s` to the transport."""
-    return PATIENCE_S if timeout_s is None else min(PATIENCE_S, timeout_s / 4)
+    return (
+        OPTIONAL_STEP_TIMEOUT_S
+        if timeout_s is None
+        else min(OPTIONAL_STEP_TIMEOUT_S, timeout_s / 4)
+    )
 
 
 class BlockingConnection:

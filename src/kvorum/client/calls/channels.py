@@ -69,7 +69,7 @@ class Channels:
                 limit_s, reason = dial_s, DIAL_TIMED_OUT
             try:
                 async with asyncio.timeout(limit_s):
-                    await connection.changed()
+                    await connection.wait_changed()
             except TimeoutError:
                 raise ConnectionFailedError(reason, endpoint.text) from None
             if is_dialing and http2.is_draining and not self.closed:

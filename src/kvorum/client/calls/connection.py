@@ -49,7 +49,7 @@ class Connection(asyncio.Protocol):
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
         self._dialed_s = self._caught_up_s = self._received_s
         self.raw: socket.socket | None = None
-        self._greeted = asyncio.Event()
+        self._preface_received = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.http2 = ClientConnection(self._schedule_flush, LIMITS)
         self.task = self.loop.create_task(self._run(dial), name="kvorum-connection")
@@ -59,7 +59,7 @@ class Connection(asyncio.Protocol):
         try:
             async with asyncio.timeout(max(self._options.dial_timeout_s, DIAL_S_MIN)):
                 self.raw = await dial(self.endpoint, self)
-                await self._greeted.wait()
+                await self._preface_received.wait()
         except (OSError, ConfigError) as error:  # the system's CAs are read on first use
             self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
             return
@@ -105,7 +105,7 @@ class Connection(asyncio.Protocol):
                 pass  # the transport is about to report it
             await asyncio.sleep(0)
 
-    async def changed(self) -> None:
+    async def wait_changed(self) -> None:
         """Wait until the connection may have become able to open a stream, or has ended."""
         waiter = self.loop.create_future()
         self._waiters[waiter] = None
@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
             await waiter
         except asyncio.CancelledError:
             self._waiters.pop(waiter, None)
-            self.loop.call_soon(self._settle)  # pass on a free stream that was meant for us
+            self.loop.call_soon(self._wake_waiters)  # pass on a free stream that was meant for us
             raise
 
     def open(self, headers: bytes, body: bytes | None, receiver: ResponseReceiver) -> Stream:
@@ -144,7 +144,7 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
             self._transport = None
-        self._settle()
+        self._wake_waiters()
 
     def _schedule_flush(self) -> None:
         if not self._is_flush_scheduled and self._transport is not None:
@@ -166,9 +166,9 @@ class Connection(asyncio.Protocol):
         if transport is not None and (http2.closing or (http2.is_draining and not http2.streams)):
             self._close(CLOSED)
         elif self._waiters:
-            self._settle()
+            self._wake_waiters()
 
-    def _settle(self) -> None:
+    def _wake_waiters(self) -> None:
         """Wake as many waiters as can proceed, oldest first."""
         http2, waiters = self.http2, self._waiters
         if http2.is_draining:
@@ -190,12 +190,12 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._received_s, self._awaits_reply = monotonic(), False
-        was_owed = self.http2.pending_ping_ack
+        was_ack_pending = self.http2.pending_ping_ack
         self.http2.receive(data)
-        if self.http2.pending_ping_ack and not was_owed:
+        if self.http2.pending_ping_ack and not was_ack_pending:
             self.loop.call_later(PING_ACK_DELAY_S, self.http2.send_ping_ack)
         if self.http2.has_preface:
-            self._greeted.set()
+            self._preface_received.set()
         self._flush()
 
     def eof_received(self) -> None:

@@ -54,12 +54,12 @@ class Dialer:
         Raises:
             OSError
         """
-        held = await self._open_verified(endpoint)
-        held.transport.set_protocol(protocol)
-        protocol.connection_made(held.transport)
-        if held.received:
-            protocol.data_received(held.received)
-        return held.sock
+        pending = await self._open_verified(endpoint)
+        pending.transport.set_protocol(protocol)
+        protocol.connection_made(pending.transport)
+        if pending.received:
+            protocol.data_received(pending.received)
+        return pending.sock
 
     def route_of(self, endpoint: Endpoint, sock: socket.socket) -> Route | None:
         """Return the route of a dialed socket, unless it needs a proxy or Go's TLS rules."""
@@ -73,7 +73,7 @@ class Dialer:
                 return sock.family, sock.getpeername(), context, endpoint.host
         return None
 
-    async def _open_verified(self, endpoint: Endpoint) -> _Held:
+    async def _open_verified(self, endpoint: Endpoint) -> _PendingProtocol:
         sock = await _open_socket(endpoint)
         if not self.is_secure(endpoint):
             return await _open(sock, endpoint, None)
@@ -88,19 +88,19 @@ class Dialer:
         with _closed_on_error(sock):
             context = tls.go_context
         try:
-            held = await _open(sock, endpoint, context)
+            pending = await _open(sock, endpoint, context)
         except SSLCertVerificationError as error:
             self._needs_go_rules.discard(endpoint.text)
             raise OSError(f"{HANDSHAKE_FAILED}x509: {error.verify_message}") from None
         self._needs_go_rules.add(endpoint.text)
-        return held
+        return pending
 
 
-class _Held(asyncio.Protocol):
+class _PendingProtocol(asyncio.Protocol):
     """Holds a new transport until the server is verified."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self.sock, self.problem, self.received = sock, "", b""
+        self.sock, self.error_text, self.received = sock, "", b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -109,24 +109,26 @@ class _Held(asyncio.Protocol):
         self.received += data
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.problem = describe_loss(exc)
+        self.error_text = describe_loss(exc)
 
 
-async def _open(sock: socket.socket, endpoint: Endpoint, context: SSLContext | None) -> _Held:
+async def _open(
+    sock: socket.socket, endpoint: Endpoint, context: SSLContext | None
+) -> _PendingProtocol:
     loop = asyncio.get_running_loop()
     create: Any = loop.create_unix_connection if endpoint.is_unix else loop.create_connection
-    held = _Held(sock)
+    pending = _PendingProtocol(sock)
     tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
     try:
-        await create(lambda: held, sock=sock, **tls)
+        await create(lambda: pending, sock=sock, **tls)
     except OSError as error:
         if hasattr(error, "verify_code") or context is None:
             raise
         reason = describe_loss(error)
         raise OSError(HANDSHAKE_FAILED + ("EOF" if reason == CLOSED else reason)) from None
-    if held.problem:
-        raise OSError(held.problem)
-    return held
+    if pending.error_text:
+        raise OSError(pending.error_text)
+    return pending
 
 
 def _path_of(endpoint: Endpoint) -> str:
@@ -182,15 +184,15 @@ def _has_connected(task: asyncio.Task[socket.socket]) -> bool:
 async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
     name = host.encode()  # a str would load the IDNA codec
     try:
-        found = socket.getaddrinfo(name, port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
+        entries = socket.getaddrinfo(name, port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
     except OSError:
         try:
-            found = await asyncio.get_running_loop().getaddrinfo(
+            entries = await asyncio.get_running_loop().getaddrinfo(
                 name, port, type=socket.SOCK_STREAM
             )
         except OSError:
             raise OSError(f"dial tcp: lookup {host}: no such host") from None
-    return list(dict.fromkeys((entry[0], entry[4]) for entry in found))
+    return list(dict.fromkeys((entry[0], entry[4]) for entry in entries))
 
 
 async def _connect(family: int, address: Any) -> socket.socket:

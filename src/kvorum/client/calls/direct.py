@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Any, Final
 
-from kvorum.client.calls.blocking import BlockingConnection, patience_s
+from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
 from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
@@ -51,10 +51,10 @@ class DirectCalls:
         self._transport, self._loop, self._run = transport, loop, run
         self._on_loop: set[Deadline] = set()
         """One entry for each call that waits for the loop."""
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         """Guards the fields below. Nobody waits for it, so it is safe with gevent and signals."""
         self._connections: dict[str, BlockingConnection] = {}
-        self._unmatched: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._undialable: weakref.WeakSet[Connection] = weakref.WeakSet()
         """The loop's connections beside which a second one could not be dialed."""
         self._calls_count = 0
         self._used_s = 0.0
@@ -68,11 +68,11 @@ class DirectCalls:
         endpoint: str | None = None,
     ) -> ResponseT:
         deadline, first = Deadline(timeout_s), None
-        if endpoint is None and len(self._on_loop) < BATCHED_CALLS and self._turn.acquire(False):
+        if endpoint is None and len(self._on_loop) < BATCHED_CALLS and self._lock.acquire(False):
             try:
                 outcome = self._attempt(method, request.SerializeToString(), deadline)
             finally:
-                self._turn.release()
+                self._lock.release()
             if not isinstance(outcome, FirstAttempt):
                 return outcome
             first = outcome
@@ -91,12 +91,12 @@ class DirectCalls:
         """Close the connections. A call in flight raises `ClientClosedError`."""
         for connection in tuple(self._connections.values()):
             connection.abort()
-        if self._turn.acquire(False):  # otherwise `_close_if_idle` does the rest
+        if self._lock.acquire(False):  # otherwise `_close_if_idle` does the rest
             try:
                 for connection in tuple(self._connections.values()):
                     self._drop(connection)
             finally:
-                self._turn.release()
+                self._lock.release()
 
     def _attempt(
         self, method: Method[RequestT, ResponseT], request: bytes, deadline: Deadline
@@ -110,7 +110,7 @@ class DirectCalls:
             connection = self._connection_to(endpoint, deadline)
             if connection is None or transport.closed:
                 return FirstAttempt(endpoint)
-            metadata = (*token, *transport.always)
+            metadata = (*token, *transport.unary_metadata)
             response = connection.call(method.path, request, metadata, deadline.left_s(), attempt_s)
             return decode(method, response)
         except WireError as error:
@@ -129,10 +129,10 @@ class DirectCalls:
         self._calls_count = self._calls_count + 1 if self._used_s - used_s < IDLE_S else 1
         if self._calls_count <= CALLS_BEFORE_DIAL:
             return None
-        # Only the address of a working connection: names, proxies and verdicts are the loop's job.
+        # Only the address of a working connection: the loop resolves, proxies and verifies.
         channels, options = self._transport.channels, self.options
         working = channels.established(self._loop, endpoint)
-        if working is None or working in self._unmatched:
+        if working is None or working in self._undialable:
             return None
         self._calls_count = 0
         keepalive_s = options.keepalive_time_s, options.keepalive_timeout_s
@@ -140,19 +140,19 @@ class DirectCalls:
             endpoint.text, endpoint.authority, options.receive_bytes_max, keepalive_s
         )
         route = channels.route_of(working)
-        if route is None or not connection.dial(*route, patience_s(deadline.left_s())):
-            self._unmatched.add(working)
+        if route is None or not connection.dial(*route, optional_step_timeout_s(deadline.left_s())):
+            self._undialable.add(working)
             return None
         self._loop.call_soon_threadsafe(self._close_if_idle, connection)
         self._connections[endpoint.text] = connection
         return connection
 
     def _close_if_idle(self, connection: BlockingConnection) -> None:
-        if monotonic() - connection.received_s >= IDLE_S and self._turn.acquire(False):
+        if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(False):
             try:
                 self._drop(connection)
             finally:
-                self._turn.release()
+                self._lock.release()
         elif not connection.is_closed:
             self._loop.call_later(IDLE_S / 2, self._close_if_idle, connection)
 

@@ -186,13 +186,13 @@ class EndpointRing:
     Another thread may call `next` while the event loop uses the ring.
     """
 
-    __slots__ = ("_failed_s", "_index", "_round_robin", "_turn", "endpoints")
+    __slots__ = ("_failed_s", "_index", "_last_index", "_round_robin", "endpoints")
 
     def __init__(self, texts: Sequence[str], *, round_robin: bool = False) -> None:
         self.endpoints = _endpoints(texts)
         self._round_robin = round_robin
         self._index = 0
-        self._turn = -1
+        self._last_index = -1
         self._failed_s: dict[Endpoint, float] = {}
         """The time of each endpoint's last failure (time.monotonic)."""
 
@@ -211,8 +211,8 @@ class EndpointRing:
         if not self._round_robin:
             return self.current
         for _ in endpoints:
-            self._turn = turn = (self._turn + 1) % len(endpoints)
-            endpoint = endpoints[turn]
+            self._last_index = index = (self._last_index + 1) % len(endpoints)
+            endpoint = endpoints[index]
             if not self._failed_s or not self._has_failed(endpoint):
                 return endpoint
         return self.current
@@ -220,7 +220,7 @@ class EndpointRing:
     def prefer(self, endpoint: Endpoint) -> None:
         """Make `endpoint` the current one, and the next for a unary request."""
         self._index = self.endpoints.index(endpoint)
-        self._turn = self._index - 1
+        self._last_index = self._index - 1
 
     def failed(self, endpoint: Endpoint) -> None:
         """Mark `endpoint` as failed, and fail over if it is the current one."""

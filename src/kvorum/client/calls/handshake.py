@@ -1,4 +1,4 @@
-"""An `ssl.SSLContext` whose sessions judge the server before they answer it.
+"""An `ssl.SSLContext` whose sessions verify the server before they answer it.
 
 `ssl` has no verification callback. But a session in memory only writes to a buffer, so the client's
 certificate is still there when the server's chain is known, and a rejection discards it.
@@ -11,14 +11,14 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-Judge = Callable[[Sequence[bytes], str], None]
+VerifyChain = Callable[[Sequence[bytes], str], None]
 """Raises PermissionError unless it accepts a chain, as DER, for a host."""
 
 
-class JudgingContext(ssl.SSLContext):
-    """A client context. `judge` applies to `wrap_bio`, which event loops use too."""
+class VerifyingContext(ssl.SSLContext):
+    """A client context. `verify_chain` applies to `wrap_bio`, which event loops use too."""
 
-    judge: Judge | None = None
+    verify_chain: VerifyChain | None = None
 
     def wrap_bio(
         self,
@@ -30,20 +30,29 @@ class JudgingContext(ssl.SSLContext):
     ) -> Any:
         name = server_hostname.partition("%")[0].rstrip(".")  # Go rejects an SNI with a final dot
         inner = super().wrap_bio(incoming, outgoing, server_side, name, session)
-        return JudgedSession(inner, outgoing, self.judge, server_hostname)
+        return VerifyingSession(inner, outgoing, self.verify_chain, server_hostname)
 
 
-class JudgedSession:
+class VerifyingSession:
     """Stands in for an `ssl.SSLObject`.
 
     Attributes:
-        chain: The server's certificates, once they were judged.
+        chain: The server's certificates, once they were verified.
     """
 
     def __init__(
-        self, inner: ssl.SSLObject, outgoing: ssl.MemoryBIO, judge: Judge | None, host: str
+        self,
+        inner: ssl.SSLObject,
+        outgoing: ssl.MemoryBIO,
+        verify_chain: VerifyChain | None,
+        host: str,
     ) -> None:
-        self._inner, self._outgoing, self._judge, self._host = inner, outgoing, judge, host
+        self._inner, self._outgoing, self._verify_chain, self._host = (
+            inner,
+            outgoing,
+            verify_chain,
+            host,
+        )
         self.read, self.write = inner.read, inner.write
         self.chain: list[bytes] = []
 
@@ -60,14 +69,14 @@ class JudgedSession:
             if self._outgoing.pending and not self.chain and (chain := self._read_chain()):
                 self._accept(chain)
             raise
-        if self._judge is not None or not self.chain:
+        if self._verify_chain is not None or not self.chain:
             self._accept(self._read_chain())
 
     def _accept(self, chain: list[bytes]) -> None:
         self.chain = chain
         try:
-            if self._judge is not None:
-                self._judge(chain, self._host)
+            if self._verify_chain is not None:
+                self._verify_chain(chain, self._host)
         except BaseException as error:
             self._outgoing.read()
             if not isinstance(error, PermissionError):
@@ -75,7 +84,7 @@ class JudgedSession:
             rejection = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, f"x509: {error}")
             rejection.verify_code, rejection.verify_message = 0, str(error)
             raise rejection from None
-        self._judge = None
+        self._verify_chain = None
 
     def _read_chain(self) -> list[bytes]:
         """Return the path that OpenSSL has verified, or without verification what was sent."""

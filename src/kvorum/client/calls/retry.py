@@ -159,7 +159,7 @@ class Retry:
         if not self._token_renewed and self._token.renews(error):
             self._token_renewed = True
             return None
-        if not self._may_repeat(error):
+        if not self._is_retryable(error):
             return error
         delay_s = self._backoff.next_delay_s()
         left_s = self._deadline.left_s()
@@ -173,7 +173,7 @@ class Retry:
             return ConnectDeadlineError(error)
         return error
 
-    def _may_repeat(self, error: WireError) -> bool:
+    def _is_retryable(self, error: WireError) -> bool:
         if isinstance(error, ConnectionFailedError):
             return True
         if is_old_revision(error):  # even without a token: the user may come from a certificate

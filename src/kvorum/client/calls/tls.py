@@ -18,7 +18,7 @@ from kvorum.errors import ConfigError
 if TYPE_CHECKING:
     import ssl
 
-    from kvorum.client.calls.handshake import Judge
+    from kvorum.client.calls.handshake import VerifyChain
     from kvorum.tls.verifier import Verifier
 
 UNKNOWN_AUTHORITY = "certificate signed by unknown authority"
@@ -81,8 +81,10 @@ class ClientTls:
         go_verifier = verifier.Verifier(trust.Trust(roots), trust.SERVER_AUTH)
         return self._new_context(None, partial(_verify_as_go, go_verifier))
 
-    def _new_context(self, roots: list[bytes] | None, judge: Judge | None) -> ssl.SSLContext:
-        context = _new_context(self._options, roots, self._pair, judge)
+    def _new_context(
+        self, roots: list[bytes] | None, verify_chain: VerifyChain | None
+    ) -> ssl.SSLContext:
+        context = _new_context(self._options, roots, self._pair, verify_chain)
         context.set_alpn_protocols([self._protocol])
         return context
 
@@ -172,17 +174,17 @@ def _load_pair_from_memory(context: ssl.SSLContext, pair: bytes) -> bool:
 
 
 def _new_context(
-    options: TlsOptions, roots: list[bytes] | None, pair: bytes, judge: Judge | None
+    options: TlsOptions, roots: list[bytes] | None, pair: bytes, verify_chain: VerifyChain | None
 ) -> ssl.SSLContext:
-    """Build a context that trusts `roots`, or any certificate if that is None, and asks `judge`."""
+    """Build a context that trusts `roots` (None: any certificate) and calls `verify_chain`."""
     import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
 
-    from kvorum.client.calls.handshake import JudgingContext  # noqa: PLC0415 - as above
+    from kvorum.client.calls.handshake import VerifyingContext  # noqa: PLC0415 - as above
 
-    context = JudgingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.judge = judge
+    context = VerifyingContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_chain = verify_chain
     context.hostname_checks_common_name = False
-    context.options |= ssl.OP_NO_RENEGOTIATION  # it could replace the judged certificate
+    context.options |= ssl.OP_NO_RENEGOTIATION  # it could replace the verified certificate
     if roots is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -45,18 +45,18 @@ class TokenSource:
         user: str | None,
         password: str | None,
         authenticate: Authenticate,
-        given: str | None = None,
+        token: str | None = None,
     ) -> None:
         if (user is None) != (password is None):
             raise ConfigError("user and password must be given together")
-        if user is not None and given is not None:
+        if user is not None and token is not None:
             raise ConfigError("token cannot be combined with user and password")
         self._request = None if user is None else AuthenticateRequest(name=user, password=password)
         self._authenticate = authenticate
         self.cached: Metadata | None = () if user is None else None
         """None until the next login."""
-        if given is not None:
-            self.cached = (("token", given),)
+        if token is not None:
+            self.cached = (("token", token),)
         self._lock = asyncio.Lock()
 
     @property

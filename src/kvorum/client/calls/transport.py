@@ -66,7 +66,7 @@ class FirstAttempt(NamedTuple):
 class Transport:
     """Executes the RPCs of all of a client's services."""
 
-    __slots__ = ("_channels", "_on_failure", "_token", "always", "options", "ring")
+    __slots__ = ("_channels", "_on_failure", "_token", "options", "ring", "unary_metadata")
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Transport:
         self._channels = Channels(options, tls)
         self._token = TokenSource(user, password, self._authenticate, token)
         self._on_failure = on_failure
-        self.always = REQUIRE_LEADER if options.require_leader else ()
+        self.unary_metadata = REQUIRE_LEADER if options.require_leader else ()
         """The metadata of every unary call."""
 
     @property
@@ -108,7 +108,7 @@ class Transport:
         """Return a transport on the same connections with another caller's token, for proxying."""
         other = copy(self)
         other._token = TokenSource(None, None, self._authenticate, token)
-        other.always = REQUIRE_LEADER if require_leader else ()
+        other.unary_metadata = REQUIRE_LEADER if require_leader else ()
         return other
 
     async def unary(
@@ -155,7 +155,7 @@ class Transport:
             except WireError as error:
                 first = None
                 attempt_timeout_s *= 2
-                self._redial_if_cut_off(target, error)
+                self._redial_if_partitioned(target, error)
                 if retry is None:
                     retry = self.retry(ring, search, is_read=method.is_read)
                 raised = await retry.after(target, error)
@@ -185,7 +185,7 @@ class Transport:
             metadata = await self._metadata_for(endpoint, deadline)
         attempt_s = attempt_limit_s(attempt_s, deadline.left_s())
         call = await self._channels.start(
-            endpoint, method.path, request, (*metadata, *self.always), deadline, attempt_s
+            endpoint, method.path, request, (*metadata, *self.unary_metadata), deadline, attempt_s
         )
         try:
             return decode(method, await call.read_only())
@@ -255,11 +255,11 @@ class Transport:
         Raises:
             WireError: Could not connect (the client fails over) or could not get a token.
         """
-        endpoint, never = self.ring.current, Deadline(None)
+        endpoint, no_deadline = self.ring.current, Deadline(None)
         try:
-            token = await self._metadata_for(endpoint, never)
+            token = await self._metadata_for(endpoint, no_deadline)
             call = await self._channels.start(
-                endpoint, method.path, None, (*token, *metadata), never
+                endpoint, method.path, None, (*token, *metadata), no_deadline
             )
         except TransportError:
             self.ring.failed(endpoint)
@@ -360,13 +360,13 @@ class Transport:
         """Fail over after a stream error, unless a new token will fix it."""
         if not self._token.renews(error):
             self.ring.failed(endpoint)
-        self._redial_if_cut_off(endpoint, error)
+        self._redial_if_partitioned(endpoint, error)
 
     def redial(self, endpoint: Endpoint) -> None:
         """Give later calls a new connection. Those in flight stay on the old one."""
         self._channels.redial(endpoint)
 
-    def _redial_if_cut_off(self, endpoint: Endpoint, error: WireError) -> None:
+    def _redial_if_partitioned(self, endpoint: Endpoint, error: WireError) -> None:
         if isinstance(error, (NoLeaderError, RequestTimeoutError)):
             self.redial(endpoint)
 
@@ -382,8 +382,8 @@ class Transport:
         Members before 3.6 reject a watch with an expired token as "permission denied". A Range on
         the same keys gets the real error, which refreshes the token.
         """
-        may_be_old = isinstance(error, PermissionDeniedError) or self._token.renews(error)
-        if not (may_be_old and self._token.has_user):
+        may_be_expired = isinstance(error, PermissionDeniedError) or self._token.renews(error)
+        if not (may_be_expired and self._token.has_user):
             return False
         request = RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
         with suppress(WireError):

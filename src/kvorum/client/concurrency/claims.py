@@ -333,10 +333,10 @@ class Claim:
 
     async def _delete_key(self) -> None:
         if not self.created:
-            found = (await self._kv.get(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)).kvs
-            if not found:
+            kvs = (await self._kv.get(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)).kvs
+            if not kvs:
                 return
-            self.created = found[0].create_revision
+            self.created = kvs[0].create_revision
         # Without the compare, an attempt that arrives late would delete the next holder's key.
         txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
         try:

@@ -37,7 +37,7 @@ class Session:
     def __init__(self, client: Client, ttl_s: int) -> None:
         self._client = client
         self._ttl_s = ttl_s if ttl_s > 0 else TTL_S
-        self._kept: KeepAlive | None = None
+        self._keep_alive: KeepAlive | None = None
         self._claims: LeaseClaims | None = None
         """A strong reference: the client holds the claims only weakly."""
         self.lease_id = 0
@@ -53,25 +53,25 @@ class Session:
         """Grant the lease and start keeping it alive. Without `timeout_s`, wait indefinitely."""
         deadline = Deadline(timeout_s)
         response = await self._client.leases.grant(self._ttl_s, timeout_s=timeout_s)
-        kept = self._client.leases.keep_alive(response.ID)
+        keep_alive = self._client.leases.keep_alive(response.ID)
         try:
             # The grant may have been slow. Only a renewal gives a reliable expiry time.
             async with asyncio.timeout(deadline.left_s()):
-                await anext(kept)
+                await anext(keep_alive)
         except BaseException as error:
-            kept.cancel()
+            keep_alive.cancel()
             if isinstance(error, TimeoutError):
                 raise DeadlineExceededError from None
             raise
         self.lease_id = response.ID
         self._claims = self._client.claims.of_lease(response.ID)
-        self._claims.keep_alive = self._kept = kept
+        self._claims.keep_alive = self._keep_alive = keep_alive
 
     async def wait_done(self) -> WireError:
         """Wait until the lease expires or can no longer be kept alive, and return the reason."""
-        if self._kept is None:
+        if self._keep_alive is None:
             return ClientClosedError()
-        return await self._kept.wait_done()
+        return await self._keep_alive.wait_done()
 
     async def wait_over(self) -> WireError:
         """Alias of `wait_done`."""
@@ -79,10 +79,10 @@ class Session:
 
     async def close(self) -> None:
         """Revoke the lease, deleting its keys. If no member is reachable, it expires instead."""
-        kept, self._kept = self._kept, None
-        if kept is None:
+        keep_alive, self._keep_alive = self._keep_alive, None
+        if keep_alive is None:
             return
-        kept.cancel()
+        keep_alive.cancel()
         with contextlib.suppress(WireError):
             await self._client.leases.revoke(self.lease_id, timeout_s=REVOKE_TIMEOUT_S)
 

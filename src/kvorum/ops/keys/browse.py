@@ -113,7 +113,7 @@ class Browser:
 
     def __init__(self, client: Client) -> None:
         self._client, self._shape = client, Shape(WINDOW_KEYS)
-        self._turn = asyncio.Lock()
+        self._scan_lock = asyncio.Lock()
         self._round_trip_s = PAUSE_S_MAX
         self.throttle = Throttle()
 
@@ -185,7 +185,7 @@ class Browser:
         self, pace: Pace, get: Get, key: bytes, end: bytes, limit: int
     ) -> RangeResponse:
         """All scans take turns, so several cost the cluster no more than one."""
-        async with self._turn:
+        async with self._scan_lock:
             begun_s = monotonic()
             page = await get(key, end, limit)
             took_s = monotonic() - begun_s
