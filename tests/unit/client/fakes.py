@@ -16,6 +16,7 @@ import grpc.aio
 from kvorum.client.calls import methods
 from kvorum.client.calls.methods import Method
 from kvorum.errors import WireError, status_of
+from tests.waiting import async_wait_until
 
 Handler = Callable[[Any, grpc.aio.ServicerContext[Any, Any]], Awaitable[Any]]
 StreamHandler = Callable[
@@ -147,8 +148,4 @@ class Proxy:
         self._writers.discard(sink)
 
 
-async def until(condition: Callable[[], bool], deadline_s: float = 10.0) -> None:
-    """Return when `condition` holds."""
-    async with asyncio.timeout(deadline_s):
-        while not condition():  # noqa: ASYNC110 - what it waits for has no event
-            await asyncio.sleep(0.002)
+until = async_wait_until

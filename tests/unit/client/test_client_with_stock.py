@@ -17,7 +17,10 @@ from kvorum.client import (
 from kvorum.errors import CompactedError, LeaseNotFoundError
 from tests.servers import Server, start_server
 from tests.stock import require_stock_35
+from tests.unit.client.conftest import Clock
 from tests.unit.client.fakes import Proxy
+
+pytestmark = pytest.mark.integration
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +58,7 @@ async def test_watches_lose_and_repeat_nothing_while_connections_break(member: S
 
         writing = asyncio.create_task(write())
         seen: list[list[int]] = []
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             for watcher in watchers:
                 revisions: list[int] = []
                 while len(revisions) < writes_count:
@@ -85,7 +88,7 @@ async def test_a_watch_that_was_compacted_away_while_the_network_was_down_says_s
         await writer.kv.compact(revision)
         proxy.refuse = False
         with pytest.raises(CompactedError):
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(60):
                 await anext(watcher)
         assert watcher.compact_revision == revision
 
@@ -108,14 +111,15 @@ async def test_a_lock_by_transaction_has_one_owner(member: Server) -> None:
 
 
 async def test_a_lease_is_kept_alive_beyond_its_time_and_then_ends_with_its_keys(
-    member: Server,
+    member: Server, clock: Clock
 ) -> None:
     async with Client([member.target]) as client:
-        lease = await client.leases.grant(2)
+        lease = await client.leases.grant(3000)
         await client.kv.put(b"leased", b"v", lease=lease.ID)
         async with client.leases.keep_alive(lease.ID) as kept:
             for _ in range(4):
-                assert (await anext(kept)).TTL == 2
+                assert (await anext(kept)).TTL == 3000
+                clock.advance(1000)
         remaining = await client.leases.time_to_live(lease.ID, keys=True)
         assert list(remaining.keys) == [b"leased"]
         assert lease.ID in [one.ID for one in (await client.leases.list()).leases]

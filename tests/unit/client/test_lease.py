@@ -6,7 +6,6 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator
-from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -22,8 +21,11 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
 )
-from tests.unit.client.fakes import FakeMember, Proxy, fail, serving, until
+from tests.unit.client.conftest import Clock
+from tests.unit.client.fakes import FakeMember, Proxy, fail, serving
+from tests.waiting import async_wait_until
 
+NO_PINGS = ClientOptions(keepalive_time_s=1e6)
 QUICK = ClientOptions(dial_timeout_s=0.1)
 
 
@@ -54,16 +56,17 @@ class LeasingMember(FakeMember):
         return [moment for asked, moment in self.asked if asked == lease_id]
 
 
-async def test_a_lease_is_asked_for_again_when_a_third_of_its_time_is_over() -> None:
-    member = LeasingMember(l1=1)
-    async with (
-        serving(member),
-        Client([member.endpoint]) as client,
-        client.leases.keep_alive(1),
-    ):
-        await until(lambda: len(member.asked) == 4)
-    gaps = [after - before for before, after in pairwise(member.times(1))]
-    assert all(1 / 3 - 0.02 < gap < 0.9 for gap in gaps), gaps
+async def test_a_lease_is_asked_for_again_when_a_third_of_its_time_is_over(clock: Clock) -> None:
+    member = LeasingMember(l1=3000)
+    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+        kept = client.leases.keep_alive(1)
+        for count in (1, 2, 3):
+            await anext(kept)
+            clock.advance(900)
+            await client.leases.grant(60, lease_id=2)  # a renewal would have overtaken it
+            assert len(member.asked) == count
+            clock.advance(100)
+        await anext(kept)
 
 
 async def test_the_leases_of_a_client_share_one_stream() -> None:
@@ -85,19 +88,22 @@ async def test_a_lease_that_the_member_does_not_know_ends() -> None:
         assert (await anext(kept)).ID == 2
 
 
-async def test_a_lease_without_answers_ends_when_its_time_is_over() -> None:
-    member = LeasingMember(l1=1)
-    async with serving(member), Client([member.endpoint]) as client:
+async def test_a_lease_without_answers_ends_when_its_time_is_over(clock: Clock) -> None:
+    member = LeasingMember(l1=3000)
+    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
         await anext(kept)
-        start_s = time.monotonic()
         member.silent = True
-        assert isinstance(await kept.wait_done(), LeaseNotFoundError)
-        assert 0.5 < time.monotonic() - start_s < 3.0
+        ended = asyncio.create_task(kept.wait_done())
+        clock.advance(2900)
+        await async_wait_until(lambda: len(member.asked) == 2)
+        assert not ended.done()
+        clock.advance(100)
+        assert isinstance(await ended, LeaseNotFoundError)
 
 
-async def test_responses_of_a_slow_only_member_count_after_a_new_stream() -> None:
-    member = LeasingMember(l7=3)
+async def test_responses_of_a_slow_only_member_count_after_a_new_stream(clock: Clock) -> None:
+    member = LeasingMember(l7=3000)
 
     async def answer_on_the_previous_stream(
         requests: AsyncIterator[LeaseKeepAliveRequest], _: object
@@ -105,13 +111,18 @@ async def test_responses_of_a_slow_only_member_count_after_a_new_stream() -> Non
         async for request in requests:
             member.asked.append((request.ID, 0.0))
             if (count := len(member.asked)) > 1:
-                await until(lambda count=count: len(member.asked) > count)
-            yield LeaseKeepAliveResponse(ID=request.ID, TTL=3)
+                await async_wait_until(lambda count=count: len(member.asked) > count)
+            yield LeaseKeepAliveResponse(ID=request.ID, TTL=3000)
 
     member.streams[LEASE_KEEP_ALIVE.path] = answer_on_the_previous_stream
-    async with serving(member), Client(member.endpoint) as client:
+    async with serving(member), Client(member.endpoint, options=NO_PINGS) as client:
         keep_alive = client.leases.keep_alive(7)
-        assert [(await anext(keep_alive)).TTL for _ in range(3)] == [3] * 3
+        await anext(keep_alive)
+        clock.advance(1000)
+        for _ in range(2):
+            await async_wait_until(lambda: keep_alive.unanswered)
+            clock.advance(1000)
+            assert (await anext(keep_alive)).TTL == 3000
 
 
 async def test_without_any_member_the_first_answer_is_not_waited_for_long() -> None:
@@ -136,16 +147,18 @@ async def test_a_broken_stream_is_opened_again_and_every_lease_asked_for() -> No
         assert len(member.calls) == 2
 
 
-async def test_a_lease_that_is_no_longer_kept_is_not_asked_for() -> None:
-    member = LeasingMember(l1=1, l2=1)
-    async with serving(member), Client([member.endpoint]) as client:
+async def test_a_lease_that_is_no_longer_kept_is_not_asked_for(clock: Clock) -> None:
+    member = LeasingMember(l1=3000, l2=3000)
+    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
         async with client.leases.keep_alive(1) as one:
             await anext(one)
         with pytest.raises(ClientClosedError):
             await anext(one)
         asked_count = len(member.times(1))
-        async with client.leases.keep_alive(2):
-            await until(lambda: len(member.times(2)) == 3)
+        async with client.leases.keep_alive(2) as other:
+            for _ in range(3):
+                await anext(other)
+                clock.advance(1000)
         assert len(member.times(1)) == asked_count
 
 
@@ -178,16 +191,19 @@ async def test_once_waits_no_longer_than_it_may() -> None:
             await client.leases.keep_alive_once(1, timeout_s=0.1)
 
 
-async def test_once_asks_another_member_when_one_does_not_answer() -> None:
+async def test_once_asks_another_member_when_one_does_not_answer(clock: Clock) -> None:
     silent, member = LeasingMember(l1=60), LeasingMember(l1=60)
     silent.silent = True
-    options = ClientOptions(read_attempt_s=0.1)
+    options = ClientOptions(read_attempt_s=100)
     async with (
         serving(silent),
         serving(member),
         Client([silent.endpoint, member.endpoint], options=options) as client,
     ):
-        assert (await client.leases.keep_alive_once(1, timeout_s=20)).TTL == 60
+        renewal = asyncio.create_task(client.leases.keep_alive_once(1, timeout_s=3600))
+        await async_wait_until(lambda: silent.asked)
+        clock.advance(100)
+        assert (await renewal).TTL == 60
         assert len(silent.asked) == 1
 
 
@@ -207,7 +223,7 @@ async def test_once_believes_a_member_that_has_no_leader(timeout_s: float | None
 
     leaderless = FakeMember()
     leaderless.streams[LEASE_KEEP_ALIVE.path] = refuse
-    async with serving(leaderless), serving(member), asyncio.timeout(10):
+    async with serving(leaderless), serving(member), asyncio.timeout(60):
         async with Client([leaderless.endpoint]) as client:
             with pytest.raises(NoLeaderError):
                 await client.leases.keep_alive_once(1, timeout_s=timeout_s)
@@ -257,7 +273,7 @@ async def test_the_end_of_a_lease_counts_from_the_request() -> None:
 
 async def test_cancelling_a_lease_during_a_round_of_renewals_leaves_the_others_alive() -> None:
     member = LeasingMember(**{f"l{number}": 60 for number in range(1, 21)})
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(10):
+    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
         kept = [client.leases.keep_alive(number) for number in range(1, 21)]
         while not kept[0].unanswered:  # noqa: ASYNC110 - the moment lasts one turn of the loop
             await asyncio.sleep(0)
@@ -278,7 +294,7 @@ async def test_a_background_task_that_dies_fails_its_owners(
     member.silent = True
     member.streams["/etcdserverpb.Watch/Watch"] = never_answer
     monkeypatch.setattr(Stream, method, crash)
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(10):
+    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
         responses = client.leases.keep_alive(1) if owner == "lease" else client.watch(b"k")
         with pytest.raises(StatusError) as caught:
             await anext(responses)

@@ -148,4 +148,4 @@ async def test_an_iterator_that_is_closed_ends_the_call() -> None:
         async with aclosing(client.maintenance.snapshot()) as parts:
             async for _ in parts:
                 break
-        await in_time(ended.wait(), 10)
+        await in_time(ended.wait(), 60)

@@ -33,9 +33,10 @@ from kvorum.proto.rpc_pb2 import (
 )
 from tests.interop.test_client_auth import ann, member_with_users, next_value
 from tests.servers import Server, free_port, start_server
-from tests.unit.client.fakes import Proxy, fail, serving, until
+from tests.unit.client.fakes import Proxy, fail, serving
 from tests.unit.client.watch_member import WatchedMember, revisions
 from tests.unit.embed.test_member import config_of
+from tests.waiting import async_wait_until
 
 QUICK = ClientOptions(timeout_s=20, watch_progress_interval_s=0.02, retry_delay_s_max=0.02)
 
@@ -87,7 +88,7 @@ async def test_idle_watch_resumes_after_a_compaction(server: Server) -> None:
     ):
         for _ in range(3):
             revision = (await other.kv.put(b"elsewhere")).header.revision
-        await until(lambda: watcher.next_revision > revision)
+        await async_wait_until(lambda: watcher.next_revision > revision)
         assert watcher.backlog == (0, 0)
         await other.kv.compact(revision)
         proxy.cut()
@@ -104,7 +105,7 @@ async def test_progress_of_an_old_member_is_not_trusted() -> None:
     member.version = "3.5.12"
     async with serving(member), Client(member.endpoint, options=QUICK) as client:
         watcher = client.watch(b"k", start_revision=5)
-        await until(lambda: watcher.stream._progress.is_reliable is False)
+        await async_wait_until(lambda: watcher.stream._progress.is_reliable is False)
         watcher.request_progress()
         assert (await anext(watcher)).header.revision == 50
         assert watcher.next_revision == 5
@@ -150,14 +151,14 @@ async def test_watch_moves_to_a_member_with_a_leader() -> None:
         client.watch(b"k") as watcher,  # served although nobody has a leader
     ):
         other.has_leader = True
-        await until(lambda: bool(other.created) and watcher.stream._is_healthy)
+        await async_wait_until(lambda: bool(other.created) and watcher.stream._is_healthy)
         assert one.metadata[0]["hasleader"] == "true"
         assert other.calls[0] == WATCH.path
         other.send(watcher.watch_id, 51)
         assert revisions(await anext(watcher)) == [51]
         one.has_leader, one.revision, count = True, 51, len(one.created)
         other.outgoing.put_nowait(NoLeaderError())
-        await until(lambda: len(one.created) > count)
+        await async_wait_until(lambda: len(one.created) > count)
         assert one.created[-1].start_revision == 52
 
 
@@ -181,7 +182,7 @@ async def test_restore_is_told_from_lag(changes: dict[str, int], is_restored: bo
         first = watcher.first_response
         vars(member).update(changes)
         proxy.cut()
-        await until(lambda: watcher.first_response is not first)
+        await async_wait_until(lambda: watcher.first_response is not first)
         member.send(watcher.watch_id, 51)
         if is_restored:
             with pytest.raises(ClusterRestoredError):
@@ -255,7 +256,7 @@ async def test_endless_retries_are_logged(
         starting = asyncio.create_task(client.session().start())
         for activity in ("a watch", "a lease keep-alive", "a request"):
             text = f"{activity} keeps failing, and is being retried: {endpoint}: "
-            await until(lambda text=text: text in caplog.text)  # type: ignore[misc]
+            await async_wait_until(lambda text=text: text in caplog.text)  # type: ignore[misc]
         starting.cancel()
 
 
@@ -277,11 +278,11 @@ async def test_cache_with_one_endpoint_leaves_a_stream_without_a_leader() -> Non
         Client([member.endpoint], options=QUICK) as client,
         PrefixCache(client, b"k") as cache,
     ):
-        await until(lambda: len(member.created) == 1)
+        await async_wait_until(lambda: len(member.created) == 1)
         assert member.metadata[member.calls.index(WATCH.path)]["hasleader"] == "true"
         member.revision = member.read_revision = 60  # a new list would skip to this revision
         member.outgoing.put_nowait(NoLeaderError())
-        await until(lambda: len(member.created) == 2)
+        await async_wait_until(lambda: len(member.created) == 2)
         assert (member.created[1].start_revision, cache.revision) == (51, 50)
 
 
@@ -296,5 +297,5 @@ async def test_watch_on_an_unavailable_member_backs_off(monkeypatch: pytest.Monk
     monkeypatch.setattr(retry.Backoff, "next_delay_s", record)
     async with Client(f"127.0.0.1:{free_port()}") as client:
         client.watch(b"k")
-        await until(lambda: len(delays_s) >= 5)
+        await async_wait_until(lambda: len(delays_s) >= 5)
     assert delays_s[4] > 2 * delays_s[0] > 0

@@ -20,8 +20,9 @@ from kvorum.proto.rpc_pb2 import (
     ResponseHeader,
     WatchResponse,
 )
-from tests.unit.client.fakes import FakeMember, Proxy, serving, until
+from tests.unit.client.fakes import FakeMember, Proxy, serving
 from tests.unit.client.watch_member import WatchedMember, revisions
+from tests.waiting import async_wait_until
 
 
 async def test_many_watches_share_one_stream_and_get_their_own_events() -> None:
@@ -50,7 +51,7 @@ async def test_a_broken_watch_goes_on_at_the_revision_after_the_last_event() -> 
         member.send(watcher.watch_id, 5, 9)
         assert revisions(await anext(watcher)) == [5, 9]
         proxy.cut()
-        await until(lambda: len(member.created) == 2)
+        await async_wait_until(lambda: len(member.created) == 2)
         assert [created.start_revision for created in member.created] == [5, 10]
 
 
@@ -64,7 +65,7 @@ async def test_a_watch_from_now_on_that_breaks_goes_on_where_it_began() -> None:
     ):
         await client.watch(b"k").wait_created()
         proxy.cut()
-        await until(lambda: len(member.created) == 2)
+        await async_wait_until(lambda: len(member.created) == 2)
         assert [created.start_revision for created in member.created] == [0, 42]
 
 
@@ -78,7 +79,7 @@ async def test_a_broken_watch_goes_on_at_another_endpoint() -> None:
     ):
         await client.watch(b"k", start_revision=3).wait_created()
         proxy.cut()
-        await until(lambda: len(other.created) == 1)
+        await async_wait_until(lambda: len(other.created) == 1)
         assert other.created[0].start_revision == 3
 
 
@@ -146,8 +147,8 @@ async def test_fragments_that_a_break_cut_short_are_asked_for_again() -> None:
         member.send(other.watch_id, 6)
         await anext(other)  # so the fragment has arrived too
         proxy.cut()
-        await until(lambda: len(member.created) == 4)
-        await until(lambda: watcher.watch_id == member.created[2].watch_id)
+        await async_wait_until(lambda: len(member.created) == 4)
+        await async_wait_until(lambda: watcher.watch_id == member.created[2].watch_id)
         assert member.created[2].start_revision == 5
         member.send(watcher.watch_id, 5, 6)
         assert revisions(await anext(watcher)) == [5, 6]
@@ -240,11 +241,11 @@ async def test_a_slow_reader_holds_up_to_its_limit_and_loses_nothing() -> None:
         member.send(quick.watch_id, 99)
         assert revisions(await anext(quick)) == [99]  # nobody waits for the slow one
         assert slow.backlog[0] == 3
-        await until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
         assert [revisions(await anext(slow)) for _ in range(3)] == [[1], [2], [3]]
-        await until(lambda: len(member.created) == 3)
+        await async_wait_until(lambda: len(member.created) == 3)
         assert member.created[2].start_revision == 4
-        await until(lambda: slow.watch_id == member.created[2].watch_id)
+        await async_wait_until(lambda: slow.watch_id == member.created[2].watch_id)
         member.send(slow.watch_id, 4, 5)
         assert revisions(await anext(slow)) == [4, 5]
 
@@ -257,7 +258,7 @@ async def test_a_slow_reader_is_bounded_in_bytes_too() -> None:
         await watcher.wait_created()
         for revision in range(1, 6):
             member.send(watcher.watch_id, revision, value=b"x" * 600)
-        await until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
         assert watcher.backlog[0] == 2
 
 
@@ -270,18 +271,18 @@ async def test_a_cancelled_watch_is_cancelled_at_the_member_and_ends() -> None:
             assert revisions(await anext(watcher)) == [5]
         with pytest.raises(StopAsyncIteration):
             await anext(watcher)
-        await until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
 
 
 async def test_a_watch_cancelled_before_it_began_is_not_left_at_the_member() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         client.watch(b"k").cancel()
-        await until(lambda: len(member.created) == 1 and member.open_count == 0)
+        await async_wait_until(lambda: len(member.created) == 1 and member.open_count == 0)
         running = client.watch(b"k")
         await running.wait_created()
         client.watch(b"k").cancel()
-        await until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
         assert member.open_count == 1
 
 
@@ -314,7 +315,7 @@ async def test_without_that_a_missing_leader_is_waited_for() -> None:
         watcher = client.watch(b"k", start_revision=7)
         await watcher.wait_created()
         member.outgoing.put_nowait(NoLeaderError())
-        await until(lambda: len(member.created) == 2)
+        await async_wait_until(lambda: len(member.created) == 2)
         assert member.created[1].start_revision == 7
 
 

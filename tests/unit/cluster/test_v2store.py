@@ -146,6 +146,7 @@ def snap_file(data: bytes, index: int, term: int, voters: list[int]) -> bytes:
     return b"\x08" + varint(google_crc32c.value(body)) + delimited(b"\x12", body)
 
 
+@pytest.mark.integration
 def test_stock_starts_from_our_dump(tmp_path: Path) -> None:
     """Stock 3.5 takes its members from the dump alone, so it must list what ours added."""
     data_dir = tmp_path / "data"

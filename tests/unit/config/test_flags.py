@@ -39,6 +39,7 @@ def given(**flags: str) -> dict[str, Given]:
     return {name: Given(FLAGS[name].parse(text), text) for name, text in named.items()}
 
 
+@pytest.mark.integration
 def test_all_flags_of_stocks_help_are_known_with_stocks_defaults() -> None:
     stock = subprocess.run(
         [str(require_stock_35().etcd), "--help"], capture_output=True, text=True, check=True

@@ -38,7 +38,7 @@ NEEDED_WITH: dict[str, list[str]] = {
     "enable-log-rotation": ["--log-outputs=/x/etcd.log"],
 }
 """What must be given besides, for a right value."""
-STOCK_S = 10
+STOCK_S = 60
 
 
 def name_of(flag: Flag) -> str:

@@ -17,6 +17,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import open_database
+from tests.seeds import SEED
 from tests.servers import server_environment
 from tests.unit.datadir.files import make_database, make_snapshot, without_hash
 
@@ -115,7 +116,7 @@ def test_a_failed_write_leaves_the_old_file(
 def test_kill9_at_any_point_leaves_one_of_the_two_files(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)
     expected = file_hash_kv(database)
-    random = Random(3)
+    random = Random(SEED)
     for _ in range(6):
         with subprocess.Popen(
             [sys.executable, "-c", CODE, str(tmp_path)],

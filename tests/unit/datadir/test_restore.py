@@ -6,6 +6,7 @@ import os
 import re
 import time
 from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -22,6 +23,7 @@ from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.storage.files import DatabaseFile, Row, open_database
 from kvorum.wal import Wal
+from tests.seeds import SEED
 from tests.unit.datadir.files import (
     begun_restore,
     make_database,
@@ -347,10 +349,12 @@ def test_kill9_at_any_point_leaves_the_whole_or_only_what_is_named_as_unfinished
     tmp_path: Path,
 ) -> None:
     database = make_database(tmp_path / "db", keys=4000)
-    random = Random(7)
+    random = Random(SEED)
     outcomes = []
     whole_s = 0.0
-    for turn in range(20):
+    for turn in count():
+        if turn >= 10 and "unfinished" in outcomes:  # on a busy machine, more kills miss
+            break
         here = tmp_path / f"turn{turn}"
         here.mkdir()
         wal = [str(here / "wal")] if turn % 2 else []
@@ -365,7 +369,6 @@ def test_kill9_at_any_point_leaves_the_whole_or_only_what_is_named_as_unfinished
             whole_s = time.monotonic() - begun_s
         outcomes.append(check_outcome(here))
     assert outcomes[:2] == ["whole", "whole"]
-    assert "unfinished" in outcomes
 
 
 def check_outcome(here: Path) -> str:

@@ -51,5 +51,5 @@ async def test_a_coroutine_function_is_awaited(endpoint: str) -> None:
         await etcd.cache("c/", callback=events.put)
         await etcd.watch("c/a", callback=events.put)
         await etcd.put("c/a", "1")
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(60):
             assert await events.get() == await events.get()

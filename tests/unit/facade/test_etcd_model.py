@@ -19,7 +19,7 @@ KEYS = [b"k/a", b"k/a/1", b"k/a/\xff", b"k/a0", b"k/b", "k/é".encode(), b"k/\xf
 VALUES = [b"", b"1", "ü".encode(), b"\x00\xfe"]
 
 
-@pytest.fixture(scope="module", params=["kvorum", "stock"])
+@pytest.fixture(scope="module", params=["kvorum", "stock3.5"])
 def member(request: pytest.FixtureRequest, endpoint: str) -> Iterator[str]:
     if request.param == "kvorum":
         yield endpoint

@@ -94,7 +94,7 @@ async def asynchronous() -> None:
 """
 
 
-@pytest.mark.soak
+@pytest.mark.extended
 def test_type_checkers_know_the_results(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(TYPED)
     command = [sys.executable, "-m", "mypy", str(tmp_path / "program.py")]

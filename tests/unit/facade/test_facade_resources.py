@@ -7,8 +7,6 @@ import gc
 import queue
 import random
 import threading
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -20,16 +18,9 @@ from kvorum.errors import CompactedError
 from kvorum.facade import blocking
 from kvorum.facade.blocking import READ_AHEAD_MAX
 from kvorum.testing import EtcdCluster
-from tests.cluster import wait_for
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 from tests.servers import free_port
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+from tests.waiting import wait_until
 
 
 def test_a_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
@@ -97,7 +88,7 @@ def test_threads_exclude_each_other_and_updates_are_atomic(etcd: Etcd) -> None:
 async def test_tasks_exclude_each_other_whenever_they_are_cancelled(
     etcd: Etcd, endpoint: str
 ) -> None:
-    rng, inside = random.Random(1), []
+    rng, inside = random.Random(SEED), []
     async with AsyncEtcd(endpoint, timeout_s=30) as client:
         shared = client.lock("job")
 
@@ -242,7 +233,7 @@ def test_threads_that_share_a_watch_get_each_event_once_however_far_they_lag(etc
                     written += [etcd.put("shared", "") for _ in range(count)]
                     if count > before:
                         counts.put(count - before)
-                    wait_for(lambda: sum(map(len, seen)) == len(written) or None, 30, "events")  # noqa: B023
+                    wait_until(lambda: sum(map(len, seen)) == len(written))  # noqa: B023
             finally:
                 for _ in seen:
                     counts.put(0)

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kvorum.golang.sort import _Sorter, go_sorted
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 
 PROGRAM = """
 package main
@@ -53,6 +53,7 @@ def random_keys(random):
     return keys
 
 
+@pytest.mark.integration
 def test_go_sorted_leaves_ties_where_go_does(tmp_path):
     if shutil.which("go") is None:
         pytest.skip("no Go")
@@ -74,7 +75,7 @@ def test_go_sorted_leaves_ties_where_go_does(tmp_path):
 
 
 def test_heapsort_fallback_sorts():
-    random = Random(1)
+    random = Random(SEED)
     for _ in range(100):
         keys = [bytes([key]) for key in random_keys(random)]
         sorter = _Sorter(list(keys))

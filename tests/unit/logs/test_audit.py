@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 import stat
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,15 +14,9 @@ from kvorum.logs import audit
 from kvorum.logs.audit import AuditFile
 from kvorum.logs.logger import Event, Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
+from tests.waiting import wait_until
 
-DEADLINE_S = 10.0
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    give_up = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < give_up
-        time.sleep(0.01)
+DEADLINE_S = 60.0
 
 
 def quiet(_: Event) -> None:
@@ -72,10 +64,9 @@ def test_a_disk_that_takes_nothing_makes_nobody_wait_and_the_file_tells_the_loss
     path = tmp_path / "audit.log"
     file = opened(path)
     line = "x" * 99 + "\n"
-    begun = time.monotonic()
     for _ in range(10_000):
         file.write(line)
-    assert time.monotonic() - begun < 1
+    assert path.read_text() == ""
     disk_takes.set()
     wait_until(lambda: "dropped" in path.read_text())
     file.write("last\n")

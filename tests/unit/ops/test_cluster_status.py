@@ -15,10 +15,12 @@ from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.seeds import SEED
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
 
 
+@pytest.mark.integration
 async def test_a_mixed_cluster_tells_who_is_gone() -> None:
     with start_cluster(["kvorum3.5", "stock3.5", "stock3.5"]) as cluster:
         leader = cluster.wait_leader()
@@ -45,8 +47,9 @@ async def test_a_mixed_cluster_tells_who_is_gone() -> None:
             assert [one.name for one in view.members if one.status] == ["m1"]
 
 
+@pytest.mark.integration
 async def test_leader_changes_neither_look_like_lost_quorum_nor_hide_an_alarm() -> None:
-    random = Random(1)
+    random = Random(SEED)
 
     def move_leader(cluster: Cluster) -> None:
         for _ in range(20):
@@ -75,7 +78,7 @@ async def foreign_among(*endpoints: str) -> tuple[str, ...]:
         return (await fetch_cluster_status(client)).foreign_endpoints
 
 
-@pytest.mark.parametrize("kind", ["kvorum", "stock"])
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_copies_of_one_data_directory_are_separate_clusters(
     kind: str, tmp_path: Path
 ) -> None:

@@ -25,7 +25,7 @@ from kvorum.ops.keys.reader import read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_range
 from kvorum.proto.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 
 ALPHABET = b"\x00/0a\xff"
 
@@ -139,7 +139,7 @@ async def check_against_model(space: Keyspace, browser: Browser, prefix: bytes) 
 
 
 def large_keyspace(shape: str) -> list[bytes]:
-    random = Random(1)
+    random = Random(SEED)
     names = [bytes(random.choices(range(97, 123), k=random.randint(3, 12))) for _ in range(20)]
     return {
         "nested": lambda: [b"/%b/%b/%04d" % one for one in product(names, names, range(25))],

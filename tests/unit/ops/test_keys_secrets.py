@@ -8,7 +8,7 @@ from kvorum.ops.keys.kubernetes import decode, flatten, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import delimited
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 
 TEXT = "sesame"
 ANNOTATIONS = ("openshift.io/token-secret.value", "kapp.k14s.io/original", "note", "kind")
@@ -53,7 +53,7 @@ def test_secret_of_any_shape_shows_its_content_only_on_request() -> None:
 
 
 def test_truncated_json_secret_is_hidden() -> None:
-    kv = KeyValue(key=b"/elsewhere", value=json_secret(Random(1))[:-1])
+    kv = KeyValue(key=b"/elsewhere", value=json_secret(Random(SEED))[:-1])
     assert is_hidden(kv)
     assert TEXT not in Value(kv, reveal=False).render("kubernetes")
 

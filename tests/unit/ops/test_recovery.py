@@ -20,7 +20,7 @@ from tests.cluster import start_member
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import answer_of
 from tests.unit.embed.clusters import NAMES, member_of, new_url
-from tests.unit.server.members import eventually
+from tests.waiting import async_wait_until
 
 
 async def test_the_copy_of_a_recovery_that_was_given_up_is_not_taken_for_a_new_one(
@@ -34,7 +34,7 @@ async def test_the_copy_of_a_recovery_that_was_given_up_is_not_taken_for_a_new_o
         members = [member_of(tmp_path, name, urls, unsafe_no_fsync=True) for name in NAMES]
         try:
             await asyncio.gather(*(member.start() for member in members))
-            await eventually(lambda members=members: members[0].server.node.leader_id())
+            await async_wait_until(lambda members=members: members[0].server.node.leader_id())
         finally:
             await asyncio.gather(*(member.stop() for member in members))
     told: list[str] = []

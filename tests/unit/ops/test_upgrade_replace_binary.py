@@ -19,8 +19,9 @@ from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.versions import Version
 
 STRANGER = 77
-DEADLINE_S = 30
+DEADLINE_S = 60
 pytestmark = [
+    pytest.mark.integration,
     pytest.mark.skipif(os.geteuid() != 0, reason="only root exchanges processes of other users"),
     # A successor outlives the command that starts it.
     pytest.mark.filterwarnings("ignore:subprocess .* is still running:ResourceWarning"),

@@ -15,7 +15,6 @@ ROOT = Path(__file__).parents[3]
 
 
 def test_generated_modules_are_fresh() -> None:
-    pytest.importorskip("grpc_tools", reason="no grpcio-tools (`make test` installs it)")
     result = subprocess.run(
         [sys.executable, ROOT / "tools" / "gen_proto.py", "--check"],
         capture_output=True,

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+from collections.abc import AsyncIterator, Sequence
 
 import pytest
 
@@ -13,8 +12,9 @@ from kvorum.logs.logger import Event, Logger
 from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
+from tests.waiting import async_wait_until
 
-DEADLINE_S = 10.0
+DEADLINE_S = 60.0
 RETRY_S = 0.05
 
 
@@ -82,12 +82,6 @@ async def ask(port: int, text: bytes = b"") -> bytes:
             writer.close()
 
 
-async def wait_for(condition: Callable[[], Any]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - of what is logged there is no event
-            await asyncio.sleep(0.005)
-
-
 async def started(*names: str) -> list[Place]:
     places = [Place(name) for name in names]
     for place in places:
@@ -128,7 +122,7 @@ async def test_a_member_that_fails_is_left_out_until_it_is_back() -> None:
         (left_out,) = [event for event in events if event.message == told[0]]
         assert left_out.fields["error"] == f"dial tcp {address}: connect: connection refused"
         await places[1].start()
-        await wait_for(lambda: events[-1].message == "activated")
+        await async_wait_until(lambda: events[-1].message == "activated")
         assert events[-1].fields == {"address": address}
         assert {await ask(port) for _ in range(2)} == {b"aover", b"bover"}
 

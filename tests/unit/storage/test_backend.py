@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-import os
+import random
 import resource
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -29,8 +29,9 @@ from kvorum.storage.buckets import (
     lease_key,
     revision_key,
 )
+from tests.waiting import wait_until
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 
 
 def open_backend(path: Path, **options: object) -> Backend:
@@ -46,13 +47,6 @@ def path(tmp_path: Path) -> Path:
 def backend(path: Path) -> Iterator[Backend]:
     with open_backend(path, batch_interval_s=3600) as one:
         yield one
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
 
 
 class Gate:
@@ -320,20 +314,17 @@ def test_a_batch_is_due_when_it_is_large_enough(path: Path, count: int, value: b
 def test_the_owner_is_held_only_when_the_backlog_is_full(path: Path) -> None:
     with open_backend(path, batch_interval_s=3600, batch_limit=10) as backend:
         gate = Gate(backend)
-        opener = threading.Timer(0.3, gate.open)
-        opener.start()
-        start = time.monotonic()
+        wait_finished = backend._committer.wait_finished
+        backend._committer.wait_finished = lambda: gate.open() or wait_finished()
         for n in range(49):
             backend.put(KEY, revision_key(n, 0), b"v")
             backend.maybe_commit_nowait()
         assert gate.batches == []
-        assert time.monotonic() - start < 0.3
         backend.put(KEY, revision_key(49, 0), b"v")
         backend.maybe_commit_nowait()
         assert gate.batches[0] == 10
         backend.commit()
         assert gate.batches == [10, 40]
-        opener.join()
 
 
 def test_put_never_seals_so_that_an_entry_is_not_split(path: Path) -> None:
@@ -448,7 +439,7 @@ def test_a_closed_backend_is_not_used(path: Path) -> None:
 
 def test_the_map_grows_by_itself(path: Path) -> None:
     with open_backend(path, map_bytes=1 << 18) as backend:
-        rows = [(revision_key(n, 0), os.urandom(5000)) for n in range(1000)]
+        rows = [(revision_key(n, 0), random.randbytes(5000)) for n in range(1000)]
         for key, value in rows:
             backend.put(KEY, key, value)
             backend.maybe_commit_nowait()

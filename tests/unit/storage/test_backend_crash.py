@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64, revision_key
+from tests.seeds import SEED
 from tests.unit.disk_writes import Writes
 from tests.unit.storage.writer import DELETE_BEHIND, ROWS_A_COMMIT, value_of
 
@@ -24,7 +25,7 @@ META_PAGES = 2
 
 def test_a_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
     """Rows and consistent index agree, nothing that was durable is gone, and it can be gone on."""
-    path, rng = tmp_path / "db", Random(5)
+    path, rng = tmp_path / "db", Random(SEED)
     newest = 0
     for _ in range(ROUNDS):
         process = subprocess.Popen(

@@ -16,7 +16,7 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY, revision_key
 from kvorum.storage.files import open_database
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 
 
 def open_backend(path: Path) -> Backend:

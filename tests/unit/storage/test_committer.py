@@ -7,8 +7,9 @@ import time
 
 from kvorum.storage.batch import Batch
 from kvorum.storage.committer import Committer
+from tests.waiting import wait_until
 
-DEADLINE_S = 20.0
+DEADLINE_S = 60.0
 
 
 class LateEvent(threading.Event):
@@ -33,10 +34,7 @@ def test_the_end_of_a_batch_is_not_taken_for_the_end_of_the_next() -> None:
     committer._idle.set()
     try:
         committer.submit(Batch())
-        give_up_s = time.monotonic() + DEADLINE_S
-        while not committer.finished:
-            assert time.monotonic() < give_up_s
-            time.sleep(0.001)
+        wait_until(lambda: committer.finished)
         committer.submit(Batch())
         threading.Timer(0.2, gate.set).start()
         committer.wait_finished()

@@ -31,6 +31,7 @@ from kvorum.storage.buckets import (
 from kvorum.storage.environment import Row
 from kvorum.storage.files import DatabaseFile, open_database
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.seeds import SEED
 
 PAGE_BYTES = 4096
 LIVE_READER = """
@@ -73,7 +74,7 @@ def all_rows(file: DatabaseFile, bucket: Bucket, start: bytes = b"") -> list[Row
 @pytest.fixture(scope="module")
 def sample(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A file of three levels: short rows, rows with pages of their own, some that were deleted."""
-    rng, path = Random(3), tmp_path_factory.mktemp("sample") / "db"
+    rng, path = Random(SEED), tmp_path_factory.mktemp("sample") / "db"
     with Backend.open(path, fsync=False) as backend:
         for revision in range(2, 6_000):
             size = rng.choice((0, 30, 200, 1500)) if revision % 50 else rng.randrange(60_000)
@@ -178,7 +179,7 @@ def test_keys_of_every_length_stand_in_their_order(
 
 @pytest.mark.parametrize("rounds", [1, 30])
 def test_a_live_reader_keeps_seeing_its_transaction(tmp_path: Path, rounds: int) -> None:
-    path, rng = tmp_path / "db", Random(1)
+    path, rng = tmp_path / "db", Random(SEED)
     with Backend.open(path, fsync=False) as backend:
         for revision in range(2, 2_000):
             backend.put(KEY, *key_value(revision, rng.randbytes(500)))
@@ -217,7 +218,7 @@ def drain(path: Path) -> int:
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A file of some fifty pages with everything in it."""
-    path, rng = tmp_path_factory.mktemp("small") / "db", Random(4)
+    path, rng = tmp_path_factory.mktemp("small") / "db", Random(SEED)
     with Backend.open(path, fsync=False) as backend:
         for revision in range(2, 300):
             size = rng.choice((0, 30, 200, 900)) if revision % 40 else 9_000

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import random
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
 
@@ -15,8 +14,9 @@ from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META, revisi
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
+from tests.seeds import SEED
+from tests.waiting import wait_until
 
-DEADLINE_S = 10.0
 LONG = b"u" * 600  # longer than a key of LMDB
 
 
@@ -55,18 +55,21 @@ def bring_over(backend: Backend, rewrite: Rewrite) -> int:
 
 def hold(backend: Backend, rewrite: Rewrite) -> None:
     backend.hold(rewrite)
-    give_up = time.monotonic() + DEADLINE_S
-    while not backend.is_held:
-        assert time.monotonic() < give_up
-        backend.maybe_commit_nowait()
+    commit_until(backend, lambda: backend.is_held)
 
 
 def settle(backend: Backend) -> None:
-    wanted = backend.expedite()
-    give_up = time.monotonic() + DEADLINE_S
-    while backend.settled_count < wanted:
-        assert time.monotonic() < give_up
-        backend.maybe_commit_nowait()
+    batch = backend.expedite()
+    commit_until(backend, lambda: backend.settled_count >= batch)
+
+
+def commit_until(backend: Backend, condition: Callable[[], bool]) -> None:
+    def poll() -> bool:
+        if not condition():
+            backend.maybe_commit_nowait()
+        return condition()
+
+    wait_until(poll)
 
 
 def install(backend: Backend, rewrite: Rewrite) -> None:
@@ -203,7 +206,7 @@ def test_a_commit_that_must_be_now_ends_the_rewrite(backend: Backend, tmp_path: 
 
 
 def test_any_changes_at_any_time_are_brought_over(tmp_path: Path) -> None:
-    chance = random.Random(20)
+    chance = random.Random(SEED)
     with Backend.open(tmp_path / "db", fsync=False, batch_interval_s=0) as backend:
         newest = 1
 

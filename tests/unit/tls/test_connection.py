@@ -24,9 +24,9 @@ from kvorum.tls.handshakes import HANDSHAKE_THREADS, Handshake, Secured
 from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session
 from tests.certificates import Certificates
-from tests.unit.server.members import eventually
+from tests.waiting import async_wait_until
 
-WAIT_S = 10.0
+WAIT_S = 60.0
 BIG = bytes(range(256)) * 4096 * 5
 
 
@@ -216,7 +216,7 @@ async def test_who_leaves_in_the_middle_is_forgotten(certificates: Certificates)
             assert await reader.read() == b""
             writer.close()
         kinds = (Handshake, TlsConnection)
-        await eventually(lambda: not [x for x in gc.get_objects() if isinstance(x, kinds)])
+        await async_wait_until(lambda: not [x for x in gc.get_objects() if isinstance(x, kinds)])
     finally:
         gc.enable()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -9,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
+from types import FrameType
 
 import pytest
 from cryptography import x509
@@ -17,40 +19,70 @@ from OpenSSL import SSL
 
 from kvorum.logs.logger import NO_LOG, Event, Level
 from kvorum.logs.outputs import encode_json
+from kvorum.tls import trust
 from kvorum.tls.alerts import RejectedError
 from kvorum.tls.contexts import VERSIONS, TlsClient, TlsServer
 from kvorum.tls.der import Cert
 from kvorum.tls.handshakes import RECORD_BYTES_MAX, describe_rejection
 from kvorum.tls.names import PeerIdentity, is_uri
+from kvorum.tls.screen import SMALL_CHAIN_BYTES
 from kvorum.tls.session import Session, use_chain
+from kvorum.tls.signatures import SLOW_CHECK_COST, check_cost, has_signed
 from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 from tests.chains import Case, authority, key_of, member, name
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_verifier import CA, files, issued, named
 
+SIGNATURE_COST_MAX = trust.MAX_FAILED_COST + 6 * SLOW_CHECK_COST
+"""That of the failed checks, and of the exempt and the valid ones. A check with P-256 costs 1."""
+CALLS_MAX = 150_000
+"""Calls of Python and C functions, which stand for the work of parsing."""
 CPU_S_MAX = 0.05
 LOG_BYTES_MAX = 2000
 
 
 class Metered:
-    """A session, with the CPU time of its handshake and the error that ended it."""
+    """A session, with the work of its handshake and the error that ended it."""
+
+    counts_work = False
 
     def __init__(self, session: Session) -> None:
         self.session, self.cpu_s = session, 0.0
+        self.calls = self.signature_cost = 0
         self.error: OSError | None = None
         self.is_over = False
 
     def exchange(self, data: bytes) -> bytes:
-        start_s = time.thread_time()
+        start_s, profile = time.thread_time(), sys.getprofile()
+        sys.setprofile(self._count if self.counts_work else profile)
         try:
             for start in range(0, len(data) or 1, RECORD_BYTES_MAX):
                 self.is_over = self.session.handshake(data[start : start + RECORD_BYTES_MAX])
         except OSError as error:
             self.error = error
+        finally:
+            sys.setprofile(profile)
         self.cpu_s += time.thread_time() - start_s
         return self.session.take_output()
+
+    def _count(self, frame: FrameType, event: str, _: object) -> None:
+        self.calls += event in {"call", "c_call"}
+        if event == "call" and frame.f_code is has_signed.__code__:
+            self.signature_cost += check_cost(frame.f_locals["ca"])
+
+    @property
+    def decoded_bytes(self) -> int:
+        """The size of the certificates that OpenSSL has decoded."""
+        has_chain = self.session._connection.get_peer_certificate() is not None
+        return sum(map(len, self.session.peer_chain())) if has_chain else 0
+
+
+@pytest.fixture(params=["work", pytest.param("cpu", marks=pytest.mark.soak)])
+def measure(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Count the work, or time it. The latter needs an idle machine."""
+    monkeypatch.setattr(Metered, "counts_work", request.param == "work")
 
 
 def remote_context(chain: list[bytes], version: str, key: object = None) -> SSL.Context:
@@ -84,13 +116,13 @@ def greet(server: TlsServer, data: bytes) -> Metered:
 
 
 def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
-    """The best of five counts: a garbage collection or a busy sibling core adds CPU time too."""
-    for _ in range(5):
-        if (ours := attempt()).cpu_s <= CPU_S_MAX:
-            break
+    ours = attempt()
+    if Metered.counts_work:
+        assert ours.calls <= CALLS_MAX
+        assert ours.signature_cost <= SIGNATURE_COST_MAX
+    else:  # a garbage collection or a busy sibling core adds CPU time too
+        assert min(attempt().cpu_s for _ in range(5)) <= CPU_S_MAX
     text = describe_rejection(ours.error) if ours.error else ""
-    print(f"{ours.cpu_s * 1000:.1f} ms: {text[:100]}")
-    assert ours.cpu_s <= CPU_S_MAX
     fields = {"remote_addr": "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535", "error": text}
     event = Event(Level.WARN, "", "rpc/acceptor.py:185", "rejected connection", fields, "")
     assert len(encode_json(event).encode()) <= LOG_BYTES_MAX
@@ -100,6 +132,7 @@ def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
 
 
 @pytest.mark.parametrize("generate", hostile.CHAINS)
+@pytest.mark.usefixtures("measure")
 def test_hostile_chain_is_rejected_with_little_cpu_and_log(
     tmp_path: Path, generate: Callable[..., list[bytes]]
 ) -> None:
@@ -109,9 +142,12 @@ def test_hostile_chain_is_rejected_with_little_cpu_and_log(
         info = files(tmp_path, issued(member(), ca))
         context = remote_context(generate(rng, ca), rng.choice(list(VERSIONS)))
         for side in (TlsServer(info, NO_LOG), TlsClient(info, NO_LOG)):
-            assert isinstance(assert_cheap(partial(meet, side, context)).error, RejectedError)
+            ours = assert_cheap(partial(meet, side, context))
+            assert isinstance(ours.error, RejectedError)
+            assert ours.decoded_bytes <= SMALL_CHAIN_BYTES
 
 
+@pytest.mark.usefixtures("measure")
 def test_trusted_chain_with_hostile_extras_takes_little_cpu_without_its_key(tmp_path: Path) -> None:
     """Anybody can replay a certificate. The handshake ends only where the key is needed."""
     for seed in seeds(30):
@@ -123,6 +159,7 @@ def test_trusted_chain_with_hostile_extras_takes_little_cpu_without_its_key(tmp_
         assert assert_cheap(partial(greet, server, hostile.without_key(chain))).error
 
 
+@pytest.mark.usefixtures("measure")
 def test_hostile_client_hello_takes_little_cpu_and_log(tmp_path: Path) -> None:
     info = files(tmp_path, issued(member()))
     servers = [TlsServer(info, NO_LOG), TlsServer(replace(info, trusted_ca_file=""), NO_LOG)]
@@ -173,7 +210,7 @@ def verify(case: Case) -> None:
 def test_rsa_limits_apply_to_an_unused_certificate(
     bits: int, exponent_bits: int, is_accepted: bool
 ) -> None:
-    case, key = issued(member()), hostile.rsa_key(Random(1), bits, exponent_bits)
+    case, key = issued(member()), hostile.rsa_key(Random(SEED), bits, exponent_bits)
     case.chain.append(hostile.with_key(hostile.FORGER.signed_by(CA), key))
     with nullcontext() if is_accepted else pytest.raises(RejectedError, match="RSA key"):
         verify(case)

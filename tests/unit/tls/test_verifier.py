@@ -42,8 +42,8 @@ from kvorum.tls.verifier import Verifier
 from tests import chains
 from tests.chains import Case, Template, authority, encode, member, sequence
 from tests.seeds import seeds
-from tests.unit.server.members import eventually
 from tests.unit.tls.test_connection import BIG, WAIT_S, Echo
+from tests.waiting import async_wait_until
 
 CA = authority("ca")
 VERSIONS = pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
@@ -209,7 +209,7 @@ async def test_rejected_side_gets_an_alert(
     async with connected(**sides, log=Logger(events.append)) as ask:
         with pytest.raises(OSError, match="certificate") as caught:
             await ask(b"")
-        await eventually(lambda: events)
+        await async_wait_until(lambda: events)
     told = {"client": str(caught.value), "server": events[0].fields["error"]}
     assert told.pop(judge) == "client certificate authentication failed"
     assert list(told.values()) == ["remote error: tls: bad certificate"]

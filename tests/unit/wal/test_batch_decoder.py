@@ -14,6 +14,7 @@ from kvorum.wal import Wal, WalSnapshot
 from kvorum.wal.batch_decoder import RUN_BYTES, Run
 from kvorum.wal.reader import ContentsCollector, read_segments
 from kvorum.wal.segments import list_segments
+from tests.seeds import SEED
 
 
 def write_log(directory: Path, random: Random, batches: int) -> list[WalSnapshot]:
@@ -68,7 +69,7 @@ def test_runs_give_what_single_records_give(tmp_path: Path, seed: int) -> None:
 
 
 def test_damage_in_a_run_is_told_as_that_of_a_single_record(tmp_path: Path) -> None:
-    directory, random = tmp_path / "wal", Random(0)
+    directory, random = tmp_path / "wal", Random(SEED)
     write_log(directory, random, 60)
     path = list_segments(directory)[0].path
     good, refused = path.read_bytes(), 0

@@ -15,6 +15,7 @@ from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal, read_wal
 from kvorum.wal.segments import list_segments
 from kvorum.wal.torn_write import SECTOR_BYTES
+from tests.seeds import SEED
 from tests.unit.wal.logs import (
     SEGMENT_BYTES,
     START,
@@ -194,7 +195,7 @@ def test_no_flipped_bit_loses_an_entry_in_the_middle(tmp_path: Path) -> None:
     """Each byte of all but the last batch, one bit of it: a refusal, with file and offset."""
     path = make_log(tmp_path / "wal", BATCHES)
     whole, offsets = path.read_bytes(), frame_offsets(path)
-    rng = Random(7)
+    rng = Random(SEED)
     for place in range(offsets[-5]):
         damaged = bytearray(whole)
         damaged[place] ^= 1 << rng.randrange(8)

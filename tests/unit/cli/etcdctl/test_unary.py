@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,9 +19,13 @@ from kvorum.errors import StatusError
 from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, start_server
 from tests.unit.cli.shared.test_program_imports import imported_by
+from tests.waiting import wait_until
 
 LIBRARY = "--max-recv-bytes=100000000"
 """What only the client library can do."""
+NO_FALLBACK = "from kvorum.client.calls import blocking; blocking.OPTIONAL_STEP_TIMEOUT_S = 3600"
+"""With `LONG_TIMEOUTS`, it keeps a stalled machine from handing the call to the library."""
+LONG_TIMEOUTS = ("--dial-timeout=1h", "--command-timeout=1h")
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
 RESET = b"\0\0\4\3\0\0\0\0\1\0\0\0\7"
 HEADERS = b"\0\0\x14\1\4\0\0\0\1\x88\x0f\x10\x10application/grpc"
@@ -121,9 +126,11 @@ def test_a_write_that_was_not_taken_is_sent_again(server: Server, first: bytes) 
 
 def test_a_write_with_an_unknown_outcome_is_not_sent_again(server: Server) -> None:
     requests: list[bytes] = []
-    while not requests:  # on a stalled machine, etcdctl gives up the first connection
-        with spoiled(server, answering(HALF, requests)) as (address, seen):
-            done = etcdctl(f"--endpoints={address}", "put", "z", "2")
+    program = f"{NO_FALLBACK}; from kvorum.cli.etcdctl import main; main()"
+    client = [sys.executable, "-c", program, *LONG_TIMEOUTS]
+    with spoiled(server, answering(HALF, requests)) as (address, seen):
+        done = etcdctl(f"--endpoints={address}", "put", "z", "2", client=client)
+    assert requests
     assert (done.returncode, len(seen)) == (1, 1)
     assert done.stderr.endswith("Error: connection closed\n")
 
@@ -133,8 +140,7 @@ def test_a_good_answer_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
     slow |= {"contextlib", "csv", "selectors", "socket", "typing"}
     words = f"--endpoints={server.target}", *line.split()
-    # Several tries, because a member that stalls is left to the library.
-    assert any(not imported_by("etcdctl", *words) & slow for _ in range(5))
+    assert not imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=NO_FALLBACK) & slow
 
 
 @pytest.mark.parametrize(
@@ -169,7 +175,7 @@ def test_time_that_was_spent_on_a_silent_member_counts(server: Server) -> None:
         done = etcdctl(f"--endpoints={address}", "--command-timeout=1s", "get", "a")
         assert done.returncode == 1
         assert "context deadline exceeded" in done.stderr
-        assert len(seen) >= 1
+        wait_until(lambda: seen)
 
 
 def fill(message: Any, rng: random.Random) -> Any:

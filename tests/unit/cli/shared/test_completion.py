@@ -7,7 +7,7 @@ import pty
 import shutil
 import subprocess
 import sys
-import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -18,8 +18,9 @@ from kvorum.cli.kvorum.root import ROOT as KVORUM
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.completion import candidates
 from tests.servers import server_environment
+from tests.waiting import wait_until
 
-DEADLINE_S = 20
+DEADLINE_S = 60
 
 
 def words(root: Group, line: str) -> list[str]:
@@ -127,6 +128,7 @@ def test_a_script_names_its_program(program: str, shell: str) -> None:
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+@pytest.mark.integration
 def test_a_script_is_sound(shell: str) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"no {shell} here")
@@ -171,19 +173,20 @@ class Terminal:
         os.close(slave)
         os.set_blocking(self._master, False)
         self.send('source <(etcdutl completion bash); bind "set bell-style none"; echo re""ady\n')
-        self.wait_for("ready")
+        self.expect("ready")
 
     def send(self, text: str) -> None:
         os.write(self._master, text.encode())
 
-    def wait_for(self, text: str) -> None:
-        give_up, seen = time.monotonic() + DEADLINE_S, ""
-        while text not in seen:
-            assert time.monotonic() < give_up, f"{text!r} did not come: {seen!r}"
-            try:
-                seen += os.read(self._master, 65536).decode()
-            except BlockingIOError:
-                time.sleep(0.01)
+    def expect(self, text: str) -> None:
+        seen = bytearray()
+
+        def has_arrived() -> bool:
+            with suppress(BlockingIOError):
+                seen.extend(os.read(self._master, 65536))
+            return text.encode() in seen
+
+        wait_until(has_arrived, lambda: f"{text!r} is not in {seen!r}")
 
     def close(self) -> None:
         self._process.kill()
@@ -192,6 +195,7 @@ class Terminal:
 
 
 @pytest.mark.skipif(shutil.which("bash") is None, reason="no bash here")
+@pytest.mark.integration
 def test_bash_completes_commands_flags_values_and_files(tmp_path: Path) -> None:
     (tmp_path / "backup file.db").touch()
     terminal = Terminal(tmp_path)
@@ -204,7 +208,7 @@ def test_bash_completes_commands_flags_values_and_files(tmp_path: Path) -> None:
             ("etcdutl --data-dir=back", "--data-dir=backup\\ file.db "),
         ):
             terminal.send(f"{typed}\t")
-            terminal.wait_for(completed)
+            terminal.expect(completed)
             terminal.send("\x15")  # clear the line
     finally:
         terminal.close()

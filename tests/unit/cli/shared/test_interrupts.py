@@ -71,7 +71,7 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal
 async def work():
     try:
         asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGINT)
-        await asyncio.sleep(5)
+        await asyncio.sleep(60)
         print("went on")
     finally:
         print("cleaned up", flush=True)

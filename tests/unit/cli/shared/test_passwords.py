@@ -15,7 +15,7 @@ import pytest
 
 from tests.servers import server_environment
 
-DEADLINE_S = 30.0
+DEADLINE_S = 60.0
 
 
 class Terminal:

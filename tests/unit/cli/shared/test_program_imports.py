@@ -14,6 +14,7 @@ CODE = """
 import sys
 before = set(sys.modules)
 from importlib import import_module
+PRELUDE
 try:
     import_module("kvorum.cli.PROGRAM").main()
 finally:
@@ -21,10 +22,15 @@ finally:
 """
 
 
-def imported_by(program: str, *words: str) -> set[str]:
+def imported_by(program: str, *words: str, prelude: str = "") -> set[str]:
     """The modules that a command which succeeds has imported when it ends."""
     done = subprocess.run(
-        [sys.executable, "-c", CODE.replace("PROGRAM", program), *words],
+        [
+            sys.executable,
+            "-c",
+            CODE.replace("PROGRAM", program).replace("PRELUDE", prelude),
+            *words,
+        ],
         env=server_environment(),
         capture_output=True,
         text=True,

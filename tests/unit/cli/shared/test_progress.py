@@ -13,14 +13,17 @@ from kvorum.cli.shared.progress import DELAY_S
 from tests.servers import server_environment
 
 WORK = """
-import sys, time
+import sys
+from kvorum.cli.shared import progress
 from kvorum.cli.shared.console import console_logger
 from kvorum.cli.shared.progress import ProgressBar
+now_s = 0.0
+progress.monotonic = lambda: now_s
 with ProgressBar("Copying") as bar:
     log = console_logger(bar.clear)
     for done in range(0, 101, 20):
         bar.report(done << 20, 100 << 20)
-        time.sleep({pause_s})
+        now_s += {pause_s}
     log.info("half", done=1)
     bar.report(100 << 20, 100 << 20)
 print("rich" in sys.modules)

@@ -16,6 +16,7 @@ from h2.settings import SettingCodes, Settings
 
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
+from tests.seeds import SEED
 
 ECHO = Method("/test.Echo/Echo", PutRequest, PutRequest)
 HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
@@ -28,7 +29,7 @@ class EchoServer:
     `intercept` sees each new stream first, and returns True if it has dealt with it.
     """
 
-    rng: random.Random = field(default_factory=lambda: random.Random(0))
+    rng: random.Random = field(default_factory=lambda: random.Random(SEED))
     settings: dict[SettingCodes, int] = field(default_factory=dict)
     intercept: Callable[[Peer, int], bool] = lambda *_: False
     endpoint: str = ""

@@ -18,14 +18,16 @@ from kvorum.client import Client, ClientOptions, ConnectDeadlineError, TlsOption
 from kvorum.client.calls.dial import Dialer
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http_proxy import Proxy, proxy_for
+from kvorum.client.calls.retry import Backoff
 from kvorum.client.errors import ConnectionFailedError
 from kvorum.http2.frames import PING, frame
 from kvorum.ops.connection_errors import explain
 from tests.chains import Case, authority, member
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
-from tests.unit.server.members import eventually
+from tests.unit.client.conftest import Clock
 from tests.unit.tls.test_verifier import ACCEPTED, REJECTED, files, issued, named
+from tests.waiting import async_wait_until
 
 CASES = ACCEPTED | {kind: lambda kind=kind: issued(member(kind)) for kind in ("ed25519", "p521")}
 
@@ -109,13 +111,16 @@ async def respond_400(reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     writer.close()
 
 
-async def test_a_server_without_http2_was_sent_no_request() -> None:
+async def test_a_server_without_http2_was_sent_no_request(
+    monkeypatch: pytest.MonkeyPatch, clock: Clock
+) -> None:
+    monkeypatch.setattr(Backoff, "next_delay_s", lambda _: clock.advance(3600) or 1.0)
     async with (
         await asyncio.start_server(respond_400, "127.0.0.1", 0) as server,
         Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client,
     ):
         with pytest.raises(ConnectDeadlineError, match="first frame is not SETTINGS"):
-            await echo(client.transport, timeout_s=1)
+            await echo(client.transport, timeout_s=3600)
 
 
 async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,7 +157,9 @@ async def test_a_write_avoids_a_connection_that_ended_while_the_loop_was_stopped
             server.peers[-1].transport.write(last_words)
             server.peers[-1].transport.abort()
             await server.peers[-1].closed
-            await eventually(lambda: all(c.may_be_stale for c in client.transport._channels._open))
+            await async_wait_until(
+                lambda: all(c.may_be_stale for c in client.transport._channels._open)
+            )
         await asyncio.to_thread(loop.run_until_complete, client.close())
         assert len(server.requests) == 3
     loop.close()

@@ -31,7 +31,7 @@ from tests.chains import SERVER, Case, authority, member, name
 from tests.runbook.ops_cli import kvorum
 from tests.unit.tls.test_verifier import ACCEPTED, CA, files, issued, named, usage
 
-WAIT_S = 30.0
+WAIT_S = 60.0
 NETSCAPE_SGC, MICROSOFT_SGC = "2.16.840.1.113730.4.1", "1.3.6.1.4.1.311.10.3.3"
 USER = replace(member(), subject=name("localhost"), extensions={})
 REJECTED = {

@@ -28,7 +28,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeResponse,
 )
 from tests.unit.client.fakes import FakeMember, fail, serving
-from tests.unit.server.members import eventually
+from tests.waiting import async_wait_until
 
 
 class GuardedMember(FakeMember):
@@ -78,7 +78,7 @@ async def test_a_login_has_the_timeout_of_each_call() -> None:
         Client(member.endpoint, user="u", password="pw") as client,
     ):
         patient = asyncio.create_task(client.kv.get(b"k", timeout_s=600))
-        await eventually(lambda: limits_s)
+        await async_wait_until(lambda: limits_s)
         with pytest.raises(DeadlineExceededError):
             await client.kv.get(b"k", timeout_s=0.05)
         released.set()

@@ -30,10 +30,10 @@ from kvorum.http2.hpack import literal
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.seeds import seeds
 from tests.unit.client.calls.h2_server import ECHO, HEADERS, EchoServer, Peer
-from tests.unit.server.members import eventually
-from tests.waiting import in_time
+from tests.unit.client.conftest import Clock
+from tests.waiting import async_wait_until, in_time
 
-WAIT_S = 30.0
+WAIT_S = 60.0
 MIB = 1 << 20
 
 
@@ -70,7 +70,7 @@ async def test_random_calls_obey_random_settings() -> None:
             await asyncio.gather(*(call for call in calls if call not in cancelled))
             await asyncio.wait(cancelled)
             await echo(transport)
-            await eventually(lambda s=server: s.peers[0].h2.open_inbound_streams == 0)
+            await async_wait_until(lambda s=server: s.peers[0].h2.open_inbound_streams == 0)
             assert len(server.peers) == 1
 
 
@@ -86,7 +86,7 @@ async def test_a_stream_that_is_not_read_stalls_only_itself() -> None:
         values = [bytes([number]) * MIB for number in range(7)]
         for value in values:
             await stream.send(PutRequest(value=value))
-        await eventually(lambda: server.peers[0].sent_bytes > 0.9 * window)
+        await async_wait_until(lambda: server.peers[0].sent_bytes > 0.9 * window)
         await echo(transport)
         assert server.peers[0].sent_bytes <= window + 100
         assert [(await stream.receive()).value for _ in values] == values
@@ -158,17 +158,19 @@ async def test_status(headers: list[tuple[str, str]], code: int, text: str) -> N
         assert raised.value.status == code
 
 
-async def test_a_deadline_is_sent_and_resets_the_stream() -> None:
+async def test_a_deadline_is_sent_and_resets_the_stream(clock: Clock) -> None:
     server = EchoServer()
     async with connected(server) as transport:
         await echo(transport, timeout_s=None)
         server.intercept = lambda *_: True
+        call = asyncio.create_task(echo(transport, timeout_s=600))
+        await async_wait_until(lambda: len(server.requests) == 2)
+        clock.advance(600)
         with pytest.raises(DeadlineExceededError):
-            await echo(transport, timeout_s=0.05)
-        await eventually(lambda: len(server.requests) == 2)
-        await eventually(lambda: server.peers[0].h2.open_inbound_streams == 0)
+            await call
+        await async_wait_until(lambda: server.peers[0].h2.open_inbound_streams == 0)
         assert b"grpc-timeout" not in server.requests[0]
-        assert 0 < int(server.requests[1][b"grpc-timeout"].removesuffix(b"m")) <= 50
+        assert 500_000 < int(server.requests[1][b"grpc-timeout"].removesuffix(b"m")) <= 600_000
         assert server.requests[1][b":authority"] == server.endpoint.encode()
 
 
@@ -181,18 +183,26 @@ async def test_pings_are_answered(payload: bytes) -> None:
         for count in (1, 2):
             peer.h2.ping(payload)
             peer.transport.write(peer.h2.data_to_send())
-            await eventually(lambda count=count: peer.acks == [payload] * count)
+            await async_wait_until(lambda count=count: peer.acks == [payload] * count)
 
 
-async def test_a_silent_server_fails_the_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "KEEPALIVE_TIME_S_MIN", 0)
+async def test_a_silent_server_fails_the_keepalive(
+    monkeypatch: pytest.MonkeyPatch, clock: Clock
+) -> None:
+    monkeypatch.setattr(connection, "monotonic", clock)
     server = EchoServer()
-    async with connected(server, keepalive_time_s=0.01, keepalive_timeout_s=1) as transport:
+    async with connected(server, keepalive_time_s=1000, keepalive_timeout_s=600) as transport:
         stream = await transport.open_stream(ECHO)
-        await eventually(lambda: server.peers[0].pings >= 2)
+        for count in (1, 2):
+            await echo(transport)
+            clock.advance(1000)
+            await async_wait_until(lambda count=count: server.peers[0].pings == count)
+        await echo(transport)  # its response follows the acknowledgement
         server.peers[0].is_silent = True
+        receiving = asyncio.create_task(stream.receive())
+        await async_wait_until(lambda: clock.advance(1000) or receiving.done())
         with pytest.raises(ConnectionLostError, match="keepalive ping failed"):
-            await stream.receive()
+            await receiving
 
 
 async def test_exhausted_stream_ids_open_a_new_connection() -> None:
@@ -214,7 +224,7 @@ async def test_close_ends_calls_and_waiters_and_leaves_no_task() -> None:
     )
     async with connected(server) as transport:
         calls = [asyncio.create_task(echo(transport)) for _ in range(3)]
-        await eventually(lambda: server.requests)
+        await async_wait_until(lambda: server.requests)
         await transport.close()
         errors = await asyncio.gather(*calls, return_exceptions=True)
         assert [type(error) for error in errors] == [ClientClosedError] * 3

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
+from typing import Any
 
 import pytest
 from google.protobuf.message import Message
@@ -18,6 +18,7 @@ from kvorum.client import (
     DeadlineExceededError,
     Failure,
 )
+from kvorum.client.calls import connection
 from kvorum.client.calls.methods import MEMBER_ADD, PUT, RANGE
 from kvorum.errors import (
     Code,
@@ -31,8 +32,11 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutResponse, RangeResponse
-from tests.unit.client.fakes import FakeMember, Proxy, serving, until
+from tests.unit.client.conftest import Clock
+from tests.unit.client.fakes import FakeMember, Proxy, serving
+from tests.waiting import async_wait_until
 
+HOUR_S = 3600
 DEAD = "127.0.0.1:1"
 
 ANSWER = RangeResponse(count=1)
@@ -79,8 +83,11 @@ async def test_a_request_goes_to_the_next_endpoint_when_the_first_refuses_connec
         assert member.calls == [RANGE.path, PUT.path]
 
 
-async def test_a_request_goes_to_the_next_endpoint_when_the_first_never_answers() -> None:
+async def test_a_request_goes_to_the_next_endpoint_when_the_first_never_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A host that takes connections and then says nothing, as a frozen one does."""
+    monkeypatch.setattr(connection, "DIAL_S_MIN", HOUR_S)
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
@@ -90,9 +97,7 @@ async def test_a_request_goes_to_the_next_endpoint_when_the_first_never_answers(
             serving(answering()) as member,
             Client([endpoint, member.endpoint], options=options) as client,
         ):
-            start_s = time.monotonic()
-            await client.kv.put(b"k", b"v")
-            assert time.monotonic() - start_s < 2.0
+            await client.kv.put(b"k", b"v", timeout_s=HOUR_S)
 
 
 async def test_an_address_that_cannot_be_dialled_does_not_spoil_the_others() -> None:
@@ -122,7 +127,7 @@ async def test_requests_stay_with_the_endpoint_that_works_when_they_are_not_spre
         assert (len(one.calls), len(other.calls)) == (5, 0)
 
 
-async def test_an_endpoint_that_failed_gets_no_turn_while_others_work() -> None:
+async def test_an_endpoint_that_failed_gets_no_turn_while_others_work(clock: Clock) -> None:
     """Else every other request would begin with a wait for the dead one."""
     told: list[Failure] = []
     member = answering()
@@ -130,11 +135,12 @@ async def test_an_endpoint_that_failed_gets_no_turn_while_others_work() -> None:
     goes_on = asyncio.Event()
 
     async def never(request: object, context: object) -> RangeResponse:
+        clock.advance(100)
         await goes_on.wait()
         return ANSWER
 
     silent.unary[RANGE.path] = never
-    options = ClientOptions(read_attempt_s=0.1)
+    options = ClientOptions(read_attempt_s=100, timeout_s=HOUR_S)
     async with serving(member), serving(silent):
         endpoints = [silent.endpoint, member.endpoint]
         async with Client(endpoints, options=options, on_failure=told.append) as client:
@@ -144,18 +150,21 @@ async def test_an_endpoint_that_failed_gets_no_turn_while_others_work() -> None:
         goes_on.set()
 
 
-async def test_a_write_without_an_answer_is_not_made_again_and_the_next_goes_elsewhere() -> None:
+async def test_a_write_without_an_answer_is_not_made_again_and_the_next_goes_elsewhere(
+    clock: Clock,
+) -> None:
     member, silent = answering(), FakeMember()
     goes_on = asyncio.Event()
 
     async def never(request: object, context: object) -> PutResponse:
+        clock.advance(HOUR_S)
         await goes_on.wait()
         return PutResponse()
 
     silent.unary[PUT.path] = never
     async with serving(member), serving(silent), Client([silent.endpoint, member.endpoint]) as c:
         with pytest.raises(DeadlineExceededError) as caught:
-            await c.kv.put(b"k", b"v", timeout_s=0.2)
+            await c.kv.put(b"k", b"v", timeout_s=HOUR_S)
         assert caught.value.maybe_done
         assert member.calls == []
         await c.kv.put(b"k", b"v")
@@ -266,7 +275,7 @@ async def test_a_learner_alone_is_believed_though_there_is_no_deadline(
     refusal: type[WireError],
 ) -> None:
     member = refusing(*(refusal() for _ in range(10)))
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(10):
+    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
         with pytest.raises(refusal):
             await client.kv.get(b"k", timeout_s=None)
         assert len(member.calls) == 3
@@ -299,23 +308,26 @@ async def test_a_deadline_of_the_member_itself_does_not_repeat_a_write() -> None
         assert (len(one.calls), len(other.calls)) == (1, 0)
 
 
-async def test_an_answer_that_takes_long_everywhere_is_given_more_time() -> None:
+async def test_an_answer_that_takes_long_everywhere_is_given_more_time(clock: Clock) -> None:
     """A large one: to cut every attempt short at the same moment would never get it."""
 
-    async def slow(request: object, context: object) -> RangeResponse:
-        await asyncio.sleep(0.3)
+    async def slow(request: object, context: Any) -> RangeResponse:
+        limits_s.append(context.time_remaining())
+        if limits_s[-1] < 300:
+            clock.advance(limits_s[-1] + 1)
+            await asyncio.Event().wait()
         return ANSWER
 
-    one, other = answering(), answering()
+    one, other, limits_s = answering(), answering(), list[float]()
     one.unary[RANGE.path] = other.unary[RANGE.path] = slow
-    options = ClientOptions(read_attempt_s=0.05)
+    options = ClientOptions(read_attempt_s=50)
     async with (
         serving(one),
         serving(other),
         Client([one.endpoint, other.endpoint], options=options) as client,
     ):
-        assert await client.kv.get(b"k", timeout_s=20) == ANSWER
-        assert len(one.calls) + len(other.calls) <= 5
+        assert await client.kv.get(b"k", timeout_s=HOUR_S) == ANSWER
+        assert limits_s == pytest.approx([50, 100, 200, 400], rel=0.4)
 
 
 async def test_connections_that_always_break_end_a_read_that_has_no_deadline() -> None:
@@ -332,7 +344,7 @@ async def test_connections_that_always_break_end_a_read_that_has_no_deadline() -
         serving(member),
         Proxy(member.endpoint) as proxy,
         Client([proxy.endpoint], options=options) as client,
-        asyncio.timeout(10),
+        asyncio.timeout(60),
     ):
         with pytest.raises(ConnectionLostError):
             await client.kv.get(b"k", timeout_s=None)
@@ -390,7 +402,7 @@ async def test_a_member_that_comes_up_late_is_waited_for() -> None:
         writing = asyncio.create_task(client.kv.put(b"k", b"v", timeout_s=None))
         await asyncio.sleep(0)
         async with serving(answering()) as member, _forwarding(port, member.endpoint):
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 await writing
 
 
@@ -400,18 +412,19 @@ def _forwarding(port: int, target: str) -> Proxy:
     return proxy
 
 
-async def test_an_answer_that_does_not_come_ends_with_the_deadline() -> None:
+async def test_an_answer_that_does_not_come_ends_with_the_deadline(clock: Clock) -> None:
     member = answering()
     goes_on = asyncio.Event()
 
     async def never(request: object, context: object) -> PutResponse:
+        clock.advance(HOUR_S)
         await goes_on.wait()
         return PutResponse()
 
     member.unary[PUT.path] = never
     async with serving(member), Client([member.endpoint]) as client:
         with pytest.raises(DeadlineExceededError) as caught:
-            await client.kv.put(b"k", b"v", timeout_s=0.1)
+            await client.kv.put(b"k", b"v", timeout_s=HOUR_S)
         goes_on.set()
     assert caught.value.maybe_done
     assert not isinstance(caught.value, ConnectDeadlineError)
@@ -477,5 +490,5 @@ async def test_a_call_can_be_made_to_one_endpoint_alone() -> None:
         with pytest.raises(StatusError) as caught:
             await client.maintenance.status(other.endpoint)
         assert caught.value.status is Code.UNIMPLEMENTED
-        await until(lambda: len(other.calls) == 1)
+        await async_wait_until(lambda: len(other.calls) == 1)
         assert one.calls == []

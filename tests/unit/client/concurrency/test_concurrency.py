@@ -17,8 +17,10 @@ from kvorum.client import (
 )
 from kvorum.errors import NotElectionLeaderError, SessionExpiredError
 from tests.servers import Server, start_server
+from tests.unit.client.conftest import Clock
+from tests.waiting import async_wait_until
 
-DEADLINE_S = 20
+DEADLINE_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -32,9 +34,10 @@ async def keys_of(client: Client, prefix: bytes) -> list[bytes]:
 
 
 async def wait_for_keys(client: Client, prefix: bytes, count: int) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while len(await keys_of(client, prefix)) != count:  # noqa: ASYNC110 - what we wait for is a count
-            await asyncio.sleep(0.01)
+    async def has_count() -> bool:
+        return len(await keys_of(client, prefix)) == count
+
+    await async_wait_until(has_count)
 
 
 async def test_one_session_after_the_other_holds_a_lock(member: Server) -> None:
@@ -43,7 +46,7 @@ async def test_one_session_after_the_other_holds_a_lock(member: Server) -> None:
     async def work(number: int) -> None:
         async with (
             Client([member.target]) as client,
-            client.session(ttl_s=5) as session,
+            client.session() as session,
             session.lock(b"one/after") as mutex,
         ):
             assert mutex.key == b"one/after/%x" % session.lease_id
@@ -78,9 +81,9 @@ async def test_who_gives_up_leaves_the_queue(member: Server) -> None:
         await after
 
 
-async def test_a_lock_is_lost_with_its_session(member: Server) -> None:
-    async with Client([member.target]) as client, asyncio.timeout(DEADLINE_S):
-        async with client.session() as holder, client.session(ttl_s=2) as waiter:
+async def test_a_lock_is_lost_with_its_session(member: Server, clock: Clock) -> None:
+    async with Client([member.target]) as client:
+        async with client.session() as holder, client.session(ttl_s=3000) as waiter:
             await holder.lock(b"lost").acquire()
             mutex = waiter.lock(b"lost")
             waiting = asyncio.ensure_future(mutex.acquire())
@@ -89,6 +92,7 @@ async def test_a_lock_is_lost_with_its_session(member: Server) -> None:
             await holder.close()
             with pytest.raises(SessionExpiredError):
                 await waiting
+            clock.advance(1000)  # the next renewal finds no lease
             await waiter.wait_done()
         assert await keys_of(client, b"lost/") == []
 

@@ -38,6 +38,7 @@ def test_what_was_packed_comes_back(key: tuple[str, Path]) -> None:
 
 
 @pytest.mark.skipif(which("zstd") is None, reason="no zstd")
+@pytest.mark.integration
 def test_the_zstd_tool_reads_it() -> None:
     words = ["zstd", "--decompress", "--stdout"]
     done = subprocess.run(
@@ -47,6 +48,7 @@ def test_the_zstd_tool_reads_it() -> None:
 
 
 @pytest.mark.skipif(which("age") is None, reason="no age")
+@pytest.mark.integration
 def test_the_age_tool_reads_it(key: tuple[str, Path]) -> None:
     recipient, path = key
     packed = Packer([recipient]).pack_bytes(CONTENT)

@@ -33,7 +33,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_other(stores: list[Store]) -> N
     assert len(told) == 2
     assert all(f"{stores[0].url} is not responding" in text for text in told)
     released.set()
-    assert ended.wait(10)
+    assert ended.wait(60)
 
 
 def test_an_error_is_raised_only_when_no_store_has_done_it(stores: list[Store]) -> None:

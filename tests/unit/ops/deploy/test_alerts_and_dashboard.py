@@ -95,6 +95,7 @@ def promtool(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([PROMTOOL, *words], capture_output=True, text=True, check=False)
 
 
+@pytest.mark.integration
 def test_each_alert_fires_for_its_cause_and_for_no_other(tmp_path: Path) -> None:
     """Each cause has a cluster of its own, which is well but for that; one is quite well."""
     assert {name for names in GOES_WRONG for name in names.split()} == set(ALERTS)
@@ -117,6 +118,7 @@ def test_each_alert_fires_for_its_cause_and_for_no_other(tmp_path: Path) -> None
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.integration
 def test_backup_alerts_follow_services_that_die_move_or_start(tmp_path: Path) -> None:
     alive, dead, new = "1x70", "1x10 stale", "_x40 1x30"
     targets = {
@@ -149,6 +151,7 @@ def test_backup_alerts_follow_services_that_die_move_or_start(tmp_path: Path) ->
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.integration
 def test_an_alert_tells_what_is_wrong_and_what_helps(tmp_path: Path) -> None:
     (tmp_path / "alerts.yaml").write_text(alerts_text("db-[a-z]+"))
     alert: dict[str, Any] = {
@@ -179,6 +182,7 @@ def test_an_alert_tells_what_is_wrong_and_what_helps(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.integration
 def test_prometheus_reads_every_query_of_the_dashboard(tmp_path: Path) -> None:
     dashboard = json.loads(dashboard_text("etcd", "db-\\d+"))
     variable = dashboard["templating"]["list"][1]["query"]
@@ -197,6 +201,7 @@ def test_prometheus_reads_every_query_of_the_dashboard(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.integration
 def test_grafana_knows_every_field_of_the_dashboard() -> None:
     """Its own classes read the dashboard, and lose nothing when they write it again."""
     pytest.importorskip("grafana_foundation_sdk", reason="no grafana-foundation-sdk")

@@ -36,6 +36,7 @@ def test_a_shell_reads_the_command_line() -> None:
     assert shlex.split(START.text("command").replace("\\\n", "")) == START.args()
 
 
+@pytest.mark.integration
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     analyze = shutil.which("systemd-analyze")
     if analyze is None:

@@ -7,7 +7,6 @@ import os
 import pty
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator
 from hashlib import sha256
 from pathlib import Path
@@ -22,11 +21,11 @@ from kvorum.client.calls.methods import SNAPSHOT
 from kvorum.proto.rpc_pb2 import SnapshotResponse
 from tests.servers import server_environment
 from tests.unit.client.fakes import FakeMember, serving
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 DATABASE = bytes(range(256)) * 64
 TRAILER = sha256(DATABASE).digest()
-DEADLINE_S = 30.0
+DEADLINE_S = 60.0
 
 
 def pieces_of(data: bytes, size: int) -> list[bytes]:
@@ -191,10 +190,7 @@ async def test_an_interrupt_leaves_no_part(tmp_path: Path, number: signal.Signal
     part = tmp_path / "s.db.part"
     async with serving(member_with([DATABASE[:5000]], hang=True)) as member:
         process = await start_save(member.endpoint, tmp_path / "s.db", asyncio.subprocess.PIPE)
-        deadline = time.monotonic() + DEADLINE_S
-        while not (part.exists() and part.stat().st_size):
-            assert time.monotonic() < deadline
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: part.exists() and part.stat().st_size)
         process.send_signal(number)
         _, err = await in_time(process.communicate(), DEADLINE_S)
     assert process.returncode == -number

@@ -58,6 +58,7 @@ def test_who_names_no_members_is_told_that_it_is_an_example(
     assert capfd.readouterr().err == ""
 
 
+@pytest.mark.integration
 def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     analyze = which("systemd-analyze")
     if analyze is None:
@@ -86,6 +87,7 @@ def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[
     ],
     ids=" ".join,
 )
+@pytest.mark.integration
 def test_kubernetes_knows_every_field(
     words: tuple[str, ...], capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -98,6 +100,7 @@ def test_kubernetes_knows_every_field(
         schema.validate(document, version, strict=True)
 
 
+@pytest.mark.integration
 def test_the_containerfile_follows_the_rules_for_such_files(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
@@ -115,7 +118,7 @@ def test_the_containerfile_follows_the_rules_for_such_files(
     assert (done.returncode, done.stdout) == (0, "")
 
 
-@pytest.mark.integration
+@pytest.mark.extended
 def test_what_the_containerfile_copies_can_be_installed(tmp_path: Path) -> None:
     """Its steps but for the image: a build would have to fetch one."""
     text = (FOLDER / "Containerfile").read_text()

@@ -42,6 +42,7 @@ def mounts_of(pod: Any) -> set[str]:
     }
 
 
+@pytest.mark.integration
 def test_unit_with_random_paths_is_read_back_by_systemd_or_refused(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
