@@ -27,7 +27,7 @@ def member_of(folder: Path, name: str, urls: Mapping[str, str], **more: Any) -> 
             listen_peer_urls=(urls[name],),
             initial_advertise_peer_urls=(urls[name],),
             initial_cluster=",".join(f"{one}={url}" for one, url in urls.items()),
-            **more,
+            **({"unsafe_no_fsync": True} | more),
         )
     )
 

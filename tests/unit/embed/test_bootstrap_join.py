@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.embed import Config
-from kvorum.embed.bootstrap import PEER_QUERY_TIMEOUT_S, resolve_initial_cluster
+from kvorum.embed import Config, bootstrap
+from kvorum.embed.bootstrap import resolve_initial_cluster
 from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection
 from tests.unit.embed.clusters import member_of, new_url
+from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import Handler, answer_head, fake_peer
 from tests.waiting import in_time
 
@@ -97,24 +98,29 @@ async def silent(_: bytes, reader: asyncio.StreamReader, __: asyncio.StreamWrite
     await reader.read()
 
 
-async def test_founders_that_say_nothing_are_waited_for_together(tmp_path: Path) -> None:
-    """Their ports are open before they have started."""
-    async with fake_peer(silent) as one, fake_peer(silent) as two:
-        named = f"a={OWN_URL},b={one},c={two}"
+async def test_bootstrap_queries_silent_peers_concurrently(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, idle_clock: IdleClock
+) -> None:
+    """Their ports are open before they have started. All queries share one timeout."""
+    monkeypatch.setattr(bootstrap, "PEER_QUERY_TIMEOUT_S", 0.2)
+    async with fake_peer(silent) as first, fake_peer(silent) as second:
         config = Config(
             name="a",
             data_dir=tmp_path,
-            initial_cluster=named,
+            initial_cluster=f"a={OWN_URL},b={first},c={second}",
             initial_advertise_peer_urls=(OWN_URL,),
         )
-        begun_s = asyncio.get_running_loop().time()
+        started_s = idle_clock.now_s
         _, own = (await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))()
         assert own.name == "a"
-        assert asyncio.get_running_loop().time() - begun_s < 1.9 * PEER_QUERY_TIMEOUT_S
+        assert idle_clock.now_s - started_s == pytest.approx(0.2, abs=0.1)
 
 
-async def test_a_founder_that_asks_the_others_answers_them_at_once(tmp_path: Path) -> None:
+async def test_a_founder_that_asks_the_others_answers_them_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Else all that start at the same moment would wait for each other."""
+    monkeypatch.setattr(bootstrap, "PEER_QUERY_TIMEOUT_S", 3600.0)
     asked = asyncio.Event()
 
     async def tell(head: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -127,7 +133,7 @@ async def test_a_founder_that_asks_the_others_answers_them_at_once(tmp_path: Pat
         start = asyncio.ensure_future(member.start())
         try:
             await in_time(asked.wait(), DEADLINE_S)
-            connection = PeerConnection(own_url, dial_timeout_s=1, io_timeout_s=1)
+            connection = PeerConnection(own_url, dial_timeout_s=DEADLINE_S, io_timeout_s=DEADLINE_S)
             answer = await connection.request("GET", "/members")
             connection.close()
             assert answer.status == 503

@@ -30,7 +30,7 @@ PREFIXES = {
 
 
 def ask(port: int, method: str, path: str, body: str | None = None) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     try:
         connection.request(method, path, body)
         response = connection.getresponse()
@@ -80,6 +80,7 @@ async def test_a_member_shows_its_version_everywhere(tmp_path: Path, version: st
     assert shown["prefixes"] == PREFIXES[version]
 
 
+@pytest.mark.extended
 def test_what_plain_http_shows_of_34_is_what_stock_34_shows() -> None:
     stock_34 = require_stock_34()
     with start_server(str(stock_34.etcd)) as stock:

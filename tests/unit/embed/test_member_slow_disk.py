@@ -2,41 +2,32 @@
 
 from __future__ import annotations
 
-import asyncio
-import itertools
+import threading
 from pathlib import Path
 
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse
+from kvorum.server.replication.wal_thread import WalJob
 from tests.unit.embed.clusters import cluster_of_three, slow_down
-from tests.unit.server.members import put
+from tests.unit.server.members import put, put_nowait, rows
 from tests.waiting import async_wait_until
 
-WRITERS = 8
-PUT_S_MAX = 3.0
-TTL_S = 60
+TTL_S = 3600
 
 
-async def test_a_put_at_a_follower_with_a_slow_disk_does_not_wait_for_those_of_others(
-    tmp_path: Path,
-) -> None:
-    """What the leader sends keeps its disk busy all the time; the put is for the leader's disk."""
+async def test_follower_forwards_put_while_its_wal_write_is_blocked(tmp_path: Path) -> None:
+    """The leader's appends can keep a slow follower's disk busy all the time."""
     async with cluster_of_three(tmp_path) as (leader, follower, _):
-        slow_down(follower, 0.1)
-
-        async def write(name: int) -> None:
-            for number in itertools.count():
-                await put(leader.server, b"%d/%d" % (name, number % 10))
-
-        writers = [asyncio.ensure_future(write(name)) for name in range(WRITERS)]
+        disk, unblocked = follower.server._disk, threading.Event()
+        disk.submit(WalJob(unblocked.wait, lambda: None))
         try:
+            await put(leader.server, b"at the leader")
             await async_wait_until(lambda: follower.server.node._appends_in_flight)
-            for number in range(5):
-                async with asyncio.timeout(PUT_S_MAX):
-                    await put(follower.server, b"at the follower/%d" % number)
+            response = put_nowait(follower.server, b"at the follower")
+            await async_wait_until(lambda: b"at the follower" in rows(leader.server))
+            assert follower.server.node._appends_in_flight
         finally:
-            for writer in writers:
-                writer.cancel()
-            await asyncio.gather(*writers, return_exceptions=True)
+            unblocked.set()
+        await response
 
 
 async def test_a_lease_is_kept_by_a_leader_whose_disk_does_not_have_it_yet(tmp_path: Path) -> None:

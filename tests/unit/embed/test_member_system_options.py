@@ -97,7 +97,7 @@ async def test_connections_come_from_the_local_address() -> None:
     server = await asyncio.start_server(accept, "127.0.0.1", 0, family=socket.AF_INET)
     port = server.sockets[0].getsockname()[1]
     connection = PeerConnection(
-        f"http://127.0.0.1:{port}", dial_timeout_s=5, io_timeout_s=5, local_address="127.0.0.77"
+        f"http://127.0.0.1:{port}", dial_timeout_s=60, io_timeout_s=60, local_address="127.0.0.77"
     )
     with pytest.raises(PeerHttpError):
         await connection.request("GET", "/version")

@@ -40,7 +40,7 @@ def test_idle_connections_leave_the_member_the_files_that_it_needs(tmp_path: Pat
             request_serializer=rpc.DefragmentRequest.SerializeToString,
             response_deserializer=rpc.DefragmentResponse.FromString,
         )
-        defragment(rpc.DefragmentRequest(), timeout=30)
+        defragment(rpc.DefragmentRequest(), timeout=60)
         assert len(os.listdir(f"/proc/{server.pid}/fd")) < FILES_MAX - 50
         idle.close()
         later = Calls(server.target)

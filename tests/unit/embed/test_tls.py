@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.request import urlopen
@@ -15,7 +14,7 @@ from kvorum.tls.pem import read_certs
 from tests.certificates import Certificates, Pair
 from tests.servers import start_server
 from tests.unit.peer.transports import SilentLog
-from tests.waiting import wait_until
+from tests.waiting import async_wait_until
 
 WARNING = "a certificate expires soon"
 URLS = ("https://127.0.0.1:2379",)
@@ -62,7 +61,7 @@ async def test_the_warning_is_repeated_until_the_files_are_replaced(
     log, pair = SilentLog(), ending(tmp_path, 365, 1)
     security = security_of(pair, log)
     security.watch_expiry()
-    await asyncio.to_thread(wait_until, lambda: warnings(log) > 1, "the warning is repeated")
+    await async_wait_until(lambda: warnings(log) > 1, "the warning is repeated")
     security.stop()
     for new, old in zip(Certificates(tmp_path / "new").server, pair, strict=True):
         new.replace(old)

@@ -7,6 +7,7 @@ import pytest
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.record import ELSEWHERE, OLDER_AT, is_alive
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
+from tests.seeds import SEED
 
 
 class Filled:
@@ -74,7 +75,7 @@ def test_versions_count_within_a_generation() -> None:
 
 
 @pytest.mark.parametrize("loose_max", [0, 100, 1000])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(SEED, SEED + 4))
 def test_reads_at_every_revision_find_what_was_newest_then(seed: int, loose_max: int) -> None:
     random, filled = Random(seed), Filled()
     filled.index.loose_max = loose_max

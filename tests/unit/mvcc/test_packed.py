@@ -8,6 +8,7 @@ from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.packed import PackedRecords
 from kvorum.mvcc.record import COPIED_BYTES_MAX, OLDER_AT
 from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
+from tests.seeds import SEED
 
 LONGEST = OLDER_AT + COPIED_BYTES_MAX
 
@@ -20,7 +21,7 @@ def some_record(random: Random, size: int) -> bytes:
 
 @pytest.mark.parametrize("shortest", [PUT_ROW_BYTES, LONGEST])
 def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
-    random, packed, plain = Random(shortest), PackedRecords(), dict[bytes, bytes]()
+    random, packed, plain = Random(SEED + shortest), PackedRecords(), dict[bytes, bytes]()
     names = [b"%d" % n for n in range(3000)]
     for step in range(12_000):
         key, other = random.sample(names, 2)

@@ -17,6 +17,7 @@ from kvorum.storage.buckets import (
 )
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.rows import tombstone_key
+from tests.seeds import SEED
 from tests.unit.mvcc.stores import Client
 
 ALL = (b"\0", b"\0")
@@ -138,7 +139,7 @@ def test_reading_in_steps_gives_what_reading_at_once_gives(
 ) -> None:
     monkeypatch.setattr(restore, "STEP_ROWS", 7)
     monkeypatch.setattr(restore, "STEP_KEYS", 32)
-    rng = Random(3)
+    rng = Random(SEED)
     for _ in range(1500):
         key = b"%d" % rng.randrange(400)
         if rng.random() < 0.3:

@@ -22,7 +22,7 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV, revision_key
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.model import Model
 from tests.unit.mvcc.stores import Client, open_client
@@ -174,7 +174,7 @@ def check_start(database: Path, path: Path, rules: Rules) -> None:
 @pytest.fixture
 def saver(client: Client) -> Saver:
     """Of a store with some history, which has been saved, and has gone on since."""
-    random, made = Random(5), Saver(client)
+    random, made = Random(SEED), Saver(client)
     change(client, random, 3000)
     client.compact(1000)
     made.save()

@@ -12,7 +12,7 @@ from kvorum.peer.http import PeerConnection
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.unit.peer.transports import CLUSTER_ID, Side, until_active
+from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, Side, until_active
 from tests.waiting import async_wait_until
 
 A, B, STRANGER = 0xA, 0xB, 0xD
@@ -27,7 +27,7 @@ async def post(
 ) -> int:
     """POST /raft as the stranger. Returns the status."""
     options = PeerOptions(config=Config(), member_id=STRANGER, cluster_id=cluster_id)
-    connection = PeerConnection(side.url, dial_timeout_s=5.0, io_timeout_s=5.0)
+    connection = PeerConnection(side.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
     try:
         head = [*request_headers(options), *more]
         return (await connection.request("POST", "/raft", head, body)).status
@@ -71,7 +71,7 @@ async def test_a_sender_that_tells_no_url_is_not_remembered(url: str) -> None:
 @pytest.mark.parametrize("body", [b"[" * 60_000, b'{"revision":' + b"9" * 50_000, b"\xff", b"NaN"])
 async def test_a_question_that_is_no_json_is_refused(body: bytes) -> None:
     async with Side(A) as a:
-        connection = PeerConnection(a.url, dial_timeout_s=5.0, io_timeout_s=5.0)
+        connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
         answer = await connection.request("GET", "/members/hashkv", body=body)
         connection.close()
         assert (answer.status, answer.text) == (400, "error unmarshalling request")
@@ -145,7 +145,7 @@ async def test_stream_for_another_member_id_is_logged_once() -> None:
     async with Side(A) as a, Side(B) as b:
         a.transport.add_peer(B, [b.url])
         for _ in range(2):
-            connection = PeerConnection(a.url, dial_timeout_s=5.0, io_timeout_s=5.0)
+            connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
             assert (await connection.open(f"/raft/stream/message/{B:x}", head)).status == 412
             connection.close()
         assert len(told_of(a, "ignored streaming request; ID mismatch")) == 1

@@ -15,6 +15,7 @@ import pytest
 from kvorum.peer import download
 from kvorum.peer.options import PeerLimits
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
+from tests.seeds import SEED
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
 from tests.unit.peer.transports import (
     WAIT_S,
@@ -22,7 +23,7 @@ from tests.unit.peer.transports import (
     chunk,
     fake_peer,
 )
-from tests.waiting import async_wait_until, in_time
+from tests.waiting import async_wait_until, in_time, wait_until
 
 SNAPSHOT_HEAD = (
     b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: a\r\nX-Server-Version: 3.5.1\r\n"
@@ -71,6 +72,7 @@ async def test_a_snapshot_that_breaks_off_leaves_nothing() -> None:
         assert b.port.messages == []
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
     """Nothing tells so but silence: a machine that is gone closes no connection."""
     async with Side(B, timeout_s=0.1) as b:
@@ -83,11 +85,11 @@ async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
         writer.transport.abort()
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> None:
-    async with Side(B, timeout_s=0.5) as b:
+    async with Side(B, timeout_s=0.2) as b:
         reader, writer = await begin_snapshot(b)
-        begun_s = asyncio.get_running_loop().time()
-        while asyncio.get_running_loop().time() < begun_s + 1.2:
+        for _ in range(25):
             writer.write(chunk(b"drop"))
             await asyncio.sleep(0.02)  # not a wait: the pace of the sender
         writer.write(b"0\r\n\r\n")
@@ -97,7 +99,7 @@ async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> Non
         writer.transport.abort()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 async def test_a_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) -> None:
     random = Random(seed)
     async with Side(B) as b:
@@ -207,6 +209,7 @@ async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
 
     def slow(fd: int, data: memoryview) -> int:
         assert threading.get_ident() != loops_thread
+        wait_until(lambda: max(waiting, default=0) > download.UNWRITTEN_BYTES_MAX / 2)
         time.sleep(0.002)
         return write(fd, data[: 64 * 1024])
 

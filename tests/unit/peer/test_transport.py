@@ -3,11 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
-import socket
-import threading
-import time
 from itertools import pairwise
 
 import pytest
@@ -19,6 +15,7 @@ from kvorum.peer.options import PeerLimits
 from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.versions import Version
+from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import (
     STREAM_HEAD,
     WAIT_S,
@@ -96,7 +93,7 @@ async def test_what_waits_for_a_peer_that_does_not_answer_is_bounded() -> None:
         await reader.read()
 
     limits = PeerLimits(pipeline_count_max=8, pipeline_connections=2)
-    async with fake_peer(silent) as url, Side(A, limits=limits, timeout_s=WAIT_S) as a:
+    async with fake_peer(silent) as url, Side(A, limits=limits) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([vote(1), vote(2)])
         await asyncio.sleep(0)
@@ -106,6 +103,7 @@ async def test_what_waits_for_a_peer_that_does_not_answer_is_bounded() -> None:
         assert len(a.port.unreachable) == 102 - 2 - 8
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_stream_that_nobody_reads_drops_and_is_closed_in_time() -> None:
     limits = PeerLimits(stream_bytes_max=200_000)
     async with Side(B, limits=limits, timeout_s=0.5) as b:
@@ -127,6 +125,7 @@ async def test_a_stream_that_nobody_reads_drops_and_is_closed_in_time() -> None:
         del reader
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_silent_stream_is_dialled_again() -> None:
     dials: list[bytes] = []
 
@@ -148,6 +147,7 @@ async def test_a_silent_stream_is_dialled_again() -> None:
     }
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_heartbeats_keep_idle_streams() -> None:
     async with Side(A, timeout_s=0.3) as a, Side(B, timeout_s=0.3) as b:
         a.knows(b)
@@ -428,33 +428,31 @@ async def test_another_thread_can_send_while_the_loop_is_held() -> None:
         assert a.port.unreachable == []
 
 
-def talking_peer(listener: socket.socket) -> None:
-    """A member in a thread of its own, whose streams are never silent for long."""
-    streams: dict[socket.socket, bytes] = {}
-    listener.settimeout(0.02)
-    while listener.fileno() != -1:
-        with contextlib.suppress(OSError):  # nobody new, or it is over
-            stream = listener.accept()[0]
-            kind = MsgAppEncoder if b"/msgapp/" in stream.recv(4096) else MessageEncoder
-            streams[stream] = chunk(kind(legacy=True).heartbeat())
-            stream.sendall(STREAM_HEAD)
-        for stream, heartbeat in streams.items():
-            with contextlib.suppress(OSError):
-                stream.sendall(heartbeat)
-    for stream in streams:
-        stream.close()
+async def test_stream_survives_loop_blocked_beyond_read_timeout(idle_clock: IdleClock) -> None:
+    heartbeats: dict[asyncio.StreamWriter, bytes] = {}
 
+    async def serve(
+        head: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        if b"/raft/stream/" in head:
+            encoder = MsgAppEncoder if b"/msgapp/" in head else MessageEncoder
+            heartbeats[writer] = chunk(encoder(legacy=True).heartbeat())
+            writer.write(STREAM_HEAD)
+        await reader.read()
 
-async def test_a_stream_survives_a_loop_that_was_held_for_longer_than_it_may_be_silent() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=talking_peer, args=(listener,))
-        thread.start()
-        async with Side(A, timeout_s=0.5) as a:
-            a.transport.add_peer(B, [f"http://127.0.0.1:{listener.getsockname()[1]}"])
-            await async_wait_until(lambda: a.transport.active_since(B) is not None)
-            since_s = a.transport.active_since(B)
-            for _ in range(3):
-                time.sleep(1.0)  # noqa: ASYNC251 - as a large apply does
-                await asyncio.sleep(0.05)
-            assert a.transport.active_since(B) == since_s
-    thread.join()
+    async with fake_peer(serve) as url, Side(A) as a:
+        a.transport.add_peer(B, [url])
+        peer = a.transport.peer(B)
+        assert peer is not None
+        await async_wait_until(lambda: all(reader.is_up for reader in peer._readers))
+        since_s = a.transport.active_since(B)
+        assert since_s is not None
+        for _ in range(3):
+            received_bytes = peer.received_bytes
+            for writer, heartbeat in heartbeats.items():
+                writer.write(heartbeat)
+            idle_clock.now_s += 2 * WAIT_S  # as if a large apply had blocked the loop
+            await async_wait_until(lambda before=received_bytes: peer.received_bytes > before)
+            await asyncio.sleep(0.01)
+        assert a.transport.active_since(B) == since_s
+        assert len(heartbeats) == 2

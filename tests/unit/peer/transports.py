@@ -30,7 +30,6 @@ from tests.waiting import async_wait_until
 CLUSTER_ID = 0xC1
 NEWEST = Version(3, 6)
 WAIT_S = 60.0
-POLL_S = 0.005
 
 
 class SilentLog:
@@ -163,7 +162,7 @@ class Side:
         member_id: int,
         *,
         limits: PeerLimits | None = None,
-        timeout_s: float = 1.0,
+        timeout_s: float = WAIT_S,
         version: Version = NEWEST,
     ) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="kvorum-peer-")
@@ -174,7 +173,7 @@ class Side:
         self.url = f"http://127.0.0.1:{self.number}"
         config = Config(listen_peer_urls=(self.url,), emulated_version=version.short)
         for name in ("raft_read_timeout_s", "raft_write_timeout_s"):
-            config._set(name, timeout_s)  # less than an operator can have: nobody waits 5 s here
+            config._set(name, timeout_s)  # bypasses the minimum of 5 s
         options = PeerOptions(
             config=config,
             member_id=member_id,

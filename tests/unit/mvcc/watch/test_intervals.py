@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.mvcc.watch.intervals import IntervalMap, _Node
+from tests.seeds import SEED
 
 keys = st.binary(max_size=3)
 intervals = st.tuples(keys, keys).filter(lambda pair: pair[0] < pair[1])
@@ -65,9 +66,9 @@ class CountingKey(bytes):
 
 
 def test_one_of_ten_thousand_prefixes_is_found_without_looking_at_all() -> None:
-    tree: IntervalMap[int] = IntervalMap(Random(1))
+    tree: IntervalMap[int] = IntervalMap(Random(SEED))
     order = list(range(10_000))
-    Random(2).shuffle(order)
+    Random(SEED + 1).shuffle(order)
     for number in order:
         tree.add(b"/%05d/" % number, b"/%05d0" % number, number)
     worst = 0

@@ -24,6 +24,7 @@ from tests.unit.rpc.peer import (
     http2_frame,
     messages_in,
 )
+from tests.waiting import async_wait_until
 
 BUG_TOLD = ("13", "internal error; see the server log")
 
@@ -85,10 +86,12 @@ async def test_a_deadline_ends_a_call() -> None:
     unary, future = await later(client, ("grpc-timeout", "1m"))
     stream = client.open(STREAM, ("grpc-timeout", "1000u"))
     client.exchange()
-    async with asyncio.timeout(5):
-        while not (client.responses[unary].ended and client.responses[stream].ended):
-            await asyncio.sleep(0.001)
-            client.exchange()
+
+    def have_ended() -> bool:
+        client.exchange()
+        return client.responses[unary].ended and client.responses[stream].ended
+
+    await async_wait_until(have_ended)
     assert client.responses[unary].status == ("4", DeadlineError().message)
     assert client.responses[stream].status == ("4", DeadlineError().message)
     assert client.server.methods.calls[0].closes == 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hashlib import sha256
@@ -149,12 +150,13 @@ async def test_a_client_that_leaves_ends_the_work() -> None:
         assert server.source.given_count < 1000
 
 
-async def test_a_deadline_ends_the_work() -> None:
+async def test_a_deadline_ends_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
     server = Server(Source(100_000))
     async with calling(server) as call:
-        stream = call(timeout=0.3)
+        stream = call(timeout=3600)
         await stream.write(SnapshotRequest())
         await stream.read()
+        monkeypatch.setattr("kvorum.rpc.grpc.deadlines.monotonic_s", lambda: math.inf)
         await async_wait_until(lambda: server.source.closed)
         with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
             await read_to_the_end(stream)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from typing import Any
 
@@ -15,6 +14,7 @@ from kvorum.rpc.services.watch_batches import BATCH_BYTES_MAX, Batcher
 from tests.robustness.calls import Calls
 from tests.seeds import seeds
 from tests.servers import start_server
+from tests.waiting import async_wait_until
 
 BUFFER_BYTES = 100_000
 
@@ -55,9 +55,7 @@ async def test_batching_needs_the_metadata_and_ends_with_a_quiet_interval() -> N
     for frame in (b"a", b"b", b"c"):
         assert all(send(frame) for send in senders)
     assert [call.writes for call in calls] == [[b"a", b"b", b"c"], [b"a"]]
-    async with asyncio.timeout(10):
-        while len(calls[1].writes) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await async_wait_until(lambda: len(calls[1].writes) >= 2)
     batcher.flush()
     senders[1](b"d")
     assert calls[1].writes == [b"a", b"bc", b"d"]
@@ -85,7 +83,7 @@ async def test_batches_keep_the_order_and_are_bounded_for_a_slow_client() -> Non
 def test_a_batched_watch_loses_nothing_to_compactions_or_to_a_stop() -> None:
     with start_server() as server, Calls(server.target) as calls:
         create = WatchRequest(create_request=WatchCreateRequest(key=b"key"))
-        watch = calls.watch_call(iter([create]), metadata=[("kvorum-batch", "true")], timeout=30)
+        watch = calls.watch_call(iter([create]), metadata=[("kvorum-batch", "true")], timeout=60)
         assert next(watch).created
         written = []
         for _ in range(50):

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum.errors import TooManyRequestsError
 from kvorum.server.api.fair_semaphore import FairSemaphore
+from tests.unit.server.members import DEADLINE_S
 
 
 class Work:
@@ -30,7 +31,7 @@ class Work:
 
     async def go_on(self) -> list[BaseException | None]:
         self.gate.set()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             return await asyncio.gather(*self.tasks, return_exceptions=True)
 
 
@@ -62,5 +63,5 @@ async def test_a_turn_that_nobody_wants_any_more_goes_to_the_next(has_come: bool
     told = await work.go_on()
     assert isinstance(told[1], asyncio.CancelledError)
     assert work.had == [b"ann", b"eve"]
-    async with asyncio.timeout(10), work.turns.place(b"joe"):
+    async with asyncio.timeout(DEADLINE_S), work.turns.place(b"joe"):
         pass

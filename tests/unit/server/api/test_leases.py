@@ -6,6 +6,7 @@ from random import Random
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.services import lease
 from kvorum.server.workers.steps import STEP_ITEMS
+from tests.seeds import SEED
 from tests.unit.server.members import running
 
 COUNT = 5 * STEP_ITEMS + 1
@@ -22,7 +23,7 @@ async def call(server, name, request):
 
 
 async def test_lease_list_is_ordered_by_expiry_and_made_in_steps(tmp_path):
-    ids = Random(1).sample(range(1, COUNT + 1), COUNT)
+    ids = Random(SEED).sample(range(1, COUNT + 1), COUNT)
     async with running(tmp_path) as server:
         for lease_id in ids:
             server.state.lessor.grant(lease_id, 100 * lease_id)

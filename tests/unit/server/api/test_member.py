@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.unit.server.members import running
+from tests.unit.server.members import DEADLINE_S, running
 from tests.waiting import in_time
 
 NEWEST = 4
@@ -17,7 +17,7 @@ NEWEST = 4
 
 async def ask(method: Any, request: Any) -> bytes:
     answer = method(request, request.SerializeToString())
-    return answer if isinstance(answer, bytes) else await in_time(answer, 10)
+    return answer if isinstance(answer, bytes) else await in_time(answer, DEADLINE_S)
 
 
 def put_and_read(revision: int) -> TxnRequest:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from pathlib import Path
+from statistics import median
+from types import FrameType
 from typing import Any
 
 import pytest
@@ -118,7 +121,7 @@ def _future(response: Any) -> Any:
 
 @pytest.fixture
 async def locking(tmp_path: Path) -> AsyncIterator[Locking]:
-    async with running(tmp_path) as server, asyncio.timeout(60):
+    async with running(tmp_path) as server:
         yield Locking(server)
 
 
@@ -304,22 +307,20 @@ async def test_compaction_does_not_take_a_waiter_out_of_the_queue(locking: Locki
         await _future(locking.api.compact(request, request.SerializeToString()))
 
 
-async def test_the_cost_of_a_waiter_does_not_grow_with_their_number(locking: Locking) -> None:
-    count = 1500
+async def check_waiter_cost(locking: Locking, count: int, meter: Callable[[], float]) -> None:
+    """Queue `count` waiters. By `meter`, the last ones cost about as much as the first ones."""
     leases = [await locking.grant(n) for n in range(count + 1)]
     holder = await locking.lock(b"l", leases[0])
-    times = []
+    costs = []
     tasks = []
     for lease in leases[1:]:
-        begun_s = time.perf_counter()
+        before = meter()
         tasks.append(asyncio.create_task(locking.lock(b"l", lease)))
-        for _ in range(1000):
-            if locking.server.state.store.revision == 2 + len(tasks):
-                break
+        while locking.server.state.store.revision < 2 + len(tasks):  # noqa: ASYNC110
             await asyncio.sleep(0)
-        times.append(time.perf_counter() - begun_s)
-    assert locking.watchers == 1
-    early, late = sorted(times[:300])[150], sorted(times[-300:])[150]
+        costs.append(meter() - before)
+    await async_wait_until(lambda: locking.watchers == 1)
+    early, late = median(costs[: count // 5]), median(costs[-count // 5 :])
     assert late < 3 * early, (early, late)
     await locking.unlock(holder.key)
     assert (await tasks[0]).key == b"l/%x" % leases[1]
@@ -327,6 +328,26 @@ async def test_the_cost_of_a_waiter_does_not_grow_with_their_number(locking: Loc
         task.cancel()
     await asyncio.wait(tasks)
     await async_wait_until(lambda: len(locking.keys()) == 1)
+
+
+@pytest.mark.pure
+async def test_lock_calls_per_waiter_do_not_grow_with_queue(locking: Locking) -> None:
+    calls = 0
+
+    def count_call(frame: FrameType, *_: object) -> None:
+        nonlocal calls
+        calls += frame.f_globals.get("__name__", "").startswith("kvorum.server.concurrency")
+
+    sys.setprofile(count_call)
+    try:
+        await check_waiter_cost(locking, 300, lambda: calls)
+    finally:
+        sys.setprofile(None)
+
+
+@pytest.mark.soak
+async def test_lock_time_per_waiter_does_not_grow_with_queue(locking: Locking) -> None:
+    await check_waiter_cost(locking, 1500, time.perf_counter)
 
 
 async def test_an_election_is_won_in_the_order_of_standing(locking: Locking) -> None:

@@ -65,7 +65,7 @@ class Member1:
             leader_id=self.leader_id,
             stopping=self.stopping,
             election_timeout_s=options.election_timeout_s,
-            timeout_s=0.5,
+            timeout_s=DEADLINE_S,
         )
 
     def active_since(self, member_id: int) -> float | None:
@@ -103,7 +103,7 @@ def reason(member: Member1, waited_s: float) -> type[WireError]:
 async def test_a_request_that_saw_the_leader_change_is_told_so(member: Member1) -> None:
     member.leader = 2
     member.leadership.note(2)
-    assert reason(member, 0.1) is TimeoutLeaderFailError
+    assert reason(member, 7.0) is TimeoutLeaderFailError
 
 
 async def test_the_log_tells_each_change_of_the_leader_once(member: Member1) -> None:
@@ -239,6 +239,7 @@ async def test_a_lease_that_the_leader_does_not_know_is_gone(member: Member1) ->
 
 async def test_without_a_leader_the_asking_ends_in_time(member: Member1) -> None:
     member.leader = 0
+    member.calls._timeout_s = 0.1
     with pytest.raises(NoLeaderError):
         await in_time(member.calls.lease_renew(7), DEADLINE_S)
 

@@ -11,7 +11,7 @@ from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGra
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
-from tests.unit.server.members import put, running
+from tests.unit.server.members import DEADLINE_S, put, running
 from tests.waiting import async_wait_until, in_time
 
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
@@ -73,7 +73,7 @@ async def test_the_values_are_what_happened(tmp_path: Path) -> None:
 async def test_a_refused_request_is_no_success(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
-        await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), 10)  # type: ignore[arg-type]
+        await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)  # type: ignore[arg-type]
         again = api.lease_grant(LeaseGrantRequest(ID=1, TTL=60))
         await asyncio.wait((again,))  # type: ignore[type-var]
         assert again.exception() is not None  # type: ignore[union-attr]

@@ -1,11 +1,11 @@
-"""What a thread says for a member while the loop is held, on a real loop that is."""
+"""The heartbeat thread, beside an event loop that the tests block."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 import threading
-import time
+from collections.abc import Iterator
 
 import pytest
 
@@ -17,85 +17,103 @@ from kvorum.server.replication.heartbeat_thread import (
     HeartbeatThread,
     stall_source,
 )
-from tests.waiting import async_wait_until
+from tests.unit.server.members import Clock
+from tests.waiting import wait_until
 
 INTERVAL_S = 0.02
 
 
+class CountedEvent(asyncio.Event):
+    """Counts calls of `is_set`. The thread makes one or two each time it wakes up."""
+
+    checks = 0
+
+    def is_set(self) -> bool:
+        self.checks += 1
+        return super().is_set()
+
+
 class Member:
-    """Ticks, and notes what was said for it."""
+    """Owns a heartbeat thread, not yet started, and records what it sends and reports."""
 
     def __init__(self) -> None:
-        self.said: list[Message] = []
-        self.holds: list[tuple[float, str]] = []
+        self.sent: list[Message] = []
+        self.stalls: list[tuple[float, str]] = []
         self.is_disk_stalled = False
         self.term = 1
-        self.stopping = asyncio.Event()
-        self.pulse = HeartbeatThread(
+        self.stopping = CountedEvent()
+        self.thread = HeartbeatThread(
             INTERVAL_S,
             build_heartbeats=lambda: [Message(MessageType.HEARTBEAT, 2, 1, self.term)],
-            send=self.said.extend,
+            send=self.sent.extend,
             is_disk_stalled=lambda: self.is_disk_stalled,
             stopping=self.stopping,
-            on_stall=lambda took_s, by: self.holds.append((took_s, by)),
+            on_stall=lambda took_s, source: self.stalls.append((took_s, source)),
         )
-        self.pulse.start()
+        self.thread.beat()
 
 
 @pytest.fixture
-async def member() -> Member:
-    return Member()
+def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
+    clock = Clock()
+    monkeypatch.setattr(heartbeat_thread, "monotonic_s", clock)
+    return clock
 
 
-async def test_a_held_loop_is_spoken_for_until_it_is_back(member: Member) -> None:
+@pytest.fixture
+def member(clock: Clock) -> Iterator[Member]:
+    member = Member()
+    yield member
+    member.stopping.set()
+
+
+async def test_blocked_loop_sends_last_heartbeats_and_reports_stall(
+    member: Member, clock: Clock
+) -> None:
     member.term = 7
-    member.pulse.beat()
-    time.sleep(1.0)  # noqa: ASYNC251 - this is what it is about
-    said = len(member.said)
-    assert said > 5
-    assert {one.term for one in member.said} == {7}
-    member.pulse.beat()
-    ((took_s, by),) = member.holds
-    assert REPORT_THRESHOLD_S < took_s < 5.0
-    assert by == "other", "the work was none of ours"
-    member.stopping.set()
+    member.thread.beat()
+    member.thread.start()
+    wait_until(lambda: len(member.sent) > 5)  # blocks the loop
+    assert {message.term for message in member.sent} == {7}
+    clock.now_s += INTERVAL_S + 2 * REPORT_THRESHOLD_S
+    member.thread.beat()
+    assert member.stalls == [(pytest.approx(2 * REPORT_THRESHOLD_S), "other")]
 
 
-async def test_a_member_that_can_do_nothing_is_not_spoken_for(member: Member) -> None:
+async def test_stalled_disk_suppresses_heartbeats(member: Member) -> None:
     member.is_disk_stalled = True
-    member.pulse.beat()
-    time.sleep(0.3)  # noqa: ASYNC251
-    assert not member.said
-    member.stopping.set()
+    member.thread.start()
+    wait_until(lambda: member.stopping.checks > 10)
+    assert not member.sent
 
 
-async def test_a_hold_without_end_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_heartbeats_stop_after_longest_stall(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(heartbeat_thread, "STALL_S_MAX", 10 * INTERVAL_S)
-    member = Member()
-    member.pulse.beat()
-    time.sleep(1.0)  # noqa: ASYNC251
-    assert 0 < len(member.said) <= 10
-    member.stopping.set()
+    member.thread.start()
+    wait_until(lambda: member.stopping.checks > 40)
+    assert 0 < len(member.sent) <= 10
 
 
-async def test_who_stops_says_nothing_and_ends_its_thread() -> None:
+async def test_stopping_ends_thread_without_heartbeats(member: Member) -> None:
     before = set(threading.enumerate())
-    member = Member()
+    member.is_disk_stalled = True
+    member.thread.start()
     (thread,) = set(threading.enumerate()) - before
     member.stopping.set()
-    await async_wait_until(lambda: not thread.is_alive())
-    assert not member.said
+    member.is_disk_stalled = False
+    wait_until(lambda: not thread.is_alive())
+    assert not member.sent
 
 
-async def test_a_pause_of_the_whole_process_has_no_cause(member: Member) -> None:
-    """As after SIGSTOP: the clock has gone on, and neither thread has done anything."""
-    member.stopping.set()
-    await asyncio.sleep(2 * INTERVAL_S)
-    member.pulse._beat_s -= 10.0
-    member.pulse.beat()
-    assert member.holds[0][1] == UNSEEN
+async def test_process_pause_is_reported_as_unseen(member: Member, clock: Clock) -> None:
+    """As after SIGSTOP: the clock has advanced, and neither thread has run."""
+    clock.now_s += 10.0
+    member.thread.beat()
+    assert member.stalls[0][1] == UNSEEN
 
 
-def test_a_stack_that_is_none_of_ours() -> None:
+def test_stall_source_outside_kvorum_is_other() -> None:
     assert stall_source(sys._getframe()) == "other"
     assert stall_source(None) == "other"

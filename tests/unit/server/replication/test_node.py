@@ -21,6 +21,7 @@ from kvorum.server.bootstrap import open_member
 from kvorum.server.replication.node import ProposalLimits
 from kvorum.wal import Wal, WalSnapshot
 from tests.unit.server.members import (
+    DEADLINE_S,
     NEVER_S,
     PLAN,
     STILL,
@@ -140,7 +141,7 @@ async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
         before, waiters = server.node.read_rounds, [Waiter() for _ in range(50)]
         for waiter in waiters:
             server.node.read_index(waiter)
-        await in_time(waiters[-1].told, 10)
+        await in_time(waiters[-1].told, DEADLINE_S)
         assert {waiter.told.result() for waiter in waiters} == {server.state.applied.index}
         assert server.node.read_rounds == before + 1
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +17,6 @@ from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
 from kvorum.wal import SnapshotFiles, Wal
 from tests.unit.server.members import (
-    DEADLINE_S,
     crashed_copy,
     founding,
     options_of,
@@ -39,15 +38,17 @@ def files_of(folder: Path) -> list[Path]:
 async def fill(server: EtcdServer, rounds: int = 12) -> None:
     """Write enough for a snapshot, so many times, and wait for each."""
     snapshotter = server._snapshotter
+
+    async def has_snapshot_after(index: int) -> bool:
+        # A snapshot starts with a backend commit, and not while another is being written.
+        if snapshotter._index == index:
+            await put(server, b"nudge")
+        return snapshotter._index != index
+
     for number in range(rounds):
         before = snapshotter._index
         await put_many(server, 60, b"round%d/" % number)
-        async with asyncio.timeout(DEADLINE_S):
-            while snapshotter._index == before:
-                # A snapshot goes with a transaction, and one that is still being written holds
-                # the next up.
-                await put(server, b"nudge")
-                await asyncio.sleep(0.005)
+        await async_wait_until(partial(has_snapshot_after, before), interval_s=0.005)
     await async_wait_until(lambda: not snapshotter._writing)
 
 

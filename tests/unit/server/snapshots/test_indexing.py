@@ -16,7 +16,7 @@ from kvorum.server.snapshots.indexing import DownloadIndexer
 from kvorum.server.workers.snapshot import Format
 from kvorum.storage.buckets import AUTH_USERS, LEASE, MEMBERS
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.seeds import seeds
+from tests.seeds import SEED, seeds
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_saved_index import assert_equal
 from tests.unit.server.members import put_many, running
@@ -95,7 +95,7 @@ async def test_row_of_another_table_that_looks_like_a_revision_is_never_indexed(
 
 
 async def test_indexing_starts_before_the_end_and_stops_with_the_download(tmp_path: Path) -> None:
-    rng, path = Random(1), tmp_path / "download"
+    rng, path = Random(SEED), tmp_path / "download"
     with open_client(7, 8) as client:
         fill(client, rng, 600)
         content = copy_of(client, tmp_path)
@@ -110,7 +110,7 @@ async def test_indexing_starts_before_the_end_and_stops_with_the_download(tmp_pa
 async def test_member_rejects_any_lost_page_and_indexes_a_sound_file_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rng, path = Random(0), tmp_path / "data/member/snap/tmp-received"
+    rng, path = Random(SEED), tmp_path / "data/member/snap/tmp-received"
     async with running(tmp_path / "data") as server:
 
         async def take(content: bytes) -> None:

@@ -35,6 +35,7 @@ from kvorum.storage.buckets import (
     TERM,
     decode_u64,
 )
+from tests.seeds import SEED
 from tests.unit.server.members import (
     NEVER_S,
     PLAN,
@@ -272,7 +273,7 @@ def all_rows(backend: Backend) -> dict[bytes, list[tuple[bytes, bytes]]]:
     return {one.name: backend.range(one, b"", None) for one in BUCKETS if one is not META}
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(SEED, SEED + 2))
 async def test_a_snapshot_has_the_rows_of_its_start_whatever_is_written_later(
     tmp_path: Path, form: Format, seed: int
 ) -> None:
@@ -304,7 +305,7 @@ async def test_a_snapshot_has_the_rows_of_its_start_whatever_is_written_later(
 
 
 async def test_lmdb_with_any_page_lost_is_rejected_and_leaves_nothing(tmp_path: Path) -> None:
-    rng, folder = Random(0), tmp_path / "data" / "member" / "snap"
+    rng, folder = Random(SEED), tmp_path / "data" / "member" / "snap"
     async with running(tmp_path / "data") as server:
         await put_many(server, 500)
         await download(await server.snapshot_sources.open(form=Format.LMDB), tmp_path / "whole")

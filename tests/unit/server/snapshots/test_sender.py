@@ -29,6 +29,7 @@ from kvorum.server.snapshots.sender import (
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64, revision_key
+from tests.seeds import SEED
 from tests.servers import workers_of
 from tests.unit.server.members import running
 from tests.waiting import async_wait_until
@@ -39,7 +40,7 @@ ROWS_COUNT = 3_000
 
 @pytest.fixture
 def backend(tmp_path: Path) -> Iterator[Backend]:
-    rng = Random(1)
+    rng = Random(SEED)
     with Backend.open(tmp_path / "db", fsync=False, batch_interval_s=3600) as one:
         for n in range(2, ROWS_COUNT + 2):
             one.put(KEY, revision_key(n, 0), rng.randbytes(1500))
@@ -228,6 +229,7 @@ async def test_a_client_that_has_read_all_leaves_its_place(sources: SnapshotSour
     assert children() == []
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_client_that_hangs_or_trickles_loses_its_place(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,6 +247,7 @@ async def test_a_client_that_hangs_or_trickles_loses_its_place(
         await read_all(hanging)
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_reader_that_keeps_the_pace_is_not_ended(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -254,6 +257,7 @@ async def test_a_reader_that_keeps_the_pace_is_not_ended(
     assert await read_at_pace(source, 0.06) == source.size_bytes
 
 
+@pytest.mark.usefixtures("idle_clock")
 async def test_a_reader_that_waits_for_a_slow_worker_is_not_ended(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:

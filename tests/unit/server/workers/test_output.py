@@ -9,11 +9,12 @@ from random import Random
 import pytest
 
 from kvorum.server.workers.output import WorkerOutput
+from tests.seeds import SEED
 
 RECEIVE_BYTES_MAX = 256 * 1024
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(SEED, SEED + 10))
 async def test_reads_return_the_output_in_order_and_the_buffer_is_bounded(seed: int) -> None:
     random = Random(seed)
     data, buffer_bytes = random.randbytes(random.randrange(3 << 20)), random.choice((1, 100_000))
