@@ -154,7 +154,7 @@ async def _check_not_bootstrapped(
             records = await pending
             if records is None:
                 continue
-            if any(one.get("id") == own.id and one.get("clientURLs") for one in records):
+            if any(record.get("id") == own.id and record.get("clientURLs") for record in records):
                 raise ConfigError(f"member {hex_id(own.id)} has already been bootstrapped")
             return
     except TimeoutError:
@@ -179,7 +179,7 @@ async def _join(
     by_urls = {frozenset(_resolved(member.peer_urls)): member for member in members}
     own = by_urls[frozenset(_resolved(named[config.name]))]
     # Skip ourselves: our peer port is open, but does not respond until we have started.
-    await _check_version(config, [one for one in members if one is not own], queries, log)
+    await _check_version(config, [member for member in members if member is not own], queries, log)
     return Joining(cluster_id=cluster_id, members=tuple(members)), own
 
 
@@ -216,7 +216,7 @@ def _match(cluster_id: int, theirs: list[Member], named: InitialMembers, token: 
 def _unmatched(theirs: list[Member], named: InitialMembers, token: str) -> str:
     """Describe the first member missing from `named`, in etcd's words, or return ""."""
     ours = {frozenset(_resolved(urls)) for urls in named.values()}
-    for member in sorted(theirs, key=lambda one: one.id):
+    for member in sorted(theirs, key=lambda member: member.id):
         if frozenset(_resolved(member.peer_urls)) not in ours:
             by_id = {bootstrap_member_id(urls, token): urls for urls in named.values()}
             last = by_id[max(by_id)]
@@ -239,15 +239,15 @@ def _printed(member: Member) -> str:
 
 def _resolved(urls: Sequence[str]) -> list[str]:
     """Resolve the hosts in URLs, so that two names for one address compare equal."""
-    found = []
+    resolved = []
     for text in urls:
         scheme, _, address = text.partition("://")
         host, _, port = address.rpartition(":")
         try:
-            found.append(f"{scheme}://{resolve(host.strip('[]'), int(port))}")
+            resolved.append(f"{scheme}://{resolve(host.strip('[]'), int(port))}")
         except (OSError, ValueError):
-            found.append(text)
-    return found
+            resolved.append(text)
+    return resolved
 
 
 async def _check_version(

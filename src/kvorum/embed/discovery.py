@@ -60,7 +60,7 @@ async def _register_and_wait(service: DiscoveryService, own: Registered, log: Lo
     """Register this member and wait until the cluster has reached its size."""
     registry = await _retry(service.read, log)
     _check_not_full(registry, own, before=True)
-    if all(one.id_hex != own.id_hex for one in registry.members):
+    if all(member.id_hex != own.id_hex for member in registry.members):
         await _retry(lambda: service.register(own), log)
         log.info("register member with the discovery service", member=own.urls)
     while True:
@@ -102,14 +102,14 @@ def _check_not_full(registry: Registry, own: Registered, *, before: bool) -> Non
 
     `before` is true before registering; the member may still be registered from an earlier run.
     """
-    first = [one.id_hex for one in registry.members[: registry.size]]
+    first = [member.id_hex for member in registry.members[: registry.size]]
     if own.id_hex in first or (before and len(first) < registry.size):
         return
     raise ConfigError("discovery: cluster is full")
 
 
 def _cluster_of(registry: Registry) -> InitialMembers:
-    texts = [one.urls for one in registry.members[: registry.size]]
+    texts = [member.urls for member in registry.members[: registry.size]]
     try:
         named = parse_initial_cluster(",".join(texts))
     except ConfigError as error:

@@ -79,11 +79,11 @@ def srv_cluster(
 
 def _own_addresses(config: Config, resolve: Resolve) -> dict[str, str]:
     """Return the advertised peer URLs, keyed by resolved address."""
-    found = {}
+    urls = {}
     for text in config.initial_advertise_peer_urls:
         url = split_url(text)
         try:
-            found[resolve(url.host, url.port)] = text
+            urls[resolve(url.host, url.port)] = text
         except OSError as error:
             raise ConfigError(f"error setting up initial cluster: {text}: {error}") from None
-    return found
+    return urls

@@ -73,10 +73,12 @@ class V2Discovery:
                 f"{SIZE_NOT_FOUND}: check the token in the URL; the number of initial members "
                 f"must be stored at <URL>/{_CONFIG}/size"
             )
-        found = _node(await self._request("")).get("nodes", [])
+        nodes = _node(await self._request("")).get("nodes", [])
         try:
-            members = sorted(found, key=lambda one: int(one["createdIndex"]))
-            named = [(str(one["key"]).rpartition("/")[2], str(one.get("value"))) for one in members]
+            members = sorted(nodes, key=lambda node: int(node["createdIndex"]))
+            named = [
+                (str(node["key"]).rpartition("/")[2], str(node.get("value"))) for node in members
+            ]
         except (AttributeError, KeyError, TypeError, ValueError):
             raise self._bad_endpoint() from None
         return Registry(

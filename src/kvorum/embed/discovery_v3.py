@@ -39,15 +39,15 @@ class V3Discovery:
             response = await self._client.kv.get(self._members, prefix_end(self._members))
         except WireError as error:
             raise _classify_error(error) from None
-        members = sorted(response.kvs, key=lambda one: one.create_revision)
+        members = sorted(response.kvs, key=lambda kv: kv.create_revision)
         return Registry(
             size_of(size.kvs[0].value),
             tuple(
                 Registered(
-                    one.key.removeprefix(self._members).decode(errors="replace"),
-                    one.value.decode(errors="replace"),
+                    kv.key.removeprefix(self._members).decode(errors="replace"),
+                    kv.value.decode(errors="replace"),
                 )
-                for one in members
+                for kv in members
             ),
             response.header.revision,
         )
@@ -80,7 +80,7 @@ def _client(config: Config) -> Client:
     tls = None
     files = (config.discovery_cacert, config.discovery_cert, config.discovery_key)
     if any(files) or not config.discovery_insecure_transport:
-        ca, cert, key = (one or None for one in files)
+        ca, cert, key = (path or None for path in files)
         tls = TlsOptions(ca_file=ca, cert_file=cert, key_file=key)
     return Client(
         config.discovery_endpoints,

@@ -90,16 +90,16 @@ class Sockets:
         self, urls: Iterable[str], secure: Callable[[], Secured]
     ) -> tuple[list[socket.socket], tuple[str, ...]]:
         """Bind each address once: `http` and `https` may share a port."""
-        places: dict[str, socket.socket] = {}
+        by_address: dict[str, socket.socket] = {}
         bound: list[str] = []
         plain: set[socket.socket] = set()
         for text in urls:
             url = parse_url(text)
-            place = text if url.is_any_port else url.socket_path if url.is_unix else url.address
+            address = text if url.is_any_port else url.socket_path if url.is_unix else url.address
             if not (url.is_any_port or url.is_unix) and is_wildcard(url.host):
-                place = f":{url.port}"  # one dual-stack socket
-            listener = places.get(place) or self._listen(url)
-            places[place] = listener
+                address = f":{url.port}"  # one dual-stack socket
+            listener = by_address.get(address) or self._listen(url)
+            by_address[address] = listener
             bound.append(text if url.is_unix else with_port(text, listener.getsockname()[1]))
             if url.secure:
                 self.secured[listener] = secure()
@@ -107,7 +107,7 @@ class Sockets:
                 plain.add(listener)
         for listener in plain & self.secured.keys():
             self.secured[listener] = self.secured[listener]._replace(allows_plain=True)
-        return list(places.values()), tuple(bound)
+        return list(by_address.values()), tuple(bound)
 
     def _listen(self, url: Url) -> socket.socket:
         if url.is_unix:
@@ -222,13 +222,13 @@ class ClientServices:
             ("http", self._sockets.http_urls),
         ):
             for url in urls:
-                place = parse_url(url)
+                parsed = parse_url(url)
                 self._log.info(
                     "serving client traffic securely"
-                    if place.secure
+                    if parsed.secure
                     else "serving client traffic insecurely; this is strongly discouraged!",
                     traffic=traffic,
-                    address=place.socket_path if place.is_unix else place.address,
+                    address=parsed.socket_path if parsed.is_unix else parsed.address,
                 )
 
     async def stop(self) -> None:

@@ -29,8 +29,8 @@ async def _print_hash(revision: int) -> None:
     )
     member = Member(config, NO_LOG)
     await member.start()
-    found, _, _ = member.server.state.store.hash_kv(revision)
-    os.write(sys.stdout.fileno(), b"%d\n" % found)
+    crc, _, _ = member.server.state.store.hash_kv(revision)
+    os.write(sys.stdout.fileno(), b"%d\n" % crc)
     os._exit(0)  # the directory is discarded
 
 

@@ -184,10 +184,10 @@ class Security:
         from kvorum.tls.self_signed import self_signed_pair  # noqa: PLC0415 - as above
 
         config = self._config
-        places = [parse_url(url) for url in urls]
+        parsed = [parse_url(url) for url in urls]
         cert, key = self_signed_pair(
             config.data_path / "fixtures" / directory,
-            [place.host for place in places if not place.is_unix and place.host],
+            [url.host for url in parsed if not url.is_unix and url.host],
             config.self_signed_cert_validity,
             self._log,
         )

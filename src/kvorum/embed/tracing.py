@@ -108,9 +108,9 @@ class OtelTracer:
 
     def _attributes(self, path: str) -> Mapping[str, str]:
         _, service, method = path.split("/")
-        found = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
-        self._common[path] = found
-        return found
+        attributes = {"rpc.system": "grpc", "rpc.service": service, "rpc.method": method}
+        self._common[path] = attributes
+        return attributes
 
 
 class OtelSpan:

@@ -119,15 +119,15 @@ def check_txn(
         TooManyOpsError, EmptyKeyError, KeyNotFoundError (an empty operation),
         DuplicateKeyError, and the errors of the operations' checks.
     """
-    does = _check_operations(request, rules, max_ops, [] if lookups is None else lookups, nested)
-    if does & UNCHECKED:
+    effects = _check_operations(request, rules, max_ops, [] if lookups is None else lookups, nested)
+    if effects & UNCHECKED:
         return UNCHECKED
-    if does & WRITES:
+    if effects & WRITES:
         for branch in (request.success, request.failure):
             # A single operation, as kube-apiserver sends, cannot change a key twice.
-            if does & NESTS or len(branch) > 1:
+            if effects & NESTS or len(branch) > 1:
                 _changes_of(branch)
-        return does
+        return effects
     return 0
 
 
@@ -135,8 +135,8 @@ def is_small(lookups: Sequence[Lookup]) -> bool:
     """Return whether `lookups` are a few single keys, whose work is bounded for any data."""
     if len(lookups) > SINGLE_KEYS_MAX:
         return False
-    for look in lookups:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
-        if look.range_end:
+    for lookup in lookups:  # noqa: SIM110 - a generator would cost each transaction 0.4 µs
+        if lookup.range_end:
             return False
     return True
 
@@ -153,18 +153,18 @@ def _check_operations(
             raise EmptyKeyError
         if compare.range_end or compare.target == _BY_VALUE:
             lookups.append(compare)
-    does = 0
+    effects = 0
     for branch in (success, failure):
         for operation in branch[:]:
             kind = operation.WhichOneof("request")
             if kind == "request_range":
-                wanted = operation.request_range
-                check_range(wanted, rules)
-                if wanted.revision:
-                    does |= READS_AT_REVISION
-                lookups.append(wanted)
+                range_request = operation.request_range
+                check_range(range_request, rules)
+                if range_request.revision:
+                    effects |= READS_AT_REVISION
+                lookups.append(range_request)
                 continue
-            does |= WRITES
+            effects |= WRITES
             if kind == "request_put":
                 check_put(operation.request_put)
             elif kind == "request_delete_range":
@@ -174,13 +174,13 @@ def _check_operations(
                     return UNCHECKED
                 let_threads_run()
                 inner = operation.request_txn
-                does |= NESTS | _check_operations(inner, rules, max_ops - count, lookups, nested)
+                effects |= NESTS | _check_operations(inner, rules, max_ops - count, lookups, nested)
                 # `entries.canonical` does this too, but protobuf stops at a depth of 64. It comes
                 # after the check, which bounds the operations that it walks.
                 inner.DiscardUnknownFields()
             else:
                 raise KeyNotFoundError
-    return does
+    return effects
 
 
 def _changes_of(operations: Sequence[RequestOp]) -> tuple[set[bytes], IntervalSet]:

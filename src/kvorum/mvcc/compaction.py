@@ -126,9 +126,9 @@ class Compaction:
 
     def _hash_more(self) -> bool:
         """Hash the next rows. Returns whether the hash is done, so that rows may be deleted."""
-        if self._hashing is not None and (made := self._hashing.step()) is not None:
-            self.made, self._hashing = made, None
-            self._store.compaction_hashes.add(made)
+        if self._hashing is not None and (result := self._hashing.step()) is not None:
+            self.made, self._hashing = result, None
+            self._store.compaction_hashes.add(result)
         return self._hashing is None
 
     def _drop_more(self, rows_max: int) -> bool:

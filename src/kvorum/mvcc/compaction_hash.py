@@ -44,15 +44,15 @@ class CompactionHashes:
         self.enabled = enabled
         self._kept: deque[CompactionHash] = deque(maxlen=HASHES_KEPT)
 
-    def add(self, made: CompactionHash) -> None:
-        self._kept.append(made)
+    def add(self, result: CompactionHash) -> None:
+        self._kept.append(result)
 
     def at(self, revision: int) -> CompactionHash | None:
         """Return the hash of the compaction at `revision`."""
-        return next((one for one in self._kept if one.revision == revision), None)
+        return next((kept for kept in self._kept if kept.revision == revision), None)
 
     def newest_first(self) -> list[CompactionHash]:
-        return sorted(self._kept, key=lambda one: one.revision, reverse=True)
+        return sorted(self._kept, key=lambda kept: kept.revision, reverse=True)
 
     def clear(self) -> None:
         self._kept.clear()

@@ -45,37 +45,39 @@ def all_hold(store: Store, compares: Iterable[Compare], held: CompareResults) ->
 def holds(store: Store, compare: Compare) -> bool:
     """Return whether a compare holds at the current revision."""
     key, end = compare.key, range_bound(compare.range_end)
-    target, wanted = compare.target, _wanted(compare)
-    index, is_so = store.index, _OPERATORS.get(compare.result, _always)
+    target, expected = compare.target, _expected(compare)
+    index, operator_holds = store.index, _OPERATORS.get(compare.result, _always)
     if end is None:
         record = index.record(key)
         if record is not None and is_alive(record):
             if target == BY_LEASE:
-                return is_so(store.leases.get(key, 0), wanted)
-            return is_so(_reader(store, target)(record), wanted)
+                return operator_holds(store.leases.get(key, 0), expected)
+            return operator_holds(_reader(store, target)(record), expected)
     elif index.count(key, end):
         if target == BY_LEASE:
             keys = index.live_range(key, end)
-            return all(map(is_so, map(store.leases.get, keys, repeat(0)), repeat(wanted)))
+            return all(
+                map(operator_holds, map(store.leases.get, keys, repeat(0)), repeat(expected))
+            )
         records = index.live_records(key, end)
-        return all(map(is_so, map(_reader(store, target), records), repeat(wanted)))
+        return all(map(operator_holds, map(_reader(store, target), records), repeat(expected)))
     return holds_for_none(compare)
 
 
 def predicate(compare: Compare) -> Callable[[KeyValue], bool]:
     """Return a function that evaluates `compare` on one key."""
-    field, wanted = _FIELDS.get(compare.target), _wanted(compare)
-    is_so = _OPERATORS.get(compare.result, _always)
-    return lambda kv: is_so(0 if field is None else getattr(kv, field), wanted)
+    field, expected = _FIELDS.get(compare.target), _expected(compare)
+    operator_holds = _OPERATORS.get(compare.result, _always)
+    return lambda kv: operator_holds(0 if field is None else getattr(kv, field), expected)
 
 
 def holds_for_none(compare: Compare) -> bool:
     """Return whether a compare holds for a missing key, whose numbers are all 0."""
-    is_so = _OPERATORS.get(compare.result, _always)
-    return compare.target != BY_VALUE and is_so(0, _wanted(compare))
+    operator_holds = _OPERATORS.get(compare.result, _always)
+    return compare.target != BY_VALUE and operator_holds(0, _expected(compare))
 
 
-def _wanted(compare: Compare) -> int | bytes:
+def _expected(compare: Compare) -> int | bytes:
     """Return a compare's operand; 0 or b"" if it is set for another target."""
     target = compare.target
     if target == BY_MOD:
@@ -101,10 +103,10 @@ def _reader(store: Store, target: int) -> Callable[[bytes], Any]:
         return create_of
     if target == BY_VALUE:
         return lambda record: value_of(store.value(record[:PUT_ROW_BYTES]))
-    return _nothing
+    return _zero
 
 
-def _nothing(_: bytes) -> int:
+def _zero(_: bytes) -> int:
     """Return the value of an unknown compare target."""
     return 0
 
@@ -118,7 +120,7 @@ _FIELDS: Final = {
 }
 
 
-def _always(_actual: Any, _wanted: Any) -> bool:
+def _always(_actual: Any, _expected: Any) -> bool:
     """Evaluate an unknown compare result, which always holds."""
     return True
 

@@ -87,12 +87,12 @@ class KeyIndex:
 
     def record(self, key: bytes) -> bytes | None:
         """Return a key's record (see the module `record`), or None if it is unknown."""
-        found = self.records.get(key)
-        if found is None and self.packed.chunks:
-            found = self.packed.get(key)
-            if found is not None and len(self.records) < self.loose_max:
+        record = self.records.get(key)
+        if record is None and self.packed.chunks:
+            record = self.packed.get(key)
+            if record is not None and len(self.records) < self.loose_max:
                 self._unpack(key)
-        return found
+        return record
 
     def records_of(self, keys: list[bytes]) -> list[bytes]:
         """Return the records of known keys, which must be sorted."""
@@ -100,10 +100,10 @@ class KeyIndex:
         if not self.packed.chunks:
             return list(map(records.__getitem__, keys))
         others = [key for key in keys if key not in records]
-        found = self.packed.get_many(others)
-        if len(found) == len(keys):
-            return found
-        packed = iter(found)
+        packed_records = self.packed.get_many(others)
+        if len(packed_records) == len(keys):
+            return packed_records
+        packed = iter(packed_records)
         return [records.get(key) or next(packed) for key in keys]
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
@@ -114,7 +114,7 @@ class KeyIndex:
 
     def _unpack(self, key: bytes) -> bytes:
         """Move a packed key and its neighbors into the dict. Returns its record."""
-        self.records.update(self.packed.pop(self.packed.place_of(key)).items())
+        self.records.update(self.packed.pop(self.packed.position_of(key)).items())
         return self.records[key]
 
     def _rename(self, key: bytes) -> None:
@@ -191,11 +191,11 @@ class KeyIndex:
             assert record is not None
             self.live.remove(key)
             self._rename(key)
-            self.bury(key, record, row)
+            self.append_tombstone(key, record, row)
             self.key_counts.add(main, key, False)
             self.dead.add(key)
 
-    def bury(self, key: bytes, record: bytes, row: bytes) -> None:
+    def append_tombstone(self, key: bytes, record: bytes, row: bytes) -> None:
         """Append a tombstone to a record, without updating `live` and `dead`."""
         self._replace(key, row + TOMBSTONE_NUMBERS + self._with_older(key, record))
 
@@ -204,14 +204,14 @@ class KeyIndex:
 
         They may be all keys of the store, and no request is served meanwhile.
         """
-        records, bury = self.records, self.bury
+        records, append_tombstone = self.records, self.append_tombstone
         for key, row in zip(keys, rows, strict=True):
             # Even beyond `loose_max`: it is faster, and the next compaction removes them.
             record = records.get(key) or self._unpack(key)
             if len(record) == PUT_ROW_BYTES:
                 records[key] = b"%b%b%b\0" % (row, TOMBSTONE_NUMBERS, record)
             else:
-                bury(key, record, row)
+                append_tombstone(key, record, row)
             let_threads_run()
         self.key_counts.add_deaths(main, keys)
         low = self.live.bisect_left(keys[0])
@@ -228,8 +228,8 @@ class KeyIndex:
     def live_records(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """Yield the records of a range's live keys, reading ahead by at most a factor of two."""
         keys, count = self.live_range(start, end), 1
-        while some := list(islice(keys, count)):
-            yield from self.records_of(some)
+        while batch := list(islice(keys, count)):
+            yield from self.records_of(batch)
             let_threads_run()
             count = min(2 * count, _WALK_KEYS)
 
@@ -275,13 +275,13 @@ class KeyIndex:
         Cost: 0.6 µs a row.
         """
         record_of, bound = self.record, first_row(revision + 1)
-        found = []
+        newest = []
         for item in rows:
             key = key_of(item[1])
             record = record_of(key)
             if record is not None and self._row_before(key, record, bound) == item[0]:
-                found.append(item)
-        return found
+                newest.append(item)
+        return newest
 
     def rows_at(
         self, start: bytes, end: bytes | None, revision: int, limit: int = 0
@@ -294,14 +294,14 @@ class KeyIndex:
             row = self.row_at(start, revision)
             return [] if row is None else [row]
         walk = min(limit, _WALK_KEYS) if limit > 0 else _WALK_KEYS
-        found: list[bytes] = []
+        result: list[bytes] = []
         next_start: bytes | None = start
         while next_start is not None:
             rows, next_start, _ = self.rows_from(next_start, end, revision, walk)
-            found += rows
-            if 0 < limit <= len(found):
-                return found[:limit]
-        return found
+            result += rows
+            if 0 < limit <= len(result):
+                return result[:limit]
+        return result
 
     def rows_from(
         self, start: bytes, end: bytes, revision: int, count: int
@@ -314,11 +314,13 @@ class KeyIndex:
         """
         bound = first_row(revision + 1)
         keys, next_start = self.known_keys(start, end, count)
-        found = self.records_of(keys)
+        records = self.records_of(keys)
         dead = next(self.dead.irange(start, next_start or end or None, (True, False)), None)
-        if dead is None and max(found, default=b"") < bound:  # none has changed since
-            return [record[:PUT_ROW_BYTES] for record in found], next_start, len(keys)
-        rows = [self._row_before(key, one, bound) for key, one in zip(keys, found, strict=True)]
+        if dead is None and max(records, default=b"") < bound:  # none has changed since
+            return [record[:PUT_ROW_BYTES] for record in records], next_start, len(keys)
+        rows = [
+            self._row_before(key, record, bound) for key, record in zip(keys, records, strict=True)
+        ]
         return [row for row in rows if row is not None], next_start, len(keys)
 
     def known_keys(self, start: bytes, end: bytes, count: int) -> tuple[list[bytes], bytes | None]:
@@ -380,37 +382,41 @@ class KeyIndex:
             keeps_tombstone: whether a tombstone at exactly that revision stays.
         """
         bound = first_row(revision + 1)
-        buried = first_row(revision) if keeps_tombstone else bound
+        tombstone_bound = first_row(revision) if keeps_tombstone else bound
         # Long histories first, so that no chunk has many rows to drop.
-        yield from self._sweep_keys(list(self.histories), bound, buried)
+        yield from self._sweep_keys(list(self.histories), bound, tombstone_bound)
         start = b""
-        while (place := self.packed.place_from(start)) >= 0:
-            start = self.packed.chunks[place].keys[-1] + b"\0"
-            yield self._sweep_chunk(place, bound, buried)
+        while (position := self.packed.position_from(start)) >= 0:
+            start = self.packed.chunks[position].keys[-1] + b"\0"
+            yield self._sweep_chunk(position, bound, tombstone_bound)
         # Last, because records move only into the dict.
-        yield from self._sweep_keys(list(self.records), bound, buried)
+        yield from self._sweep_keys(list(self.records), bound, tombstone_bound)
 
-    def _sweep_keys(self, keys: list[bytes], bound: bytes, buried: bytes) -> Iterator[list[bytes]]:
+    def _sweep_keys(
+        self, keys: list[bytes], bound: bytes, tombstone_bound: bytes
+    ) -> Iterator[list[bytes]]:
         removed: list[bytes] = []
         for count, key in enumerate(keys, 1):
-            removed += self._sweep_key(key, self.record(key) or b"", bound, buried)
+            removed += self._sweep_key(key, self.record(key) or b"", bound, tombstone_bound)
             if count % _WALK_KEYS == 0 or len(removed) >= CHUNK_KEYS_MAX:
                 yield removed
                 removed = []
         yield removed
 
-    def _sweep_chunk(self, place: int, bound: bytes, buried: bytes) -> list[bytes]:
+    def _sweep_chunk(self, position: int, bound: bytes, tombstone_bound: bytes) -> list[bytes]:
         # Unpacking a chunk temporarily is twice as fast as changing it in place.
-        unpacked, removed = dict(self.packed.chunks[place].items()), list[bytes]()
+        unpacked, removed = dict(self.packed.chunks[position].items()), list[bytes]()
         loose, self.records = self.records, unpacked
         for key, record in list(unpacked.items()):
-            removed += self._sweep_key(key, record, bound, buried)
+            removed += self._sweep_key(key, record, bound, tombstone_bound)
         self.records = loose
         if removed:
-            self.packed.replace(place, unpacked)
+            self.packed.replace(position, unpacked)
         return removed
 
-    def _sweep_key(self, key: bytes, record: bytes, bound: bytes, buried: bytes) -> list[bytes]:
+    def _sweep_key(
+        self, key: bytes, record: bytes, bound: bytes, tombstone_bound: bytes
+    ) -> list[bytes]:
         if len(record) <= OLDER_AT and is_alive(record):  # its only row
             return []
         if record >= bound:
@@ -423,7 +429,9 @@ class KeyIndex:
             last = record[:OLDER_BYTES].removesuffix(PUT_PADDING)
         if last is None:
             return []
-        return self.drop(key, last + b"\0" if is_tombstone(last) and last < buried else last)
+        return self.drop(
+            key, last + b"\0" if is_tombstone(last) and last < tombstone_bound else last
+        )
 
     def drop(self, key: bytes, bound: bytes) -> list[bytes]:
         """Drop a key's rows below `bound`, except its newest if that is a put.
@@ -436,7 +444,7 @@ class KeyIndex:
             return []
         older, head = self._older(key, record), record[:OLDER_AT]
         count = count_before(older, bound)
-        rows = [row_of(older, place) for place in range(count)]
+        rows = [row_of(older, position) for position in range(count)]
         if count * OLDER_BYTES < len(older):
             if count:
                 self._keep(key, head, older, count)

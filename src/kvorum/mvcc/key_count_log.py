@@ -93,10 +93,10 @@ class _Chunk:
             work = size // 4 if self._born is None else 4
             return self.net(start, end), work
         keys, net = self._names(), 0
-        for place in range(bisect_right(self.revisions, revision), size):
-            key = keys[place]
+        for position in range(bisect_right(self.revisions, revision), size):
+            key = keys[position]
             if start <= key and (not end or key < end):
-                net += 1 if self.births[place] else -1
+                net += 1 if self.births[position] else -1
         return net, size // 4
 
 
@@ -148,11 +148,11 @@ class KeyCountLog:
             if len(chunk.births) == CHUNK_CHANGES:
                 chunk = _Chunk()
                 self._chunks.append(chunk)
-            some = keys[done : done + CHUNK_CHANGES - len(chunk.keys)]
-            chunk.revisions.extend(array("q", (revision,)) * len(some))
-            chunk.keys += some
-            chunk.births += bytes(len(some))
-            done += len(some)
+            batch = keys[done : done + CHUNK_CHANGES - len(chunk.keys)]
+            chunk.revisions.extend(array("q", (revision,)) * len(batch))
+            chunk.keys += batch
+            chunk.births += bytes(len(batch))
+            done += len(batch)
 
     def net_after(self, revision: int, start: bytes, end: bytes) -> int:
         """Return creations minus deletions in `[start, end)` after `revision`; b"" is unbounded."""

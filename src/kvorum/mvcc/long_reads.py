@@ -123,13 +123,13 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | Wi
     """Start a branch's ranges, or return the error to raise if the branch is taken."""
     ranges = []
     for operation in branch:
-        wanted = operation.request_range
+        range_request = operation.request_range
         try:
-            check_range_in(store, wanted)
+            check_range_in(store, range_request)
         except WireError as error:
             return error
-        revision = wanted.revision if wanted.revision > 0 else store.revision
-        ranges.append(begin_range(store, wanted, revision))
+        revision = range_request.revision if range_request.revision > 0 else store.revision
+        ranges.append(begin_range(store, range_request, revision))
     return ranges
 
 
@@ -157,10 +157,10 @@ def _txn_steps(
         raise ranges
     parts, keys, range_head = [txn_head(succeeded)], 0, revision_header(revision)
     for steps in ranges:
-        found = yield from steps
-        size = len(range_head) + sum(map(len, found.parts))
-        parts += (response_head(b"\x0a", size), range_head, *found.parts)
-        keys += found.keys
+        chunks = yield from steps
+        size = len(range_head) + sum(map(len, chunks.parts))
+        parts += (response_head(b"\x0a", size), range_head, *chunks.parts)
+        keys += chunks.keys
         store.work += OPERATION_WORK
         yield 0
     store.counters.txns += len(ranges) > 1
@@ -184,14 +184,14 @@ def _all_hold(
 
 
 def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None, bool]:
-    holds_for, found = predicate(compare), False
+    holds_for, has_keys = predicate(compare), False
     rows = scan_rows(store, compare.key, range_bound(compare.range_end), revision, 0)
     for _, values in scan_values(store, rows):
         if not all(map(holds_for, map(parse, values))):
             return False
-        found = found or bool(values)
+        has_keys = has_keys or bool(values)
         yield 0
-    return found or holds_for_none(compare)
+    return has_keys or holds_for_none(compare)
 
 
 def begin_range(store: Store, request: RangeRequest, revision: int) -> Steps:
@@ -251,12 +251,12 @@ def scan_rows(
         yield store.index.rows_at(start, None, revision)
         return
     next_start: bytes | None = start
-    found, count = 0, min(keys_max or STEP_KEYS, STEP_KEYS)
+    rows_count, count = 0, min(keys_max or STEP_KEYS, STEP_KEYS)
     while next_start is not None:
         rows, next_start = store.rows_from(next_start, end, revision, count)
-        found += len(rows)
-        if 0 < keys_max <= found:
-            yield rows[: len(rows) - (found - keys_max)]
+        rows_count += len(rows)
+        if 0 < keys_max <= rows_count:
+            yield rows[: len(rows) - (rows_count - keys_max)]
             return
         yield rows
         count = min(2 * count, STEP_KEYS)

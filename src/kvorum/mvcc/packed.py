@@ -30,7 +30,7 @@ _FOR_ZEROS: Final = b"\xff"
 """No record starts with this byte, since revisions are not negative."""
 
 
-def _squeezed(record: bytes) -> bytes:
+def _compressed(record: bytes) -> bytes:
     """Replace each four zeros with one marker byte, unless that would be ambiguous."""
     if 0xFF in record or not record.startswith(_ZEROS):
         return record
@@ -53,7 +53,7 @@ class Chunk:
 
     @classmethod
     def of(cls, keys: list[bytes], records: Iterable[bytes]) -> Chunk:
-        kept = [_squeezed(record) for record in records]
+        kept = [_compressed(record) for record in records]
         return cls(keys, bytearray(map(len, kept)), bytearray().join(kept))
 
     def offset(self, at: int) -> int:
@@ -98,28 +98,28 @@ class PackedRecords:
         self._firsts.append(chunk.keys[0])
         self.chunks.append(chunk)
 
-    def pop(self, place: int = -1) -> Chunk:
+    def pop(self, position: int = -1) -> Chunk:
         """Remove and return a chunk, by default the last."""
         self._found_key = None
-        del self._firsts[place]
-        return self.chunks.pop(place)
+        del self._firsts[position]
+        return self.chunks.pop(position)
 
-    def replace(self, place: int, records: dict[bytes, bytes]) -> None:
+    def replace(self, position: int, records: dict[bytes, bytes]) -> None:
         """Replace a chunk with records of some of its keys, in order."""
         if not records:
-            self.pop(place)
+            self.pop(position)
             return
-        chunk = self.chunks[place] = Chunk.of(list(records), records.values())
-        self._firsts[place], self._found_key = chunk.keys[0], None
+        chunk = self.chunks[position] = Chunk.of(list(records), records.values())
+        self._firsts[position], self._found_key = chunk.keys[0], None
 
-    def place_from(self, start: bytes) -> int:
+    def position_from(self, start: bytes) -> int:
         """Return the position of the first chunk with a key from `start` on, or -1."""
-        place = self.place_of(start) if self.chunks else 0
-        if self.chunks and self.chunks[place].keys[-1] < start:
-            place += 1
-        return place if place < len(self.chunks) else -1
+        position = self.position_of(start) if self.chunks else 0
+        if self.chunks and self.chunks[position].keys[-1] < start:
+            position += 1
+        return position if position < len(self.chunks) else -1
 
-    def place_of(self, key: bytes) -> int:
+    def position_of(self, key: bytes) -> int:
         """Return the position of the chunk for `key`. The map must not be empty."""
         return bisect_right(self._firsts, key, 1) - 1
 
@@ -127,67 +127,70 @@ class PackedRecords:
         """Return a key's record, or None. The map must not be empty."""
         if key == self._found_key:
             return self._found
-        place = self.place_of(key)
-        chunk = self.chunks[place]
+        position = self.position_of(key)
+        chunk = self.chunks[position]
         keys = chunk.keys
         at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
             return None
         offset = chunk.offset(at)
-        self._found_key, self._found_at = key, (place, at, offset)
+        self._found_key, self._found_at = key, (position, at, offset)
         self._found = _expanded(bytes(chunk.records[offset : offset + chunk.sizes[at]]))
         return self._found
 
     def get_many(self, keys: list[bytes]) -> list[bytes]:
         """Return the records of existing, sorted keys. Cost: 0.6 µs per record spanned."""
-        found: list[bytes] = []
-        while (done := len(found)) < len(keys):
-            chunk = self.chunks[self.place_of(keys[done])]
-            wanted = keys[done : bisect_right(keys, chunk.keys[-1], done)]
-            low, high = bisect_left(chunk.keys, wanted[0]), bisect_right(chunk.keys, wanted[-1])
-            there, records = chunk.keys[low:high], chunk.unpacked(low, high)
-            if there == wanted:
-                found += records
+        result: list[bytes] = []
+        while (done := len(result)) < len(keys):
+            chunk = self.chunks[self.position_of(keys[done])]
+            requested = keys[done : bisect_right(keys, chunk.keys[-1], done)]
+            low, high = (
+                bisect_left(chunk.keys, requested[0]),
+                bisect_right(chunk.keys, requested[-1]),
+            )
+            spanned, records = chunk.keys[low:high], chunk.unpacked(low, high)
+            if spanned == requested:
+                result += records
             else:
-                found += map(dict(zip(there, records, strict=True)).__getitem__, wanted)
-        return found
+                result += map(dict(zip(spanned, records, strict=True)).__getitem__, requested)
+        return result
 
     def put(self, key: bytes, record: bytes) -> None:
         """Add or replace the record of a key."""
         if not self.chunks:
             self.append(Chunk.of([key], [record]))
             return
-        place, at, offset = self._where_to_change(key)
-        chunk = self.chunks[place]
+        position, at, offset = self._where_to_change(key)
+        chunk = self.chunks[position]
         keys = chunk.keys
         if at == len(keys) or keys[at] != key:
             keys.insert(at, key)
             chunk.sizes.insert(at, 0)
-            self._firsts[place] = keys[0]
-        kept = _squeezed(record)
+            self._firsts[position] = keys[0]
+        kept = _compressed(record)
         chunk.records[offset : offset + chunk.sizes[at]] = kept
         chunk.sizes[at] = len(kept)
         if len(keys) > CHUNK_KEYS_MAX:
             lower, upper = chunk.halves()
-            self.chunks[place : place + 1] = lower, upper
-            self._firsts.insert(place + 1, upper.keys[0])
+            self.chunks[position : position + 1] = lower, upper
+            self._firsts.insert(position + 1, upper.keys[0])
 
     def remove(self, key: bytes) -> None:
         """Remove an existing key."""
-        place, at, offset = self._where_to_change(key)
-        chunk = self.chunks[place]
+        position, at, offset = self._where_to_change(key)
+        chunk = self.chunks[position]
         assert chunk.keys[at] == key
         del chunk.records[offset : offset + chunk.sizes.pop(at)], chunk.keys[at]
         if chunk.keys:
-            self._firsts[place] = chunk.keys[0]
+            self._firsts[position] = chunk.keys[0]
         else:
-            self.pop(place)
+            self.pop(position)
 
     def _where_to_change(self, key: bytes) -> tuple[int, int, int]:
         """Return a key's position or insertion point, in the form of `_found_at`."""
         found_key, self._found_key = self._found_key, None
         if key == found_key:
             return self._found_at
-        place = self.place_of(key)
-        at = bisect_left(self.chunks[place].keys, key)
-        return place, at, self.chunks[place].offset(at)
+        position = self.position_of(key)
+        at = bisect_left(self.chunks[position].keys, key)
+        return position, at, self.chunks[position].offset(at)

@@ -114,7 +114,7 @@ class RangeChunks:
                 yield None
         except StopIteration as end:
             count: int = end.value
-        left = wanted = 0 if self._count_only else min(self._limit or count, count)
+        left = total = 0 if self._count_only else min(self._limit or count, count)
         chunk = b""
         while left:
             if chunk:
@@ -127,12 +127,12 @@ class RangeChunks:
                 values = [without_value(stored) for stored in values]
             chunk = b"".join([delimited(_KVS, stored) for stored in values])
         self.is_last = True
-        yield chunk + range_tail(count, more=0 < wanted < count)
+        yield chunk + range_tail(count, more=0 < total < count)
 
     def _next_values(self, keys_max: int) -> Generator[None, None, list[bytes]]:
         rows: list[bytes] = []
-        for some in scan_rows(self._store, self._next, self._end, self._revision, keys_max):
-            rows += some
+        for batch in scan_rows(self._store, self._next, self._end, self._revision, keys_max):
+            rows += batch
             yield None
         return self._store.first_values(rows, self._bytes_target)
 

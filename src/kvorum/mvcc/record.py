@@ -90,9 +90,9 @@ def as_older(record: bytes) -> bytes:
     return record[:OLDER_BYTES] if len(record) > PUT_ROW_BYTES else record + PUT_PADDING
 
 
-def row_of(older: bytes | bytearray, place: int) -> bytes:
-    """Return older row key number `place`, with its tombstone mark if it has one."""
-    row = older[place * OLDER_BYTES : (place + 1) * OLDER_BYTES]
+def row_of(older: bytes | bytearray, position: int) -> bytes:
+    """Return older row key number `position`, with its tombstone mark if it has one."""
+    row = older[position * OLDER_BYTES : (position + 1) * OLDER_BYTES]
     return bytes(row.removesuffix(PUT_PADDING))
 
 

@@ -101,18 +101,18 @@ def apply_range(store: Store, request: RangeRequest, head: bytes = b"") -> bytes
 
 def range_inline(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
     """Read a range inline, or return None if it would block the event loop."""
-    return _range(store, request, store.revision, head, briefly=True)
+    return _range(store, request, store.revision, head, inline=True)
 
 
 def range_at(store: Store, request: RangeRequest, newest: int, head: bytes = b"") -> bytes:
     """Read a range with `newest` as the current revision, so that a txn sees its own writes."""
-    answer = _range(store, request, newest, head, briefly=False)
-    assert answer is not None
-    return answer
+    response = _range(store, request, newest, head, inline=False)
+    assert response is not None
+    return response
 
 
 def _range(
-    store: Store, request: RangeRequest, newest: int, head: bytes, *, briefly: bool
+    store: Store, request: RangeRequest, newest: int, head: bytes, *, inline: bool
 ) -> bytes | None:
     store.counters.ranges += 1
     key, end, revision = request.key, request.range_end, request.revision
@@ -127,7 +127,7 @@ def _range(
             if request.keys_only:
                 stored = without_value(stored)
             return head + _KVS[len(stored)] + stored + b"\x20\x01"
-    return _range_many(store, request, revision if 0 < revision < newest else 0, head, briefly)
+    return _range_many(store, request, revision if 0 < revision < newest else 0, head, inline)
 
 
 def is_filtered(request: RangeRequest) -> bool:
@@ -174,7 +174,7 @@ def selection(request: RangeRequest, count: int) -> Selection:
 
 
 def _range_many(
-    store: Store, request: RangeRequest, revision: int, head: bytes, briefly: bool
+    store: Store, request: RangeRequest, revision: int, head: bytes, inline: bool
 ) -> bytes | None:
     """Read a range on the general path. `revision` is 0 for the current one."""
     start, end = request.key, range_bound(request.range_end)
@@ -185,7 +185,7 @@ def _range_many(
         for net, work in nets:
             count -= net
             store.work += work
-            if briefly and store.work > work_max:
+            if inline and store.work > work_max:
                 return None
     else:
         count = index.count(start, end)
@@ -193,18 +193,18 @@ def _range_many(
         return head + range_tail(count, more=False)
     selected = selection(request, count)
     limit, fetch_max, filtered, target, order = selected
-    if briefly and (fetch_max or count) > KEYS_AT_ONCE_MAX:
+    if inline and (fetch_max or count) > KEYS_AT_ONCE_MAX:
         return None
     rows: list[bytes] | None
     if not revision:
         rows = index.newest_rows(start, end, fetch_max)
-    elif briefly and end is not None:
-        rows = _rows_briefly(store, start, end, revision, fetch_max)
+    elif inline and end is not None:
+        rows = _rows_inline(store, start, end, revision, fetch_max)
     else:
         rows = index.rows_at(start, end, revision, fetch_max)
     if rows is None:
         return None
-    values = _values_within(store, rows, BYTES_AT_ONCE_MAX) if briefly else store.values(rows)
+    values = _values_within(store, rows, BYTES_AT_ONCE_MAX) if inline else store.values(rows)
     if values is None:
         return None
     matching = count
@@ -219,16 +219,16 @@ def _range_many(
     return b"".join((head, *encoded_kvs(values, keys_only=request.keys_only), tail))
 
 
-def _rows_briefly(
+def _rows_inline(
     store: Store, start: bytes, end: bytes, revision: int, fetch_max: int
 ) -> list[bytes] | None:
     """Return a range's rows at a revision, or None if too many deleted keys are in the way."""
-    found: list[bytes] = []
+    result: list[bytes] = []
     for limit in (fetch_max or KEYS_AT_ONCE_MAX, KEYS_AT_ONCE_MAX):
         rows, next_start = store.rows_from(start, end, revision, limit)
-        found += rows
-        if next_start is None or 0 < fetch_max <= len(found):
-            return found[: fetch_max or None]
+        result += rows
+        if next_start is None or 0 < fetch_max <= len(result):
+            return result[: fetch_max or None]
         start = next_start
     return None
 
@@ -379,11 +379,11 @@ def _values_within(store: Store, rows: list[bytes], max_bytes: int) -> list[byte
         return few if size <= max_bytes else None
     values: list[bytes] = []
     while len(values) < len(rows):
-        some = store.first_values(rows[len(values) :], max_bytes + 1)
-        max_bytes -= sum(map(len, some))
+        batch = store.first_values(rows[len(values) :], max_bytes + 1)
+        max_bytes -= sum(map(len, batch))
         if max_bytes < 0:
             return None
-        values += some
+        values += batch
     return values
 
 

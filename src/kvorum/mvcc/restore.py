@@ -219,13 +219,13 @@ def _ordered(keys: list[bytes]) -> Generator[None, None, SortedList[bytes]]:
         for key in keys[at : at + STEP_KEYS]:
             parts[bisect(bounds, key)].append(key)
         yield
-    found: SortedList[bytes] = SortedList()
+    ordered: SortedList[bytes] = SortedList()
     for part in parts:
         part.sort()
         for key in part:
-            found.add(key)
+            ordered.add(key)
         yield
-    return found
+    return ordered
 
 
 def free_incrementally(index: KeyIndex) -> None:
@@ -272,7 +272,9 @@ class Restorer:
         live = [key for key, record in records.items() if record[MARK_AT:CREATE_AT] != b"t"]
         index.live = SortedList(live)
         if len(live) < len(records):
-            index.dead = SortedList([key for key, one in records.items() if not is_alive(one)])
+            index.dead = SortedList(
+                [key for key, record in records.items() if not is_alive(record)]
+            )
         return self._rows.revision
 
     def sort(self) -> Generator[None, None, int]:

@@ -73,5 +73,5 @@ class RowIndexer:
         else:
             if is_alive(record):
                 index.key_counts.add(main, key, False)
-            index.bury(key, record, row)
+            index.append_tombstone(key, record, row)
         self._leases.pop(key, None)

@@ -153,7 +153,7 @@ class Saving:
             long_keys=histories.keys(),
             histories=histories.values(),
             leases=map(leases.get, keys, repeat(0)) if leases else (),
-            dead=(place for place, record in enumerate(records) if not is_alive(record)),
+            dead=(position for position, record in enumerate(records) if not is_alive(record)),
         )
 
     def _as_before(
@@ -264,12 +264,14 @@ def _read(file: BinaryIO, marks: Collection[bytes], keeps_tombstone: bool) -> Sa
             index.histories.update(zip(part.long_keys, map(bytearray, part.histories), strict=True))
             if part.dead:
                 gone = set(part.dead)
-                dead += [keys[place] for place in part.dead]
-                live += [key for place, key in enumerate(keys) if place not in gone]
+                dead += [keys[position] for position in part.dead]
+                live += [key for position, key in enumerate(keys) if position not in gone]
             else:
                 live += keys
             if part.leases:
-                leases |= {key: one for key, one in zip(keys, part.leases, strict=True) if one}
+                leases |= {
+                    key: lease for key, lease in zip(keys, part.leases, strict=True) if lease
+                }
         elif kind == "changes":
             index.key_counts.read(chunk.changes)
         elif kind == "end":
@@ -284,9 +286,9 @@ def _read_chunks(file: BinaryIO) -> Iterator[IndexPiece]:
     crc = 0
     while True:
         frame = file.read(_FRAME.size)
-        size, wanted = _FRAME.unpack(frame) if len(frame) == _FRAME.size else (0, 0)
+        size, checksum = _FRAME.unpack(frame) if len(frame) == _FRAME.size else (0, 0)
         content = file.read(size) if 0 < size <= CHUNK_BYTES_MAX else b""
         crc = int(google_crc32c.extend(crc, content))
-        if not content or len(content) != size or crc != wanted:
+        if not content or len(content) != size or crc != checksum:
             raise UnfitIndexError("the saved index is corrupt")
         yield IndexPiece.FromString(content)

@@ -237,10 +237,10 @@ class Store:
 
     def values(self, rows: Sequence[bytes]) -> list[bytes]:
         """Return the encoded KeyValues of indexed rows."""
-        found = self.backend.get_many(KEY, rows)
-        if None in found:
-            raise _lost_row(rows[found.index(None)])
-        return found  # type: ignore[return-value]
+        values = self.backend.get_many(KEY, rows)
+        if None in values:
+            raise _lost_row(rows[values.index(None)])
+        return values  # type: ignore[return-value]
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return a key's encoded KeyValue at `revision`, or None if it did not exist.

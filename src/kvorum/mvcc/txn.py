@@ -185,12 +185,12 @@ def _run(store: Store, txn: WriteTxn, plan: Plan, max_response_bytes: int) -> by
                 outer.append((steps, parts))
                 steps, parts = iter(request.steps), [txn_head(request.succeeded)]
                 break
-            found = _run_one(store, txn, kind, request, max_response_bytes)
-            if found is None:
+            op_parts = _run_one(store, txn, kind, request, max_response_bytes)
+            if op_parts is None:
                 _change(store, txn, _walk([*(around for around, _ in outer), steps]))
                 return None
-            max_response_bytes -= len(found[-1])
-            parts += found
+            max_response_bytes -= len(op_parts[-1])
+            parts += op_parts
         else:
             body = b"".join(parts)
             if not outer:

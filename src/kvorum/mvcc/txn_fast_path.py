@@ -40,5 +40,5 @@ def compare_and_put(store: Store, request: FastTxn) -> bytes:
         return _PUT_DONE[len(revision)] + revision
     if not request.gets:
         return b""
-    found = get_fast(store, key, revision_header(store.revision))
-    return response_head(b"\x0a", len(found)) + found
+    range_body = get_fast(store, key, revision_header(store.revision))
+    return response_head(b"\x0a", len(range_body)) + range_body

@@ -76,16 +76,16 @@ class DryRun:
 def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _Steps:
     seen = set()
     ranges = []
-    for look in lookups:
+    for lookup in lookups:
         store.work += OPERATION_WORK
-        if isinstance(look, RangeRequest):
-            ranges.append(look)
-            yield from _measure_range(store, look)
-        elif not look.range_end:
-            yield from _measure_compare(store, look)
-        elif (name := look.SerializeToString()) not in seen:
+        if isinstance(lookup, RangeRequest):
+            ranges.append(lookup)
+            yield from _measure_range(store, lookup)
+        elif not lookup.range_end:
+            yield from _measure_compare(store, lookup)
+        elif (name := lookup.SerializeToString()) not in seen:
             seen.add(name)  # apply evaluates equal range compares once
-            yield from _measure_compare(store, look)
+            yield from _measure_compare(store, lookup)
         yield 0
     if ranges:
         yield from _measure_own_puts(store, request, ranges)
@@ -136,8 +136,11 @@ def _measure_own_puts(store: Store, request: TxnRequest, ranges: list[RangeReque
     keys = sorted(put_work)
     yield 0
     sums = [0, *accumulate(map(put_work.__getitem__, keys))]
-    for wanted in ranges:
-        end = range_bound(wanted.range_end or wanted.key + b"\0")
-        low, high = bisect_left(keys, wanted.key), bisect_left(keys, end) if end else len(keys)
+    for range_request in ranges:
+        end = range_bound(range_request.range_end or range_request.key + b"\0")
+        low, high = (
+            bisect_left(keys, range_request.key),
+            bisect_left(keys, end) if end else len(keys),
+        )
         store.work += 1
-        yield 0 if wanted.count_only else max(0, sums[high] - sums[low])
+        yield 0 if range_request.count_only else max(0, sums[high] - sums[low])

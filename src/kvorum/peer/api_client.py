@@ -54,7 +54,7 @@ class HttpPeerApiClient:
             members = json.loads(response.body)
         except (KeyError, ValueError):
             raise PeerHttpError("the response of /members is malformed") from None
-        if not isinstance(members, list) or not all(isinstance(one, dict) for one in members):
+        if not isinstance(members, list) or not all(isinstance(member, dict) for member in members):
             raise PeerHttpError("the response of /members is not a list of members")
         return cluster_id, members
 
@@ -84,7 +84,7 @@ class HttpPeerApiClient:
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
         """Renew a lease on the leader. Returns the TTL in seconds."""
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        response = await self._request(urls, "POST", "/leases", body, often=True)
+        response = await self._request(urls, "POST", "/leases", body, is_frequent=True)
         try:
             return LeaseKeepAliveResponse.FromString(response.body).TTL
         except ProtobufDecodeError as error:
@@ -97,16 +97,16 @@ class HttpPeerApiClient:
             LeaseTimeToLiveRequest=LeaseTimeToLiveRequest(ID=lease_id, keys=with_keys)
         )
         body = request.SerializeToString()
-        response = await self._request(urls, "POST", "/leases/internal", body, often=True)
+        response = await self._request(urls, "POST", "/leases/internal", body, is_frequent=True)
         try:
-            found = LeaseInternalResponse.FromString(response.body).LeaseTimeToLiveResponse
+            ttl = LeaseInternalResponse.FromString(response.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases/internal is malformed: {error}") from None
-        return LeaseTtl(found.grantedTTL, found.TTL, tuple(found.keys))
+        return LeaseTtl(ttl.grantedTTL, ttl.TTL, tuple(ttl.keys))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
         response = await self._request(
-            urls, "POST", "/kvorum/database", (reason or "").encode(), often=True
+            urls, "POST", "/kvorum/database", (reason or "").encode(), is_frequent=True
         )
         try:
             return DatabaseState(**_object(response.body))
@@ -120,21 +120,21 @@ class HttpPeerApiClient:
         path: str,
         body: bytes = b"",
         *,
-        often: bool = False,
+        is_frequent: bool = False,
         token: str = "",
     ) -> PeerResponse:
-        """Send a request to each URL until one responds. `often` uses a pooled connection."""
+        """Send a request to each URL until one responds. `is_frequent` uses a pooled connection."""
         problem = PeerHttpError("the member has no peer URLs")
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
             ("Content-Type", "application/protobuf"),
             *([("Authorization", token)] if token else []),
         ]
-        ask = self._pool.request if often else self._request_once
+        send = self._pool.request if is_frequent else self._request_once
         for url in urls:
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUTS * self._timeout_s):
-                    response = await ask(url, method, path, headers, body)
+                    response = await send(url, method, path, headers, body)
             except TimeoutError:
                 problem = PeerHttpError(f"{url}: the request timed out")
                 continue

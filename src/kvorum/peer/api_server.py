@@ -106,11 +106,11 @@ class PeerApiService:
         self, request: HttpRequest, exchange: Exchange, method: str, respond: BodyHandler
     ) -> Receiver:
         if request.method != method:
-            says = not request.path.startswith("/leases")
-            return FixedReceiver(method_not_allowed(method if says else ""), exchange)
+            names_method = not request.path.startswith("/leases")
+            return FixedReceiver(method_not_allowed(method if names_method else ""), exchange)
         self._add_cluster_id(request, exchange)
-        theirs = request.header(b"x-etcd-cluster-id")
-        if request.path == HASH_PATH and theirs and theirs != self._cluster[0][1]:
+        peer_cluster_id = request.header(b"x-etcd-cluster-id")
+        if request.path == HASH_PATH and peer_cluster_id and peer_cluster_id != self._cluster[0][1]:
             return FixedReceiver(reject(412, "cluster ID mismatch"), exchange)
         return BodyReceiver(exchange, respond, self._log)
 
@@ -136,14 +136,14 @@ class PeerApiService:
 
     def _hash_kv(self, body: bytes) -> HttpResponse | Awaitable[HttpResponse]:
         try:
-            asked = json.loads(body)
+            document = json.loads(body)
         except (ValueError, RecursionError):
-            asked = ""
+            document = ""
         # As in Go's JSON decoding, a missing field is zero.
-        revision = asked.get("revision") if isinstance(asked, dict) else asked
+        revision = document.get("revision") if isinstance(document, dict) else document
         revision = 0 if revision is None else revision
         is_number = isinstance(revision, int) and not isinstance(revision, bool)
-        if not is_number or not isinstance(asked, dict | None):
+        if not is_number or not isinstance(document, dict | None):
             return reject(400, "error unmarshalling request")
         return self._hash_at(revision)
 

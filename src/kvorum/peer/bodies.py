@@ -113,7 +113,7 @@ class SnapshotBody:
         self._receiver = receiver
         self._receive = receive
         self._log = log
-        self._over = False
+        self._is_done = False
         self._task: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         self._idle_s_max = idle_s_max
@@ -125,7 +125,7 @@ class SnapshotBody:
             exchange.decode_with(ChunkDecoder())
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._over:
+        if self._is_done:
             return
         self._quiet_rounds = 0
         try:
@@ -139,14 +139,14 @@ class SnapshotBody:
         else:
             self._exchange.set_read_paused(not ended and not self._receiver.has_room)
             if ended:
-                self._over = True
+                self._is_done = True
                 self._round.cancel()
                 self._task = asyncio.ensure_future(self._finish())
 
     def _written(self) -> None:
         """Handle a completed or failed disk write."""
         file = self._receiver.file
-        if self._over or file is None:
+        if self._is_done or file is None:
             return
         if file.error is not None:
             self._refuse(500, f"failed to save KV snapshot ({file.error})")
@@ -168,7 +168,7 @@ class SnapshotBody:
         self._round = self._loop.call_later(self._idle_s_max / IDLE_ROUNDS, self._end_round)
 
     def _refuse(self, status: int, text: str) -> None:
-        self._over = True
+        self._is_done = True
         self._round.cancel()
         self._receiver.discard()
         self._log.warn("rejected a database snapshot", error=text)

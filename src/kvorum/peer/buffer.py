@@ -16,24 +16,24 @@ class PeerBuffer:
     can succeed, so a long block is copied once.
     """
 
-    __slots__ = ("_at", "_data", "_later", "_later_bytes")
+    __slots__ = ("_at", "_chunks", "_chunks_bytes", "_data")
 
     def __init__(self) -> None:
         self._data = b""
         self._at = 0
-        self._later: list[bytes] = []
-        self._later_bytes = 0
+        self._chunks: list[bytes] = []
+        self._chunks_bytes = 0
 
     def add(self, data: bytes) -> None:
-        if self._at == len(self._data) and not self._later:
+        if self._at == len(self._data) and not self._chunks:
             self._data, self._at = data, 0
         else:
-            self._later.append(data)
-            self._later_bytes += len(data)
+            self._chunks.append(data)
+            self._chunks_bytes += len(data)
 
     def _has(self, size: int) -> bool:
         missing = self._at + size - len(self._data)
-        if missing > self._later_bytes:
+        if missing > self._chunks_bytes:
             return False
         if missing > 0:
             self._data = self.rest()
@@ -71,8 +71,8 @@ class PeerBuffer:
 
     def rest(self) -> bytes:
         """Return and clear all unconsumed bytes."""
-        data = b"".join([self._data[self._at :], *self._later])
-        self._data, self._at, self._later, self._later_bytes = b"", 0, [], 0
+        data = b"".join([self._data[self._at :], *self._chunks])
+        self._data, self._at, self._chunks, self._chunks_bytes = b"", 0, [], 0
         return data
 
 

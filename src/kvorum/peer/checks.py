@@ -40,9 +40,9 @@ def version_in(request: HttpRequest, name: bytes) -> Version:
 
 def check_sender(request: HttpRequest, options: PeerOptions) -> HttpResponse | None:
     """Return the rejection of an incompatible version or another cluster, or None."""
-    theirs = version_in(request, b"x-server-version")
-    wanted = version_in(request, b"x-min-cluster-version")
-    if theirs[:2] < MIN_CLUSTER_VERSION[:2] or wanted[:2] > options.version[:2]:
+    peer_version = version_in(request, b"x-server-version")
+    min_version = version_in(request, b"x-min-cluster-version")
+    if peer_version[:2] < MIN_CLUSTER_VERSION[:2] or min_version[:2] > options.version[:2]:
         return INCOMPATIBLE
     if request.header(b"x-etcd-cluster-id") != f"{options.cluster_id:x}":
         return WRONG_CLUSTER

@@ -56,10 +56,10 @@ class ChunkDecoder:
                 at = self._read_line(data, at)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def _check_end(self, found: bytes) -> None:
-        if not _END[len(_END) - self._left :].startswith(found):
+    def _check_end(self, data: bytes) -> None:
+        if not _END[len(_END) - self._left :].startswith(data):
             raise DecodeError("a chunk is longer than it says")
-        self._left -= len(found)
+        self._left -= len(data)
 
     def _read_line(self, data: bytes, at: int) -> int:
         """Parse a chunk header and return its end."""

@@ -234,11 +234,11 @@ class PeerConnection:
         self, method: str, path: str, headers: HeaderList, body: bytes | AsyncIterator[bytes]
     ) -> None:
         writer = await self._connected()
-        whole = isinstance(body, bytes)
+        is_buffered = isinstance(body, bytes)
         length = ("Content-Length", str(len(body))) if isinstance(body, bytes) else _CHUNKED
         target = f"{self._parts.path.rstrip('/')}{path}"
         fields = [("Host", self._parts.netloc), ("User-Agent", "Go-http-client/1.1"), *headers]
-        if not whole or body or method != "GET":
+        if not is_buffered or body or method != "GET":
             fields.append(length)
         head = h11.Request(method=method, target=target, headers=fields)
         data = self._machine.send(head) or b""

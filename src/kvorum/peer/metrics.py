@@ -48,7 +48,7 @@ class PeerMetrics:
     def sent_bytes(self, peer_id: int) -> int:
         """Return the bytes sent to a peer by streams."""
         writers = (self._writers.get((peer_id, kind)) for kind in StreamKind)
-        return self._sent_before[peer_id] + sum(one.sent_bytes for one in writers if one)
+        return self._sent_before[peer_id] + sum(writer.sent_bytes for writer in writers if writer)
 
 
 def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
@@ -102,12 +102,12 @@ def _received_snapshots(metrics: PeerMetrics) -> Values:
     times, refused = metrics.received_snapshots, metrics.refused_snapshots
     return {
         "etcd_network_snapshot_receive_success": {
-            (hex_id(peer_id),): sum(taken.counts) for peer_id, taken in times.items()
+            (hex_id(peer_id),): sum(histogram.counts) for peer_id, histogram in times.items()
         },
         "etcd_network_snapshot_receive_failures": {
             (hex_id(peer_id),): count for peer_id, count in refused.items()
         },
         "etcd_network_snapshot_receive_total_duration_seconds": {
-            (hex_id(peer_id),): taken for peer_id, taken in times.items()
+            (hex_id(peer_id),): histogram for peer_id, histogram in times.items()
         },
     }

@@ -63,8 +63,8 @@ class PeerConfig(ServerOptions, TransportOptions):
         if not self.set_member_local_addr:
             return ""
         for url in self.initial_advertise_peer_urls:
-            place = parse_url(url)
-            host = "" if place.is_unix else place.host
+            parsed = parse_url(url)
+            host = "" if parsed.is_unix else parsed.host
             with contextlib.suppress(ValueError):  # skip host names
                 address = ipaddress.ip_address(host)
                 if not (address.is_loopback or address.is_unspecified):

@@ -217,8 +217,8 @@ class Peer(Remote):
             writer.flush()
 
     def _detached(self, writer: StreamWriter) -> None:
-        for kind, one in list(self._writers.items()):
-            if one is writer:
+        for kind, attached in list(self._writers.items()):
+            if attached is writer:
                 del self._writers[kind]
 
     def _process(self, message: Message) -> None:

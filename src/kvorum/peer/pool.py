@@ -66,10 +66,10 @@ class ConnectionPool:
         return response
 
     def _take(self, url: str) -> PeerConnection | None:
-        for place in range(len(self._idle) - 1, -1, -1):
-            connection, _ = self._idle[place]
+        for position in range(len(self._idle) - 1, -1, -1):
+            connection, _ = self._idle[position]
             if connection.url == url:
-                del self._idle[place]
+                del self._idle[position]
                 if connection.is_usable:
                     return connection
                 connection.close()

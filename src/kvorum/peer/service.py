@@ -73,7 +73,7 @@ class PeerService:
         self._port = port
         self._log = log
         self.metrics = PeerMetrics()
-        self._information = PeerApiService(info, self._options, log)
+        self._peer_api = PeerApiService(info, self._options, log)
         self._logged_misaddressed: set[int] = set()
         self._logged_rejections: set[str] = set()
         """Senders whose rejection has been logged since they were last admitted."""
@@ -94,7 +94,7 @@ class PeerService:
             return self._checked(request, exchange, "POST", self._open_snapshot)
         if path == PROBING_PATH:
             return FixedReceiver(_probe_response(), exchange)
-        return self._information.open(request, exchange) or FixedReceiver(NOT_FOUND, exchange)
+        return self._peer_api.open(request, exchange) or FixedReceiver(NOT_FOUND, exchange)
 
     def _checked(
         self,
@@ -173,11 +173,11 @@ class PeerService:
     # Streams.
 
     def _open_stream(self, request: HttpRequest, exchange: Exchange) -> Receiver:
-        words = request.path.removeprefix(STREAM_PATH).split("/")
-        kind = next((kind for kind in StreamKind if kind.value == words[0]), None)
-        if kind is None or len(words) != 2:
+        segments = request.path.removeprefix(STREAM_PATH).split("/")
+        kind = next((kind for kind in StreamKind if kind.value == segments[0]), None)
+        if kind is None or len(segments) != 2:
             return FixedReceiver(reject(404, "invalid path"), exchange)
-        sender = parse_hex_id(words[1])
+        sender = parse_hex_id(segments[1])
         if sender is None:
             return FixedReceiver(reject(404, "invalid from"), exchange)
         if self._port.is_removed(sender):

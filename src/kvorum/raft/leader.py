@@ -84,7 +84,7 @@ def propose_data(raft: Raft, batch: list[bytes]) -> None:
     """
     _check_open(raft)
     term, first = raft.term, raft.log.last_index + 1
-    entries = [Entry(0, term, first + place, data) for place, data in enumerate(batch)]
+    entries = [Entry(0, term, first + offset, data) for offset, data in enumerate(batch)]
     _reserve(raft, payload_bytes(entries))
     append(raft, entries)
     replication.broadcast_append(raft)

@@ -144,11 +144,11 @@ class RaftLog:
         """
         while True:
             try:
-                found = self.term(index)
+                local_term = self.term(index)
             except (CompactedLogError, UnavailableLogError):
                 return index, 0
-            if found <= term:
-                return index, found
+            if local_term <= term:
+                return index, local_term
             index -= 1
 
     def find_conflict(self, entries: list[Entry]) -> int | None:

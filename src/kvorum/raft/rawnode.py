@@ -392,12 +392,12 @@ class RawNode:
         unstable = raft.log.unstable
         if not unstable.entries and snapshot is None:
             return None
-        answer = Message(
+        response = Message(
             MessageType.STORAGE_APPEND_RESP, raft.id, APPEND_THREAD, raft.term, snapshot=snapshot
         )
         if unstable.entries:
-            answer.index, answer.log_term = raft.log.last_index, raft.log.last_term
-        return answer
+            response.index, response.log_term = raft.log.last_index, raft.log.last_term
+        return response
 
     def _storage_apply_response(self, entries: list[Entry]) -> Message:
         return Message(MessageType.STORAGE_APPLY_RESP, self.raft.id, APPLY_THREAD, entries=entries)

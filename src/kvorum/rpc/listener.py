@@ -226,11 +226,11 @@ class ClientConnection(asyncio.Protocol):
         "_flushing",
         "_http1",
         "_http2",
+        "_is_done",
         "_is_write_paused",
         "_keep_alive",
         "_listener",
         "_loop",
-        "_over",
         "_ping_timer",
         "_pings",
         "_received_s",
@@ -249,7 +249,7 @@ class ClientConnection(asyncio.Protocol):
         self._flushing = False
         self._closing = False
         """Close once all requests have been answered."""
-        self._over = False
+        self._is_done = False
         """Closed: nothing more can be sent."""
         self._is_write_paused = False
         """Writing is paused: the transport's buffer is full."""
@@ -280,7 +280,7 @@ class ClientConnection(asyncio.Protocol):
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._over = True
+        self._is_done = True
         for timer in (self._start_timer, self._ping_timer, self._keep_alive):
             if timer is not None:
                 timer.cancel()
@@ -373,7 +373,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._flushing = False
-        if self._over or self._transport.is_closing():
+        if self._is_done or self._transport.is_closing():
             return
         http2 = self._http2
         assert http2 is not None
@@ -430,7 +430,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _close(self) -> None:
         """Close after flushing the output; abort if the client does not read it in time."""
-        self._over = True
+        self._is_done = True
         self._transport.close()
         if self._keep_alive is not None:
             self._keep_alive.cancel()

@@ -187,11 +187,11 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
     """
     named_in = set[Path]()
     for directory in directories:
-        missing = [one for one in (directory, *directory.parents) if not one.exists()]
-        named_in.update([directory, directory.parent, *(one.parent for one in missing)])
+        missing = [path for path in (directory, *directory.parents) if not path.exists()]
+        named_in.update([directory, directory.parent, *(path.parent for path in missing)])
         try:
-            for one in reversed(missing):
-                one.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
+            for created in reversed(missing):
+                created.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
             directory.mkdir(exist_ok=True)  # raises if it is a file
         except OSError as error:
             raise ConfigError(
@@ -240,7 +240,7 @@ def _create(
         applied_index=0,
         snapshot_index=0,
         is_new=True,
-        remotes=tuple((one.id, one.peer_urls) for one in plan.members if not entries),
+        remotes=tuple((member.id, member.peer_urls) for member in plan.members if not entries),
     )
 
 

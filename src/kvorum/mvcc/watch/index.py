@@ -86,10 +86,10 @@ class WatchIndex:
 
     def matching(self, key: bytes) -> Sequence[WatchGroup]:
         """Return the distinct groups whose key or range contains `key`, unordered."""
-        found = self._by_key.get(key, ())
+        exact = self._by_key.get(key, ())
         if not self._intervals and not self._tail_starts:
-            return found
-        groups = list(found)
+            return exact
+        groups = list(exact)
         self._intervals.stab(key, groups)
         if self._tail_starts:
             groups += self._tail_groups[: bisect_right(self._tail_starts, key)]
@@ -100,9 +100,9 @@ class WatchIndex:
         if end == ONE_KEY:
             self._by_key[key] = (*self._by_key.get(key, ()), group)
         elif end == TO_LAST_KEY:
-            place = bisect_right(self._tail_starts, key)
-            self._tail_starts.insert(place, key)
-            self._tail_groups.insert(place, group)
+            position = bisect_right(self._tail_starts, key)
+            self._tail_starts.insert(position, key)
+            self._tail_groups.insert(position, group)
         else:
             self._intervals.add(key, end, group)
 
@@ -115,8 +115,8 @@ class WatchIndex:
             else:
                 del self._by_key[key]
         elif end == TO_LAST_KEY:
-            place = self._tail_groups.index(group, bisect_left(self._tail_starts, key))
-            del self._tail_starts[place]
-            del self._tail_groups[place]
+            position = self._tail_groups.index(group, bisect_left(self._tail_starts, key))
+            del self._tail_starts[position]
+            del self._tail_groups[position]
         else:
             self._intervals.remove(key, end, group)

@@ -85,15 +85,15 @@ class IntervalMap(Generic[T]):
             del self._nodes[order]
             self._root = _remove(self._root, node)
 
-    def stab(self, key: bytes, found: list[T]) -> None:
-        """Append the values of all intervals that contain `key` to `found`, unordered."""
+    def stab(self, key: bytes, matches: list[T]) -> None:
+        """Append the values of all intervals that contain `key` to `matches`, unordered."""
         later: list[_Node[T]] = []
         node = self._root
         while True:
             while node is not None and node.max_end > key:
                 if node.start <= key:
                     if key < node.end:
-                        found += node.values
+                        matches += node.values
                     if node.right is not None:
                         later.append(node.right)
                 node = node.left

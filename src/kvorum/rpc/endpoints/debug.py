@@ -120,11 +120,11 @@ class Pprof:
         if self._profiling:
             return error(503, "another profile is in progress")
         self._profiling = True
-        over = threading.Event()
+        stopped = threading.Event()
         try:
-            return _text(await asyncio.to_thread(sampled_stacks, wait_s, over))
+            return _text(await asyncio.to_thread(sampled_stacks, wait_s, stopped))
         finally:
-            over.set()  # the client may have disconnected
+            stopped.set()  # the client may have disconnected
             self._profiling = False
 
 
@@ -157,7 +157,7 @@ def all_stacks() -> str:
     return out.getvalue()
 
 
-def sampled_stacks(wait_s: float, over: threading.Event) -> str:
+def sampled_stacks(wait_s: float, stopped: threading.Event) -> str:
     """Sample all other threads every `SAMPLE_S` for `wait_s`; return collapsed stacks with counts.
 
     Only Python frames are visible: time in C or a system call is attributed to the calling
@@ -167,7 +167,7 @@ def sampled_stacks(wait_s: float, over: threading.Event) -> str:
     names = {thread.ident: thread.name for thread in threading.enumerate()}
     seen: Counter[str] = Counter()
     end_s = time.monotonic() + wait_s
-    while not over.wait(SAMPLE_S) and time.monotonic() < end_s:
+    while not stopped.wait(SAMPLE_S) and time.monotonic() < end_s:
         for ident, frame in current_frames().items():
             if ident != own:
                 seen[f"{names.get(ident, ident)};{_collapsed(frame)}"] += 1

@@ -41,12 +41,12 @@ class LogLevel:
         if request.method != "PUT":
             return not_allowed("PUT")
         try:
-            wanted = json.loads(request.body)
+            document = json.loads(request.body)
         except ValueError:
             return _refusal("Invalid json body")
-        if not isinstance(wanted, dict):
+        if not isinstance(document, dict):
             return _refusal("Invalid json body")
-        name = _member(wanted, "level")
+        name = _member(document, "level")
         level = LEVELS.get(name.upper()) if isinstance(name, str) else None
         if level is None:
             return _refusal(f"Invalid log level {name}")

@@ -97,11 +97,11 @@ def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[byte
     comma = b""
     for name, is_list, is_message, key, write in _fields(kind.DESCRIPTOR):
         field = kind.DESCRIPTOR.fields_by_name[name]
-        found = runs.get(field.number, [])
-        if len(found) > 1 and not is_list:
-            found = [memoryview(b"".join(found))]  # the library merges them
+        field_runs = runs.get(field.number, [])
+        if len(field_runs) > 1 and not is_list:
+            field_runs = [memoryview(b"".join(field_runs))]  # the library merges them
         before = comma + key + (b"[" if is_list else b"")
-        for run in found:
+        for run in field_runs:
             _, start, end = _field_at(run, 0)
             if is_message and STEP_BYTES < end == len(run):
                 yield before

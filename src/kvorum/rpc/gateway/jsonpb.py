@@ -114,29 +114,29 @@ def _fill(message: Any, value: Any, old: bool) -> None:
     if type(value) is not dict:
         raise _mismatch(value, _OBJECT)
     for name, json_name, field, reader in _fields(message.DESCRIPTOR, old):
-        given = value.get(json_name, value) if json_name != name else value
-        if given is value:
-            given = value.get(name)
-        if given is None:
+        field_value = value.get(json_name, value) if json_name != name else value
+        if field_value is value:
+            field_value = value.get(name)
+        if field_value is None:
             continue
         if field.is_repeated:
-            _fill_list(getattr(message, name), field, reader, given, old)
+            _fill_list(getattr(message, name), field, reader, field_value, old)
         elif field.message_type is not None:
             # Setting this field clears an earlier field of the same oneof.
             part = getattr(message, name)
             part.SetInParent()
-            _fill(part, given, old)
+            _fill(part, field_value, old)
         else:
-            setattr(message, name, reader(given))
+            setattr(message, name, reader(field_value))
 
 
-def _fill_list(target: Any, field: FieldDescriptor, reader: Reader, given: Any, old: bool) -> None:
-    if type(given) is not list:
-        raise _mismatch(given, _LIST)
+def _fill_list(target: Any, field: FieldDescriptor, reader: Reader, items: Any, old: bool) -> None:
+    if type(items) is not list:
+        raise _mismatch(items, _LIST)
     if field.message_type is None:
-        target.extend([reader(item) for item in given])
+        target.extend([reader(item) for item in items])
         return
-    for item in given:
+    for item in items:
         part = target.add()
         if item is not None:
             _fill(part, item, old)

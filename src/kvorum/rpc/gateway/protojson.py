@@ -98,18 +98,18 @@ def _fill(message: Any, value: Any, path: list[int]) -> None:
     fields = _fields(message.DESCRIPTOR)
     seen: set[str] = set()
     path.append(0)
-    for path[-1], (key, given) in enumerate(value):
+    for path[-1], (key, field_value) in enumerate(value):
         if not key.isascii():
             _check_text(key, on_key=True)
-        found = fields.get(key)
-        if found is None:
+        spec = fields.get(key)
+        if spec is None:
             continue
-        field, scalar, oneof = found
+        field, scalar, oneof = spec
         name = field.name
         if name in seen:
             raise _Fault(f'duplicate field "{key}"', on_key=True)
         seen.add(name)
-        if given is None:
+        if field_value is None:
             continue
         if oneof:
             if oneof in seen:
@@ -117,24 +117,24 @@ def _fill(message: Any, value: Any, path: list[int]) -> None:
                 raise _Fault(text, on_key=True)
             seen.add(oneof)
         if field.is_repeated:
-            _fill_list(getattr(message, name), found, given, path)
+            _fill_list(getattr(message, name), spec, field_value, path)
         elif scalar is None:
             part = getattr(message, name)
             part.SetInParent()
-            _fill(part, given, path)
-        elif (read := _scalar(found, given)) is not _UNKNOWN:
+            _fill(part, field_value, path)
+        elif (read := _scalar(spec, field_value)) is not _UNKNOWN:
             setattr(message, name, read)
     path.pop()
 
 
-def _fill_list(target: Any, found: _Field, given: Any, path: list[int]) -> None:
-    if type(given) is not list:
+def _fill_list(target: Any, spec: _Field, items: Any, path: list[int]) -> None:
+    if type(items) is not list:
         raise _unexpected()
     path.append(0)
-    for path[-1], item in enumerate(given):
-        if found.scalar is None:
+    for path[-1], item in enumerate(items):
+        if spec.scalar is None:
             _fill(target.add(), item, path)
-        elif (read := _scalar(found, item)) is not _UNKNOWN:
+        elif (read := _scalar(spec, item)) is not _UNKNOWN:
             target.append(read)
     path.pop()
 
@@ -143,8 +143,8 @@ def _unexpected() -> _Fault:
     return _Fault("unexpected token ", is_syntax=True, shows_value=True)
 
 
-def _scalar(found: _Field, value: Any) -> Any:
-    field, scalar, _ = found
+def _scalar(spec: _Field, value: Any) -> Any:
+    field, scalar, _ = spec
     assert scalar is not None
     if type(value) is str and not value.isascii():
         _check_text(value)

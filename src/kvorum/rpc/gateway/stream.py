@@ -49,10 +49,10 @@ class StreamRequest:
         "_gateway",
         "_half_closed",
         "_handler",
+        "_is_done",
         "_is_holding_back",
         "_is_send_paused",
         "_on_writable",
-        "_over",
         "_paused",
         "_request",
         "_reservation",
@@ -93,14 +93,14 @@ class StreamRequest:
         """The handler has been notified of the end."""
         self._broken = False
         """Further input is ignored: a value was invalid, or the method takes only one."""
-        self._over = False
+        self._is_done = False
         self.metadata = Metadata(())
         exchange.on_writable = self._writable
 
     # For the connection.
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._over or self._half_closed:
+        if self._is_done or self._half_closed:
             return
         self._ended = ended
         try:
@@ -116,15 +116,15 @@ class StreamRequest:
     def _read(self) -> None:
         """Pass the buffered values to the method."""
         until_s = monotonic_s() + TIME_SLICE_S
-        while not (self._paused or self._is_send_paused or self._over or self._broken):
+        while not (self._paused or self._is_send_paused or self._is_done or self._broken):
             body = self._next()
             if body is not None:
                 self._decode(body)
             elif not self._values.is_behind:
                 break
-            if not (self._paused or self._over) and monotonic_s() > until_s:
+            if not (self._paused or self._is_done) and monotonic_s() > until_s:
                 self._paused = asyncio.get_running_loop().call_soon(self._resume)
-        if self._over:
+        if self._is_done:
             return
         is_paused = self._paused is not None
         is_backlog = is_paused or (self._is_send_paused and self._is_holding_back)
@@ -172,15 +172,15 @@ class StreamRequest:
         except BodyError as error:
             if self._handler is not None:
                 self._break()
-            elif not self._over:
+            elif not self._is_done:
                 code = Code.UNKNOWN if self._route.client_streams else Code.INVALID_ARGUMENT
                 self._respond(StatusError(code, error.message))
             return
-        if self._over:
+        if self._is_done:
             return
         request = from_protobuf(self._route.request, raw)
         handler = self._open()
-        if not self._over:
+        if not self._is_done:
             handler.message(request)
         if not self._route.client_streams:
             self._broken = True  # the method takes only one request
@@ -197,8 +197,8 @@ class StreamRequest:
             return self._handler
         services, path = self._gateway.services, self._route.grpc_path
         self.metadata = Metadata(to_metadata(self._request.headers))
-        found = services.streaming(path, self.metadata.headers)
-        if found is None:
+        entry = services.streaming(path, self.metadata.headers)
+        if entry is None:
             raise services.unknown(path)
         wait_s = timeout_s(self._request.header(b"grpc-timeout"))
         services.check_leader(self.metadata)
@@ -206,7 +206,7 @@ class StreamRequest:
         if wait_s is not None:
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._expired)
         self._exchange.disable_timeout()
-        method = found[1]
+        method = entry[1]
         if services.metrics.audit is not None:
             name = self._request.common_name.encode()
             client = Client(self._exchange.remote, self.metadata.headers, name)
@@ -217,7 +217,7 @@ class StreamRequest:
         return self._handler
 
     def _writable(self) -> None:
-        if self._over or self._unsent:
+        if self._is_done or self._unsent:
             return
         self._is_send_paused = False
         try:
@@ -236,7 +236,7 @@ class StreamRequest:
         """Do nothing: like stock etcd's gateway, send no headers before the first message."""
 
     def send(self, frames: bytes) -> bool:
-        if self._over:
+        if self._is_done:
             return True
         size = len(frames) - HEAD_BYTES
         if frames[1:HEAD_BYTES] == size.to_bytes(4, "big"):
@@ -248,7 +248,7 @@ class StreamRequest:
         return not self._is_send_paused
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
-        if self._over:
+        if self._is_done:
             return True
         self._is_send_paused = True
         self._unsent.append(parts)
@@ -257,13 +257,13 @@ class StreamRequest:
         return False
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        return self._over or (not self._unsent and self._exchange.has_room(unsent_bytes_max))
+        return self._is_done or (not self._unsent and self._exchange.has_room(unsent_bytes_max))
 
     def on_writable(self, callback: Callable[[], None]) -> None:
         self._on_writable = callback
 
     def finish(self, error: WireError | None = None) -> None:
-        if self._over:
+        if self._is_done:
             return
         self._close()
         exchange, dialect = self._exchange, self._gateway.dialect
@@ -312,7 +312,7 @@ class StreamRequest:
         self._exchange.respond(self._gateway.dialect.failure(error))
 
     def _fail(self, error: Exception) -> None:
-        if self._over:
+        if self._is_done:
             return
         wire_error = self._gateway.services.as_wire_error(error)
         if self._handler is None and not self._started:
@@ -321,9 +321,9 @@ class StreamRequest:
             self.finish(wire_error)
 
     def _close(self) -> None:
-        if self._over:
+        if self._is_done:
             return
-        self._over = True
+        self._is_done = True
         if self._paused is not None:
             self._paused.cancel()
         if self._encoder is not None:

@@ -35,7 +35,7 @@ class UnaryRequest:
         "_exchange",
         "_future",
         "_gateway",
-        "_over",
+        "_is_done",
         "_request",
         "_route",
         "_timer",
@@ -52,11 +52,11 @@ class UnaryRequest:
         self._timer: asyncio.TimerHandle | None = None
         self._future: asyncio.Future[Any] | None = None
         """The pending response. Cancelled with the request, because some methods block for long."""
-        self._over = False
+        self._is_done = False
         """The request has been answered or cancelled."""
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._over:
+        if self._is_done:
             return
         try:
             self._body.add(chunk)
@@ -82,7 +82,7 @@ class UnaryRequest:
         return raw, await decoder.parse(kind, raw)
 
     def _decoded(self, future: asyncio.Future[Any]) -> None:
-        if self._over or future.cancelled() or future.exception() is not None:
+        if self._is_done or future.cancelled() or future.exception() is not None:
             self._resolved(future)
             return
         try:
@@ -95,12 +95,12 @@ class UnaryRequest:
         route, services = self._route, self._gateway.services
         metadata = Metadata(to_metadata(self._request.headers))
         wait_s = timeout_s(self._request.header(b"grpc-timeout"))
-        found = services.unary(route.grpc_path, metadata.headers)
-        if found is None:
+        entry = services.unary(route.grpc_path, metadata.headers)
+        if entry is None:
             raise services.unknown(route.grpc_path)
         services.check_leader(metadata)
         self._exchange.disable_timeout()
-        kind, method = found
+        kind, method = entry
         if services.metrics.has_observers:
             name = self._request.common_name.encode()
             client = services.metrics.identified(
@@ -121,7 +121,7 @@ class UnaryRequest:
     def _resolved(self, future: asyncio.Future[bytes]) -> None:
         self._future = None
         error = None if future.cancelled() else future.exception()
-        if self._over:
+        if self._is_done:
             return
         if future.cancelled():
             self._fail(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
@@ -135,33 +135,33 @@ class UnaryRequest:
 
     async def _later(self, response: bytes | Awaitable[bytes | LongResponse]) -> bytes:
         """Await the response and encode it as JSON."""
-        answer = response if isinstance(response, bytes) else await response
-        if isinstance(answer, bytes) and len(answer) <= INLINE_JSON_BYTES_MAX:
-            return self._json(answer)
+        encoded = response if isinstance(response, bytes) else await response
+        if isinstance(encoded, bytes) and len(encoded) <= INLINE_JSON_BYTES_MAX:
+            return self._json(encoded)
         kind = self._route.response
-        if isinstance(answer, bytes):
-            parts = [answer]
+        if isinstance(encoded, bytes):
+            parts = [encoded]
         elif kind is RangeResponse:
-            parts = answer.parts
+            parts = encoded.parts
         else:  # a transaction's parts end within fields
-            parts = [await asyncio.to_thread(bytes, answer)]
+            parts = [await asyncio.to_thread(bytes, encoded)]
         chunks = await to_json_in_steps(kind, parts, self._gateway.encoding_turn)
         return await asyncio.to_thread(b"".join, chunks)  # a large join releases the GIL
 
-    def _json(self, answer: bytes) -> bytes:
-        return to_json(self._route.response.FromString(answer))
+    def _json(self, response: bytes) -> bytes:
+        return to_json(self._route.response.FromString(response))
 
     def _respond(self, body: bytes) -> None:
         self._end()
         self._exchange.respond(self._gateway.dialect.good(body))
 
     def _fail(self, error: WireError) -> None:
-        if not self._over:
+        if not self._is_done:
             self._end()
             self._exchange.respond(self._gateway.dialect.failure(error))
 
     def _end(self) -> None:
-        self._over = True
+        self._is_done = True
         self._body.drop()
         if self._timer is not None:
             self._timer.cancel()

@@ -103,20 +103,20 @@ class ValueReader:
                 self._at = limit
                 return None
             at = self._at = match.end()
-            found = buffer[at - 1]
+            byte = buffer[at - 1]
             if self._in_string:
-                if found != _QUOTE:
+                if byte != _QUOTE:
                     if at == limit:
                         self._at -= 1  # the escaped character has not arrived
                         return None
                     self._at += 1
                     continue
                 self._in_string = False
-            elif found == _QUOTE:
+            elif byte == _QUOTE:
                 self._in_string = True
                 continue
             else:
-                self._depth += 1 if found in _OPENING else -1
+                self._depth += 1 if byte in _OPENING else -1
             if self._depth <= 0:
                 return self._at
 

@@ -209,10 +209,10 @@ class GuardedStream:
 
 def token_of(headers: Headers) -> bytes | None:
     """Return the auth token in the request headers, or None."""
-    found = None
+    token = None
     for name, value in headers:
         if name == TOKEN:
             return value.removeprefix(BEARER)
-        if name == AUTHORIZATION and found is None:
-            found = value.removeprefix(BEARER)
-    return found
+        if name == AUTHORIZATION and token is None:
+            token = value.removeprefix(BEARER)
+    return token

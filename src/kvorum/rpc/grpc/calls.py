@@ -206,10 +206,10 @@ class StreamCall:
     __slots__ = (
         "_ended",
         "_handler",
+        "_is_done",
         "_kind",
         "_metrics",
         "_on_writable",
-        "_over",
         "_reader",
         "_server",
         "_start_s",
@@ -241,17 +241,17 @@ class StreamCall:
         self._started = False
         self._ended = False
         """The client has sent its last message."""
-        self._over = False
+        self._is_done = False
 
     # For the handler.
 
     def start(self) -> None:
-        if not self._started and not self._over:
+        if not self._started and not self._is_done:
             self._started = True
             self._stream.send_headers(start_block(self._stream))
 
     def send(self, frames: bytes) -> bool:
-        if self._over:
+        if self._is_done:
             return True
         metrics = self._metrics
         metrics.sent += 1
@@ -261,7 +261,7 @@ class StreamCall:
         return self._stream.send(frames)
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
-        if self._over:
+        if self._is_done:
             return True
         size = sum(map(len, parts))
         self._metrics.sent += 1
@@ -270,7 +270,7 @@ class StreamCall:
         return self._stream.send_parts([size.to_bytes(HEAD_BYTES, "big"), *parts])
 
     def has_room(self, unsent_bytes_max: int) -> bool:
-        pending = None if self._over else self._stream.pending
+        pending = None if self._is_done else self._stream.pending
         if pending is None or pending.size <= unsent_bytes_max:
             return True
         self._stream.is_paused = True
@@ -280,7 +280,7 @@ class StreamCall:
         self._on_writable = callback
 
     def finish(self, error: WireError | None = None) -> None:
-        if self._over:
+        if self._is_done:
             return
         if error is None:
             self.start()
@@ -313,7 +313,7 @@ class StreamCall:
             self.finish(self._server.as_wire_error(error))
 
     def data(self, chunk: bytes, ended: bool) -> None:
-        if self._over:
+        if self._is_done:
             return
         if not (ended or self._stream.is_paused) and self._reader.is_whole(chunk):
             self._hand_over(chunk[HEAD_BYTES:])  # the common case needs no buffer
@@ -344,7 +344,7 @@ class StreamCall:
         try:
             while not stream.is_paused and (message := reader.take()) is not None:
                 self._hand_over(message)
-                if self._over:
+                if self._is_done:
                     return
             if not stream.hold(reader.size):
                 raise buffer_limit_error()
@@ -356,7 +356,7 @@ class StreamCall:
             self._fail(error)
 
     def _writable(self) -> None:
-        if self._over:
+        if self._is_done:
             return
         if self._on_writable is not None:
             self._on_writable()
@@ -367,9 +367,9 @@ class StreamCall:
         self.finish(DeadlineError())
 
     def _close(self, status: int) -> None:
-        if self._over:
+        if self._is_done:
             return
-        self._over = True
+        self._is_done = True
         if self._start_s:
             self._metrics.ended(status)
             took_s = monotonic_s() - self._start_s

@@ -31,7 +31,7 @@ class LearnerGuard:
 
     def __init__(self, is_learner: Callable[[], bool], version: Version) -> None:
         self._is_learner = is_learner
-        self._newer = version >= NEWER_RULES_SINCE
+        self._has_newer_rules = version >= NEWER_RULES_SINCE
         self.on_voter: Callable[[], None] = _noop
         """Called when a request finds the member promoted, so that the guard can be removed."""
 
@@ -60,7 +60,7 @@ class LearnerGuard:
         return call
 
     def _refusal(self) -> WireError:
-        return NotSupportedForLearnerError() if self._newer else OldLearnerError()
+        return NotSupportedForLearnerError() if self._has_newer_rules else OldLearnerError()
 
 
 def _is_served_by_learner(request: Any) -> bool:

@@ -72,8 +72,8 @@ _AROUND: Final[dict[int, tuple[bytes, bytes]]] = {}
 def _around(length: int) -> tuple[bytes, bytes]:
     """Return the bytes around the stream ID in the DATA frame of a `length`-byte response."""
     head = (length + HEAD_BYTES).to_bytes(3, "big") + bytes((DATA, 0))
-    made = _AROUND[length] = (_START[_TABLE_FULL] + head, length.to_bytes(HEAD_BYTES, "big"))
-    return made
+    framing = _AROUND[length] = (_START[_TABLE_FULL] + head, length.to_bytes(HEAD_BYTES, "big"))
+    return framing
 
 
 def send_ok(stream: Stream, response: bytes) -> bool:

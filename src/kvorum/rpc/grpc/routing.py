@@ -151,10 +151,10 @@ class GrpcApp(CallServer):
 
     def unary(self, path: str, headers: Headers = ()) -> tuple[Any, SettledMethod] | None:
         """Return the request class and unary method at `path`, for a JSON gateway caller."""
-        found = self.unary_methods.get(path.encode())
-        if found is None:
+        registered = self.unary_methods.get(path.encode())
+        if registered is None:
             return None
-        kind, method, metrics = found
+        kind, method, metrics = registered
         if self.users.enabled:
             method = self.method_of(path, headers, b"")
         counted = counted_unary(method, metrics, self.as_wire_error)
@@ -162,10 +162,10 @@ class GrpcApp(CallServer):
 
     def streaming(self, path: str, headers: Headers = ()) -> tuple[Any, StreamMethod] | None:
         """Return the request class and streaming method at `path`, for a JSON gateway caller."""
-        found = self._streams.get(path.encode())
-        if found is None:
+        registered = self._streams.get(path.encode())
+        if registered is None:
             return None
-        kind, method, metrics = found
+        kind, method, metrics = registered
         return kind, counted_stream(self._stream_of(method, path, headers), metrics)
 
     def finish_leaderless(self) -> None:

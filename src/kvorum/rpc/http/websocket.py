@@ -97,7 +97,7 @@ class WebSocket:
         self._connection = connection
         self._machine = Connection(ConnectionType.SERVER)
         self._receiver: Receiver | None = None
-        self._over = False
+        self._is_done = False
         """Closed: nothing more is sent."""
         self._line = b""
         self._is_held = False
@@ -119,7 +119,7 @@ class WebSocket:
         receiver = router.open(inner_request(request), self)
         if isinstance(receiver, FixedReceiver):
             receiver.data(b"", True)  # it waits for the end of the body, which would come too late
-        if not self._over:
+        if not self._is_done:
             self._receiver = receiver
 
     def receive(self, data: bytes) -> None:
@@ -151,7 +151,7 @@ class WebSocket:
             self._scheduled_read = asyncio.get_running_loop().call_soon(self._read_frames)
 
     def lost(self) -> None:
-        self._over = True
+        self._is_done = True
         if self._deadline is not None:
             self._deadline.cancel()
         self._cancel()
@@ -165,9 +165,9 @@ class WebSocket:
         elif isinstance(event, Ping):
             self._send(event.response())
         elif isinstance(event, CloseConnection):
-            if not self._over:
+            if not self._is_done:
                 self._send(event.response())
-                self._over = True
+                self._is_done = True
             self._transport.close()
             self._cancel()
 
@@ -194,7 +194,7 @@ class WebSocket:
         return not self._connection.is_write_paused
 
     def send_line(self, parts: list[bytes]) -> bool:
-        if not self._over:
+        if not self._is_done:
             self._transport.writelines([_text_head(sum(map(len, parts))), *parts])
         return not self._connection.is_write_paused
 
@@ -205,7 +205,7 @@ class WebSocket:
         )
 
     def finish(self) -> None:
-        if self._line and not self._over:
+        if self._line and not self._is_done:
             self._send(TextMessage(self._line.decode()))
         self._close(CloseConnection(CloseReason.NORMAL_CLOSURE))
 
@@ -228,7 +228,7 @@ class WebSocket:
 
     def _close(self, event: Event) -> None:
         self._send(event)
-        self._over = True
+        self._is_done = True
         self._cancel_later()
         loop = asyncio.get_running_loop()
         self._deadline = loop.call_later(CLOSE_S_MAX, self._transport.abort)
@@ -238,9 +238,9 @@ class WebSocket:
         asyncio.get_running_loop().call_soon(self._cancel)
 
     def _send(self, event: Event) -> None:
-        if self._over:
+        if self._is_done:
             return
         try:
             self._transport.write(self._machine.send(event))
         except LocalProtocolError:
-            self._over = True  # closed by the client meanwhile
+            self._is_done = True  # closed by the client meanwhile

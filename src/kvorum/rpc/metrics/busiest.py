@@ -25,15 +25,15 @@ class Counts(dict[bytes, list[int]]):
     """Reads and writes by name."""
 
     def add(self, name: bytes, weight: int, *, is_write: bool) -> None:
-        found = self.get(name)
-        if found is None:
+        counts = self.get(name)
+        if counts is None:
             if len(self) >= NAMES_MAX:
                 return
-            found = self[name] = [0, 0]
-        found[is_write] += weight
+            counts = self[name] = [0, 0]
+        counts[is_write] += weight
 
     def busiest(self, limit: int) -> list[Busy]:
-        ranked = sorted(self.items(), key=lambda one: (-sum(one[1]), one[0]))
+        ranked = sorted(self.items(), key=lambda item: (-sum(item[1]), item[0]))
         return [Busy(name=name, reads=n[0], writes=n[1]) for name, n in ranked[:limit]]
 
 
@@ -53,7 +53,7 @@ class Busiest:
         if weight > 1 and random.random() * weight >= 1:
             return
         looked_at = touched(call.request(), INSPECTED_PARTS_MAX)
-        touches = [one for one in looked_at if one.overlaps(self._prefix)]
+        touches = [touch for touch in looked_at if touch.overlaps(self._prefix)]
         for touch in touches:
             self._count(touch, weight)
         if touches:

@@ -207,9 +207,9 @@ class CallMetrics:
             )
         return metrics
 
-    def set_log_all(self, wanted: bool) -> None:
+    def set_log_all(self, enabled: bool) -> None:
         """Choose whether `slow` gets every unary call, or only the slow ones."""
-        self._log_above_s = ALWAYS_S if wanted and self._slow is not None else self._warning_s
+        self._log_above_s = ALWAYS_S if enabled and self._slow is not None else self._warning_s
         self._update_thresholds()
 
     @contextmanager
@@ -324,11 +324,11 @@ def _handled(methods: Iterable[MethodMetrics]) -> Labelled:
 @cache
 def known_methods() -> Mapping[str, str]:
     """Return the gRPC type of every etcd method, by path."""
-    found = dict(HEALTH_METHODS)
+    methods = dict(HEALTH_METHODS)
     for file in (rpc_pb2.DESCRIPTOR, lock_pb2.DESCRIPTOR, election_pb2.DESCRIPTOR):
         for service in file.services_by_name.values():
             for method in service.methods:
                 streams = BIDI_STREAM if method.client_streaming else SERVER_STREAM
                 kind = streams if method.server_streaming else UNARY
-                found[f"/{service.full_name}/{method.name}"] = kind
-    return found
+                methods[f"/{service.full_name}/{method.name}"] = kind
+    return methods

@@ -35,8 +35,8 @@ def render(families: Iterable[Family], values: Values) -> bytes:
         name = family.name
         lines.append(f"# HELP {name} {family.help.translate(_HELP_ESCAPES)}")
         lines.append(f"# TYPE {name} {family.kind.value}")
-        for given in sorted(rows):
-            _append(lines, name, _labels(family.labels, given), rows[given])
+        for label_values in sorted(rows):
+            _append(lines, name, _labels(family.labels, label_values), rows[label_values])
     lines.append("")
     return "\n".join(lines).encode()
 

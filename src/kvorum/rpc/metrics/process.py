@@ -115,13 +115,13 @@ def _status() -> dict[str, int]:
         text = (_PROC / "status").read_text()
     except OSError:
         return {}
-    found = {}
+    values = {}
     for line in text.splitlines():
         name, _, rest = line.partition(":")
-        words = rest.split()
-        if words and words[0].isdigit():
-            found[name] = int(words[0]) * (1024 if words[-1] == "kB" else 1)
-    return found
+        columns = rest.split()
+        if columns and columns[0].isdigit():
+            values[name] = int(columns[0]) * (1024 if columns[-1] == "kB" else 1)
+    return values
 
 
 def start_unix_s() -> float:

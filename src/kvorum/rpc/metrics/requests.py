@@ -155,5 +155,5 @@ def _format_value(name: str, value: Any) -> object:
     return (
         value
         if isinstance(value, int)
-        else [_format_value(name, one) for one in value[:LISTED_MAX]]
+        else [_format_value(name, item) for item in value[:LISTED_MAX]]
     )

@@ -94,7 +94,7 @@ def _counts(request: Any, response: bytes | LongResponse) -> tuple[int, int]:
         return 0, len(RangeResponse.FromString(response).kvs)
     if isinstance(request, DeleteRangeRequest):
         return 0, DeleteRangeResponse.FromString(response).deleted
-    answer = strict.parse(TxnResponse, response)  # it may be nested deeper than the request
-    operations = request.success if answer.succeeded else request.failure
-    found = sum(len(one.response_range.kvs) for one in answer.responses)
-    return len(operations), found
+    parsed = strict.parse(TxnResponse, response)  # it may be nested deeper than the request
+    operations = request.success if parsed.succeeded else request.failure
+    keys_count = sum(len(op.response_range.kvs) for op in parsed.responses)
+    return len(operations), keys_count

@@ -26,12 +26,12 @@ def methods(metrics: CallMetrics) -> UnaryMethods:
                 f"kvorum: milliseconds must be from 1 to {MILLISECONDS_MAX}, limit from 1 to "
                 f"{LIMIT_MAX}",
             )
-        return _look(request)
+        return _sample(request)
 
-    async def _look(request: BusiestRequest) -> bytes:
-        seen = Busiest(request.prefix, metrics.user_of)
-        with metrics.watched(seen.report):
+    async def _sample(request: BusiestRequest) -> bytes:
+        sampler = Busiest(request.prefix, metrics.user_of)
+        with metrics.watched(sampler.report):
             await asyncio.sleep(request.milliseconds / 1000)
-        return seen.response(request.limit).SerializeToString()
+        return sampler.response(request.limit).SerializeToString()
 
     return {"/kvorum.Insight/Busiest": (BusiestRequest, busiest)}

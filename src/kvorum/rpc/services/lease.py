@@ -44,14 +44,14 @@ def methods(server: LeaseBackend) -> UnaryMethods:
         return server.lease_grant(request)
 
     async def time_to_live(request: LeaseTimeToLiveRequest, _: bytes) -> bytes:
-        life = await server.lease_time_to_live(request.ID, with_keys=request.keys)
+        ttl = await server.lease_time_to_live(request.ID, with_keys=request.keys)
         response = LeaseTimeToLiveResponse(
-            ID=request.ID, TTL=life.remaining_s, grantedTTL=life.granted_s
+            ID=request.ID, TTL=ttl.remaining_s, grantedTTL=ttl.granted_s
         )
         # Concatenating encoded messages concatenates their repeated fields.
         keys = [
             LeaseTimeToLiveResponse(keys=batch).SerializeToString()
-            async for batch in in_steps(life.keys)
+            async for batch in in_steps(ttl.keys)
         ]
         return b"".join((server.header(), response.SerializeToString(), *keys))
 

@@ -20,7 +20,7 @@ class ServerStreamingCall:
         log: receives other errors.
     """
 
-    __slots__ = ("_answer", "_call", "_log", "_task", "_writable")
+    __slots__ = ("_call", "_handler", "_log", "_task", "_writable")
 
     def __init__(
         self,
@@ -29,7 +29,7 @@ class ServerStreamingCall:
         log: Logger,
     ) -> None:
         self._call = call
-        self._answer = handler
+        self._handler = handler
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._writable = asyncio.Event()
@@ -59,7 +59,7 @@ class ServerStreamingCall:
 
     async def _run(self, request: Any) -> None:
         try:
-            await self._answer(request, self)
+            await self._handler(request, self)
         except WireError as error:
             self._call.finish(error)
         except Exception as error:

@@ -24,15 +24,15 @@ class Authenticator:
     def __init__(self, parts: MemberParts) -> None:
         self._parts = parts
         self._state = parts.state
-        self._signed = parts.credentials.jwt_tokens
+        self._jwt_tokens = parts.credentials.jwt_tokens
         self.users = parts.state.auth
         self.wait_linearizable = parts.reads.wait_linearizable
 
     def caller(self, token: bytes | None, common_name: bytes) -> Caller:
         if token is None:
             return _known(common_name)
-        if self._signed is not None:
-            auth_info = self._signed.info(token)
+        if self._jwt_tokens is not None:
+            auth_info = self._jwt_tokens.info(token)
             if auth_info is None or self._state.auth.is_logged_out(*auth_info):
                 return UNKNOWN
             return _known(*auth_info)
@@ -40,7 +40,7 @@ class Authenticator:
         return UNKNOWN if user is None else _known(user)
 
     def is_to_come(self, token: bytes | None) -> bool:
-        index = None if token is None or self._signed is not None else index_of(token)
+        index = None if token is None or self._jwt_tokens is not None else index_of(token)
         # Since 3.6 a token carries the index before that of its login.
         return index is not None and index >= self._state.applied.index
 

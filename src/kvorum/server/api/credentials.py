@@ -67,7 +67,7 @@ class Credentials:
         self._state = state
         self._reads = reads
         self._known = PasswordCache()
-        self._turns = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
+        self._hash_slots = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
         self.jwt_tokens: JwtTokens | None = None
         if options.auth_token.startswith(JWT_PREFIX):
             self.jwt_tokens = load_jwt_tokens(options.auth_token.removeprefix(JWT_PREFIX), unix_ms)
@@ -117,13 +117,13 @@ class Credentials:
             raise StatusError(Code.UNKNOWN, text)
         known, hashed = self._known, user.password
 
-        def is_right() -> bool:
+        def matches() -> bool:
             # Another login may have cached it while this one was queued.
             return known.has(password, hashed) or is_password(password, hashed)
 
         if known.has(password, hashed):
             return
-        if not await self._on_thread(name, is_right):
+        if not await self._on_thread(name, matches):
             raise AuthFailedError
         known.add(password, hashed)
 
@@ -148,5 +148,5 @@ class Credentials:
         Raises:
             TooManyRequestsError: the queue is full.
         """
-        async with self._turns.place(user):
+        async with self._hash_slots.acquire(user):
             return await asyncio.to_thread(work, *arguments)

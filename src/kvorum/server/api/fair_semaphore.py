@@ -24,15 +24,15 @@ class FairSemaphore:
         waiting_max: the queue limit. Beyond it, a waiter of the user with the most is evicted.
     """
 
-    def __init__(self, places: int, waiting_max: int) -> None:
-        self._free = places
+    def __init__(self, slots: int, waiting_max: int) -> None:
+        self._free = slots
         self._waiting_max = waiting_max
         self._count = 0
         self._waiting: dict[bytes, deque[asyncio.Future[None]]] = {}
         """By user, in round-robin order."""
 
     @asynccontextmanager
-    async def place(self, user: bytes) -> AsyncIterator[None]:
+    async def acquire(self, user: bytes) -> AsyncIterator[None]:
         """Acquire a slot for the duration of the context.
 
         Raises:
@@ -45,23 +45,23 @@ class FairSemaphore:
         try:
             yield
         finally:
-            self._pass_on()
+            self._release()
 
     async def _wait(self, user: bytes) -> None:
         if self._count >= self._waiting_max:
             self._evict(user)
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(user, deque()).append(turn)
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(user, deque()).append(waiter)
         self._count += 1
         try:
-            await turn
+            await waiter
         except asyncio.CancelledError:
-            if not turn.cancelled():  # the slot was granted just now
-                self._pass_on()
+            if not waiter.cancelled():  # the slot was granted just now
+                self._release()
             raise
 
     def _evict(self, user: bytes) -> None:
-        longest = max(self._waiting, key=lambda one: len(self._waiting[one]), default=user)
+        longest = max(self._waiting, key=lambda name: len(self._waiting[name]), default=user)
         if len(self._waiting.get(longest, ())) <= len(self._waiting.get(user, ())) + 1:
             raise TooManyRequestsError
         last = self._waiting[longest].pop()
@@ -69,16 +69,16 @@ class FairSemaphore:
         if not last.done():
             last.set_exception(TooManyRequestsError())
 
-    def _pass_on(self) -> None:
+    def _release(self) -> None:
         """Hand the slot to the next waiter."""
         while self._waiting:
             user = next(iter(self._waiting))
             turns = self._waiting.pop(user)
-            turn = turns.popleft()
+            waiter = turns.popleft()
             self._count -= 1
             if turns:
                 self._waiting[user] = turns  # move to the end
-            if not turn.done():
-                turn.set_result(None)
+            if not waiter.done():
+                waiter.set_result(None)
                 return
         self._free += 1

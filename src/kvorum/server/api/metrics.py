@@ -56,7 +56,7 @@ class MetricsCollector:
             self._identity,
             self._consensus,
             self._requests,
-            self._of_leases,
+            self._lease_values,
             self._keys,
             self._watches,
             self._disk,
@@ -129,7 +129,7 @@ class MetricsCollector:
             "kvorum_long_reads_rejected_total": long_reads.refused_total,
         }
 
-    def _of_leases(self) -> Values:
+    def _lease_values(self) -> Values:
         statistics = self._state.lessor.statistics()
         return {
             "etcd_debugging_lease_granted_total": statistics.granted_total,
@@ -141,15 +141,15 @@ class MetricsCollector:
 
     def _keys(self) -> Values:
         store, counted = self._state.store, self._state.store.counters
-        both = {
+        totals = {
             "put": counted.puts,
             "delete": counted.deletes,
             "range": counted.ranges,
             "txn": counted.txns,
         }
         return {
-            **{f"etcd_mvcc_{name}_total": value for name, value in both.items()},
-            **{f"etcd_debugging_mvcc_{name}_total": value for name, value in both.items()},
+            **{f"etcd_mvcc_{name}_total": value for name, value in totals.items()},
+            **{f"etcd_debugging_mvcc_{name}_total": value for name, value in totals.items()},
             "etcd_debugging_mvcc_keys_total": len(store.index.live),
             "etcd_debugging_mvcc_total_put_size_in_bytes": counted.put_bytes,
             "etcd_debugging_mvcc_current_revision": store.revision,

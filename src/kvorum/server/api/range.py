@@ -133,7 +133,7 @@ class RangeReader:
         return LongRead(
             self._reads.long,
             request,
-            sum(range_keys(store, one) for one in ranges),
+            sum(range_keys(store, request) for request in ranges),
             lambda: (self._headers.at(store.revision), read(store, request)),
             None if self._auth.enabled else self._check_auth_is_disabled,
         )

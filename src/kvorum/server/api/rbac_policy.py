@@ -140,7 +140,7 @@ def _is_larger(request: Any, size_bytes: int) -> bool:
         if 2 * parts > size_bytes:  # each has a tag and a length
             return True
         for branch in (txn.success, txn.failure):
-            txns += [one.request_txn for one in branch if one.HasField("request_txn")]
+            txns += [op.request_txn for op in branch if op.HasField("request_txn")]
     return bool(request.ByteSize() > size_bytes)
 
 

@@ -152,15 +152,15 @@ class Applier:
         if request.HasField("v2"):
             return self.v2_request, request.v2
         for field, value in request.ListFields():
-            found = self._by_field.get(field.name)
+            method = self._by_field.get(field.name)
             if field.name == "txn" and not self._state.has(LEASE_COMPARE):
                 ignore_lease_targets(value)
-            if found is not None:
+            if method is not None:
                 if self._auth.enabled:
                     header = request.header
                     auth_info = AuthInfo(header.username, header.auth_revision)
-                    return AuthorizedApply(self._state.authorizer, auth_info, found), value
-                return found, value
+                    return AuthorizedApply(self._state.authorizer, auth_info, method), value
+                return method, value
         names = [field.name for field, _ in request.ListFields()]
         raise DecodeError(f"a Raft entry has the unsupported request {names}")
 
@@ -271,18 +271,18 @@ class Applier:
 
     def alarm(self, request: AlarmRequest) -> bytes:
         alarm = (request.memberID, request.alarm)
-        found: list[Alarm] = []
+        alarms: list[Alarm] = []
         if request.action == AlarmRequest.GET:
-            found = self._alarms.active(request.alarm)
+            alarms = self._alarms.active(request.alarm)
         elif request.action == AlarmRequest.ACTIVATE:
             if request.alarm != NONE:
                 self._alarms.activate(alarm)
-                found = [alarm]
+                alarms = [alarm]
                 self._log_alarm("alarm raised", alarm)
         elif request.action == AlarmRequest.DEACTIVATE and self._alarms.deactivate(alarm):
-            found = [alarm]
+            alarms = [alarm]
             self._log_alarm("alarm disarmed", alarm)
-        response = AlarmResponse(alarms=map(alarm_member, found))
+        response = AlarmResponse(alarms=map(alarm_member, alarms))
         return self._headers.at(self._store.revision) + response.SerializeToString()
 
     def _log_alarm(self, message: str, alarm: Alarm) -> None:

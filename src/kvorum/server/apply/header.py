@@ -11,7 +11,7 @@ from kvorum.proto.wire import CONTINUED, delimited, varint
 class Headers:
     """Builds one member's response headers."""
 
-    __slots__ = ("_end", "_head", "_high", "_made", "_revision", "_start", "_tail")
+    __slots__ = ("_cached", "_end", "_head", "_high", "_revision", "_start", "_tail")
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._head = b"\x08%b\x10%b" % (varint(cluster_id), varint(member_id))
@@ -19,14 +19,14 @@ class Headers:
 
     def set_term(self, term: int) -> None:
         self._tail = b"\x20" + varint(term) if term else b""
-        self._revision, self._made = -1, b""
+        self._revision, self._cached = -1, b""
         self._high = 0
         """The revision's bits above the low 14, for which `_start` and `_end` are cached; or 0."""
 
     def at(self, revision: int) -> bytes:
         """Return field 1 of a response (tag, length, header). Hot: only two bytes vary."""
         if revision == self._revision:
-            return self._made
+            return self._cached
         self._revision = revision
         high = revision >> 14
         if high != self._high:
@@ -36,10 +36,10 @@ class Headers:
             self._start = b"\x0a%c%b\x18" % (size, self._head)
             self._end = last
         if high:
-            self._made = self._start + CONTINUED[revision & 0x3FFF] + self._end
+            self._cached = self._start + CONTINUED[revision & 0x3FFF] + self._end
         else:
-            self._made = delimited(b"\x0a", self._head + b"\x18" + varint(revision) + self._tail)
-        return self._made
+            self._cached = delimited(b"\x0a", self._head + b"\x18" + varint(revision) + self._tail)
+        return self._cached
 
     def without_revision(self) -> bytes:
         """Return the header of responses that have no revision, such as MemberList."""

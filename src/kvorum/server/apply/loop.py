@@ -79,11 +79,11 @@ class ApplyLoop:
         assert last.index - first.index == len(batch) - 1, (first, last, len(batch))
         assert last.term >= self._term, (last, self._term)
         self._in_batch = True
-        answered: list[Proposal] = []
+        completed: list[Proposal] = []
         if first is not last:
             # Complete in a later iteration: peer messages go out first, and waiters are notified
             # even if a later entry raises.
-            self._loop.call_soon(end_all, answered)
+            self._loop.call_soon(end_all, completed)
         now_s = monotonic_s()  # one clock read per entry
         for entry in progress.iterate(batch):
             data = entry.data
@@ -108,7 +108,7 @@ class ApplyLoop:
                     applied[request.__class__].observe(now_s - started_s)
                     if now_s - started_s > limit_s:
                         self._slow.applied(now_s - started_s, data, response)
-                answered.append(pending)
+                completed.append(pending)
         if self._term != last.term:
             self._begin_term(last.term)
         progress.advance(last.index)
@@ -117,7 +117,7 @@ class ApplyLoop:
         self._backend.put(META, CONSISTENT_INDEX, last.index.to_bytes(8, "big"))
         self._in_batch = False
         if first is last:
-            end_all(answered)
+            end_all(completed)
         # Before the commit, so that this batch's transaction can serve the snapshot.
         self._snapshotter.applied(last.index)
         self._backend.maybe_commit_nowait()

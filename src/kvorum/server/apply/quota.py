@@ -146,19 +146,19 @@ def log_quota(log: Logger, quota_backend_bytes: int, limit_bytes: int) -> None:
         quota_backend_bytes: the flag's value.
         limit_bytes: the effective quota, or 0 if disabled.
     """
-    named = log.bound(quota_name="v3-applier")
+    quota_log = log.bound(quota_name="v3-applier")
     if not limit_bytes:
-        named.info("disabled backend quota", quota_size_bytes=quota_backend_bytes)
+        quota_log.info("disabled backend quota", quota_size_bytes=quota_backend_bytes)
         return
     sizes = {"quota_size_bytes": limit_bytes, "quota_size": format_size(limit_bytes)}
     if quota_backend_bytes == 0:
-        named.info("enabled backend quota with default value", **sizes)
+        quota_log.info("enabled backend quota with default value", **sizes)
         return
     if limit_bytes > QUOTA_BYTES_USUAL_MAX:
-        named.warn(
+        quota_log.warn(
             "quota exceeds the maximum value",
             **sizes,
             quota_maximum_size_bytes=QUOTA_BYTES_USUAL_MAX,
             quota_maximum_size=format_size(QUOTA_BYTES_USUAL_MAX),
         )
-    named.info("enabled backend quota", **sizes)
+    quota_log.info("enabled backend quota", **sizes)

@@ -327,11 +327,11 @@ class State:
             self._snapshotter.want(leave_log=True)
         if self._options.version < STORAGE_VERSION_SINCE:
             return
-        wanted = str(version).encode() if version >= STORAGE_VERSION_SINCE else None
-        if wanted == self.backend.get(META, STORAGE_VERSION):
+        expected = str(version).encode() if version >= STORAGE_VERSION_SINCE else None
+        if expected == self.backend.get(META, STORAGE_VERSION):
             return
-        if wanted is not None:
-            self.backend.put(META, STORAGE_VERSION, wanted)
+        if expected is not None:
+            self.backend.put(META, STORAGE_VERSION, expected)
         else:
             # The older format has no such row. Take a snapshot, so that older members never replay
             # the newer requests in the WAL.

@@ -38,8 +38,8 @@ class V2Guard:
 
     def note_snapshot(self, data: bytes | None) -> None:
         """Note a snapshot before Raft accepts it, so one without v2 data proves nothing."""
-        if found := V2Data(data or None, keeps_requests=False):
-            self._data = found
+        if v2_data := V2Data(data or None, keeps_requests=False):
+            self._data = v2_data
             self._update_marker()
 
     def _update_marker(self) -> None:
@@ -48,14 +48,14 @@ class V2Guard:
             (self._snap_dir / MARKER).unlink(missing_ok=True)
             self._log.info("the cluster's v2 data has been deleted")
         elif self._has_data and not had_data:
-            found = self._data.summary()
+            summary = self._data.summary()
             if self._may_drop:
-                self._log.warn("dropping v2 data, as --v2-deprecation permits", found=found)
+                self._log.warn("dropping v2 data, as --v2-deprecation permits", found=summary)
                 return
-            replace_file(self._snap_dir / MARKER, found.encode(errors="replace"), mode=0o600)
+            replace_file(self._snap_dir / MARKER, summary.encode(errors="replace"), mode=0o600)
             self._log.error(
                 "the cluster has v2 data, which Kvorum neither replicates nor expires; this member"
                 " will not send Raft snapshots, and will not start again",
-                found=found,
+                found=summary,
                 advice=SKIP_CHECK_ADVICE,
             )

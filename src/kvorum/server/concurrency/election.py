@@ -99,10 +99,10 @@ class Elections:
 
     async def leader(self, request: LeaderRequest) -> bytes:
         """Return the leader's key and value."""
-        found = await first_created(self._server, prefix_of(request.name))
-        if not found.kvs:
+        oldest = await first_created(self._server, prefix_of(request.name))
+        if not oldest.kvs:
             raise NoElectionLeaderError
-        return header_field(found.header) + delimited(KV_TAG, found.kvs[0].SerializeToString())
+        return header_field(oldest.header) + delimited(KV_TAG, oldest.kvs[0].SerializeToString())
 
     async def resign(self, request: ResignRequest) -> bytes:
         """Give up leadership or candidacy. Idempotent."""

@@ -70,8 +70,8 @@ async def first_created(server: ConcurrencyClient, prefix: bytes) -> RangeRespon
 
 async def key_of(server: ConcurrencyClient, key: bytes) -> KeyValue | None:
     """Read one key. Serializable."""
-    found = RangeResponse.FromString(await settled(local_range(server, key=key))).kvs
-    return found[0] if found else None
+    kvs = RangeResponse.FromString(await settled(local_range(server, key=key))).kvs
+    return kvs[0] if kvs else None
 
 
 def prefix_of(name: bytes) -> bytes:

@@ -30,11 +30,11 @@ async def observe(server: ConcurrencyClient, name: bytes) -> AsyncGenerator[byte
     """
     prefix = prefix_of(name)
     while True:
-        found = await first_created(server, prefix)
-        if found.kvs:
-            header, kv = found.header, found.kvs[0]
+        oldest = await first_created(server, prefix)
+        if oldest.kvs:
+            header, kv = oldest.header, oldest.kvs[0]
         else:
-            first = await _first_put(server, prefix, found.header.revision + 1)
+            first = await _first_put(server, prefix, oldest.header.revision + 1)
             if first is None:
                 continue
             header, kv = first

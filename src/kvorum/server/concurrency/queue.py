@@ -179,8 +179,8 @@ class Queue:
         created: OrderedDict[bytes, int] = OrderedDict()
         revision = 0
         try:
-            answer = await await_response(response, self)
-            for part in [answer] if isinstance(answer, bytes) else answer.parts:
+            result = await await_response(response, self)
+            for part in [result] if isinstance(result, bytes) else result.parts:
                 revision = max(revision, _add_keys(created, part))
                 await asyncio.sleep(0)
         except Exception as error:
@@ -216,9 +216,9 @@ class Queue:
     def _resume(self) -> None:
         """Decide the turns from the keys that were read, and watch from that revision."""
         for key, turns in self._turns.items():
-            there = self._created.get(key)
+            current = self._created.get(key)
             for turn, created in turns.items():
-                if created <= self._seen and created != there:
+                if created <= self._seen and created != current:
                     _resolve(turn, False)
         self._settle()
         self._watch()

@@ -86,11 +86,13 @@ class Sessions:
 
         def entered(raw: bytes) -> Entered:
             response = TxnResponse.FromString(raw)
-            found = Entered(key, response.header.revision, value, lease, own_lease, response.header)
+            entered = Entered(
+                key, response.header.revision, value, lease, own_lease, response.header
+            )
             if not response.succeeded:
                 kv = response.responses[0].response_range.kvs[0]
-                found.created, found.value = kv.create_revision, kv.value
-            return found
+                entered.created, entered.value = kv.create_revision, kv.value
+            return entered
 
         try:
             raw = await _see_through(

@@ -85,10 +85,10 @@ class Proposal:
             settle(self)
         else:
             self.waiter = settle
-            future.add_done_callback(self._left)
+            future.add_done_callback(self._on_future_done)
         return future
 
-    def _left(self, future: asyncio.Future[bytes]) -> None:
+    def _on_future_done(self, future: asyncio.Future[bytes]) -> None:
         if future.cancelled():
             self.cancel()
 

@@ -42,8 +42,8 @@ TIME_SLICE_S: Final = 0.002
 RUNNING_MAX: Final = 4
 """Concurrent reads in each class (few keys, many keys)."""
 WAITING_MAX: Final = 100_000
-"""Queued reads of all clients. Each `PLACE_BYTES` of a request count as one more."""
-PLACE_BYTES: Final = 1024
+"""Queued reads of all clients. Each `SLOT_BYTES` of a request count as one more."""
+SLOT_BYTES: Final = 1024
 WAIT_S_MAX: Final = 60.0
 FEW_KEYS: Final = 10_000
 RESERVE_BYTES: Final = 64 * 1024 * 1024
@@ -137,8 +137,8 @@ async def await_response(response: Any, client: object) -> bytes | LongResponse:
         response: a `ReadResponse`, or another awaitable of one.
         client: see `LongRead.start`.
     """
-    answer = response if isinstance(response, bytes | LongRead) else await response
-    return await answer.start(client) if isinstance(answer, LongRead) else answer
+    result = response if isinstance(response, bytes | LongRead) else await response
+    return await result.start(client) if isinstance(result, LongRead) else result
 
 
 _Lane = tuple[object, bool]
@@ -221,9 +221,9 @@ class ReadScheduler:
         """The first lane starts next. A job is queued in the lane of each of its clients."""
         self._lanes: OrderedDict[_Job, list[_Lane]] = OrderedDict()
         """The queued jobs, oldest first."""
-        self._alike: dict[bytes, _Job] = {}
+        self._by_request: dict[bytes, _Job] = {}
         """The same jobs, by request."""
-        self._places = 0
+        self._slots = 0
         self._running: list[_Job] = []
         """In start order."""
         self._steps = 0
@@ -238,17 +238,17 @@ class ReadScheduler:
 
     def __len__(self) -> int:
         """Return the number of queued and running reads."""
-        return len(self._running) + len(self._alike)
+        return len(self._running) + len(self._by_request)
 
     def start(self, read: LongRead, client: object) -> asyncio.Future[LongResponse]:
         """Queue a read, or join an equal queued one."""
         name, lane = _name(read), (client, read.keys <= FEW_KEYS)
-        job = self._alike.get(name)
+        job = self._by_request.get(name)
         if job is None:
-            while self._places >= WAITING_MAX:
-                self._make_place(lane)
-            job = self._alike[name] = _Job(read, name, lane, monotonic_s())
-            self._places += _places(job)
+            while self._slots >= WAITING_MAX:
+                self._evict(lane)
+            job = self._by_request[name] = _Job(read, name, lane, monotonic_s())
+            self._slots += _slots(job)
         queue = self._waiting.setdefault(lane, OrderedDict())
         if job not in queue:
             queue[job] = None
@@ -285,7 +285,7 @@ class ReadScheduler:
             job.fail(error)
             self._take(job)
 
-    def _make_place(self, lane: _Lane) -> None:
+    def _evict(self, lane: _Lane) -> None:
         """Evict the newest read of the client with the longest queue.
 
         Raises:
@@ -366,8 +366,8 @@ class ReadScheduler:
             del queue[job]
             if not queue:
                 del self._waiting[lane]
-        del self._alike[job.name]
-        self._places -= _places(job)
+        del self._by_request[job.name]
+        self._slots -= _slots(job)
 
     def _hold(self, lane: _Lane, size: int) -> None:
         """Charge `size` bytes to a lane; a negative size releases them."""
@@ -416,12 +416,12 @@ class ReadScheduler:
 
     def _respond(self, job: _Job, chunks: Chunks) -> None:
         parts = [job.head, *chunks.parts]
-        answer = LongResponse(parts, chunks.keys, partial(self._freed, job.lane), self.is_short)
-        self._hold(job.lane, len(answer))
+        response = LongResponse(parts, chunks.keys, partial(self._freed, job.lane), self.is_short)
+        self._hold(job.lane, len(response))
         for future in job.futures:
             if not future.done():
-                future.set_result(answer)
-        self._ended(monotonic_s() - job.requested_s, job.read.request, answer)
+                future.set_result(response)
+        self._ended(monotonic_s() - job.requested_s, job.read.request, response)
 
     def _leave(self, job: _Job) -> None:
         self._running.remove(job)
@@ -439,16 +439,16 @@ class ReadScheduler:
     def _freed(self, lane: _Lane, size: int) -> None:
         """Release a response's memory. Thread-safe: the gateway encodes on a thread."""
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._give_back, lane, size)
+            self._loop.call_soon_threadsafe(self._release, lane, size)
 
-    def _give_back(self, lane: _Lane, size: int) -> None:
+    def _release(self, lane: _Lane, size: int) -> None:
         self._hold(lane, -size)
         if len(self) > 0:
             self._schedule()
 
 
-def _places(job: _Job) -> int:
-    return 1 + len(job.name) // PLACE_BYTES
+def _slots(job: _Job) -> int:
+    return 1 + len(job.name) // SLOT_BYTES
 
 
 def _is_due(job: _Job, now_s: float) -> bool:

@@ -216,7 +216,7 @@ class CorruptionChecker:
 
     async def _fetch_peer_hashes(self, revision: int) -> list[PeerHash]:
         """Fetch the hashes of all peers that respond."""
-        others = [one for one in self._cluster.members() if one.id != self._member_id]
+        others = [member for member in self._cluster.members() if member.id != self._member_id]
         answers = await asyncio.gather(
             *(self._hash_of(member.id, member.peer_urls, revision) for member in others)
         )

@@ -52,18 +52,21 @@ class KeyHashes:
         """
         store = self._store
         if revision > 0:  # for a compaction, 0 is a real revision and not "current"
-            while any(one.revision == revision and one.is_hashing for one in store.compactions):
+            while any(
+                compaction.revision == revision and compaction.is_hashing
+                for compaction in store.compactions
+            ):
                 store.step_compaction()
                 store.backend.maybe_commit_nowait()
                 await _next_turn()
-            made = store.compaction_hashes.at(revision)
-            if made is not None:
-                return Hashed(made.value, made.compact_revision, made.revision)
+            cached = store.compaction_hashes.at(revision)
+            if cached is not None:
+                return Hashed(cached.value, cached.compact_revision, cached.revision)
         started_s = monotonic_s()
-        wanted = (revision or store.revision, store.compact_revision, store.reloads)
-        run = self._runs.get(wanted)
+        cache_key = (revision or store.revision, store.compact_revision, store.reloads)
+        run = self._runs.get(cache_key)
         if run is None:
-            run = self._runs[wanted] = _Run(HashKV(store, revision))
+            run = self._runs[cache_key] = _Run(HashKV(store, revision))
         job = run.job
         run.waiters += 1
         try:
@@ -75,7 +78,7 @@ class KeyHashes:
             run.waiters -= 1
             if not run.waiters:
                 job.close()
-                del self._runs[wanted]
+                del self._runs[cache_key]
         if not run.is_done:
             return await self.at(revision)
         self._counters.hash_kv_s.observe(monotonic_s() - started_s)

@@ -242,7 +242,8 @@ class LeaseManager:
         if not due:
             return None
         checkpoints = [
-            LeaseCheckpoint(ID=one.lease_id, remaining_TTL=one.remaining_s) for one in due
+            LeaseCheckpoint(ID=checkpoint.lease_id, remaining_TTL=checkpoint.remaining_s)
+            for checkpoint in due
         ]
         request = LeaseCheckpointRequest(checkpoints=checkpoints)
         return self._send(entries.LEASE_CHECKPOINT, request)

@@ -99,14 +99,16 @@ class NospaceRecovery:
         except WireError as error:
             self._log_once(f"the cluster rejects proposals: {error}", _BY_HAND)
 
-    async def _next_step(self, found: Mapping[Member, DatabaseState | None]) -> None:
+    async def _next_step(self, reported: Mapping[Member, DatabaseState | None]) -> None:
         """Take the next step that the sizes call for."""
-        states = {member: state for member, state in found.items() if state is not None}
-        stock = [member.name for member in found if member not in states]
+        states = {member: state for member, state in reported.items() if state is not None}
+        stock = [member.name for member in reported if member not in states]
         if stock:
             self._log_once(f"{stock[0]} is a stock member", _BY_HAND)
             return
-        full = {one: at for one, at in states.items() if at.sizes.usage >= USAGE_DISARMED}
+        full = {
+            member: state for member, state in states.items() if state.sizes.usage >= USAGE_DISARMED
+        }
         if not full:
             await self._disarm_all()
             return

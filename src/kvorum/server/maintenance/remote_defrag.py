@@ -104,9 +104,9 @@ class Databases:
             PeerError: a member is unreachable.
         """
         members = sorted(
-            self._cluster.members(), key=lambda one: (one.id == self._member_id, one.id)
+            self._cluster.members(), key=lambda member: (member.id == self._member_id, member.id)
         )
-        return dict(zip(members, [await self._request(one) for one in members], strict=True))
+        return dict(zip(members, [await self._request(member) for member in members], strict=True))
 
     async def defragment(self, member: Member, reason: DefragReason) -> bool:
         """Ask a member to defragment, and wait for it. Returns False if it declines.

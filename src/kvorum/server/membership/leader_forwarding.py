@@ -107,7 +107,7 @@ class LeaderForwarder:
 
     async def _request(
         self,
-        question: Callable[[PeerApiClient, Member], Awaitable[T]],
+        call: Callable[[PeerApiClient, Member], Awaitable[T]],
         refusal: Callable[[PeerRefusedError], WireError | None],
         attempt_s: float,
     ) -> T:
@@ -120,7 +120,7 @@ class LeaderForwarder:
                     leader = await self._wait_leader()
                     try:
                         async with asyncio.timeout(attempt_s):
-                            return await question(queries, leader)
+                            return await call(queries, leader)
                     except PeerRefusedError as error:
                         final = refusal(error)
                         if final is not None:

@@ -328,11 +328,11 @@ class Reconfiguration:
             self._refused("promote", "not enough healthy members", hex_id(member_id), error)
             raise
 
-    def _refused(self, what: str, reason: str, whom: str, error: WireError) -> None:
+    def _refused(self, action: str, reason: str, member: str, error: WireError) -> None:
         self._log.warn(
-            f"rejecting member {what} request; {reason}",
+            f"rejecting member {action} request; {reason}",
             local_member_id=hex_id(self._own_id),
-            **{f"requested_member_{what}": whom},
+            **{f"requested_member_{action}": member},
             error=error,
         )
 

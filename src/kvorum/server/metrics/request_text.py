@@ -71,9 +71,11 @@ def _lease_text(request: LeaseGrantRequest | LeaseRevokeRequest) -> str:
 def txn_text(request: TxnRequest, budget: Iterator[int] | None = None) -> str:
     """Format up to `TXN_PARTS_MAX` compares and operations, one per item of `budget`."""
     budget = budget or iter(range(TXN_PARTS_MAX))
-    compares = " ".join(_compare_text(one) for one, _ in zip(request.compare, budget, strict=False))
+    compares = " ".join(
+        _compare_text(compare) for compare, _ in zip(request.compare, budget, strict=False)
+    )
     success, failure = (
-        " ".join(_operation_text(one, budget) for one, _ in zip(branch, budget, strict=False))
+        " ".join(_operation_text(op, budget) for op, _ in zip(branch, budget, strict=False))
         for branch in (request.success, request.failure)
     )
     return f"compare:<{compares}> success:<{success}> failure:<{failure}>"
@@ -109,7 +111,7 @@ def _field_text(field: Any, value: Any) -> str:
         return ""
     single = isinstance(value, bytes | str | int | float) or hasattr(value, "DESCRIPTOR")
     values: Iterable[Any] = (value,) if single else value
-    return "".join(f"{field.name}:{_value_text(field, one)} " for one in values)
+    return "".join(f"{field.name}:{_value_text(field, item)} " for item in values)
 
 
 def _value_text(field: Any, value: Any) -> str:

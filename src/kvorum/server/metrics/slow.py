@@ -134,9 +134,9 @@ def txn_response_text(response: bytes | LongResponse) -> str:
     if isinstance(response, LongResponse):  # too large to parse for a log line
         return range_response_text(response)
     parts = [
-        f"range_response_count:{len(one.response_range.kvs)}"
-        if one.HasField("response_range")
-        else f"{(one.WhichOneof('response') or 'none').removeprefix('response_')}:<>"
-        for one in TxnResponse.FromString(response).responses
+        f"range_response_count:{len(op.response_range.kvs)}"
+        if op.HasField("response_range")
+        else f"{(op.WhichOneof('response') or 'none').removeprefix('response_')}:<>"
+        for op in TxnResponse.FromString(response).responses
     ]
     return f"responses:<{' '.join(parts)}> size:{len(response)}"

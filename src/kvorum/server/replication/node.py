@@ -47,7 +47,7 @@ from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.pending import PendingTable
-from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, nothing
+from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
@@ -269,7 +269,7 @@ class Node:
         """Submit the deferred HardState to the WAL writer."""
         state = self.take_deferred_hard_state()
         if state is not None:
-            self.disk.submit(AppendJob((), state, False, nothing))
+            self.disk.submit(AppendJob((), state, False, noop))
 
     def step(self, message: Message) -> None:
         """Step a message from another member.

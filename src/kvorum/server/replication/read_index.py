@@ -156,8 +156,8 @@ class Reads:
 
     def _on_applied(self, index: int) -> None:
         if self._behind:
-            ready = [read for wanted, read in self._behind if wanted <= index]
-            self._behind = [one for one in self._behind if one[0] > index]
+            ready = [read for read_index, read in self._behind if read_index <= index]
+            self._behind = [item for item in self._behind if item[0] > index]
             for read in ready:
                 self._respond(read)
 

@@ -70,7 +70,7 @@ class SnapshotTrigger:
         self._compact_index = 0
         """How far the newest snapshot allows the log to be compacted."""
         self._trims = options.version >= TRIMMED_SINCE and options.snapshot_count > TRIM_ENTRIES
-        self._wanted = False
+        self._is_requested = False
         self._leaves_log = False
         self._sealed: _Sealed | None = None
         self._writing = False
@@ -87,14 +87,14 @@ class SnapshotTrigger:
         Args:
             leave_log: keep no entries before it for slow followers.
         """
-        self._wanted = True
+        self._is_requested = True
         self._leaves_log = self._leaves_log or leave_log
 
     def _is_due(self) -> bool:
         if self._sealed is not None or self._writing:
             return False
         count = self._applied_index - self._index
-        return count > (0 if self._wanted else self._options.snapshot_count)
+        return count > (0 if self._is_requested else self._options.snapshot_count)
 
     def sealing(self, index: int, term: int, cluster: Cluster) -> None:
         """Capture a due snapshot's metadata as the batch that covers `index` is sealed."""
@@ -103,11 +103,11 @@ class SnapshotTrigger:
             batch = self._backend.sealed_count + 1
             data, leaves_log = cluster.encode_v2(), self._leaves_log
             self._sealed = _Sealed(batch, index, term, self.conf_state, data, leaves_log)
-            self._wanted = self._leaves_log = False
+            self._is_requested = self._leaves_log = False
 
     def restored(self, snapshot: Snapshot) -> None:
         """Reset after a leader's snapshot has replaced the state."""
-        self._wanted = self._leaves_log = False
+        self._is_requested = self._leaves_log = False
         self._sealed = None
         self._index = self._applied_index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state

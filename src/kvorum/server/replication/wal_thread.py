@@ -85,7 +85,7 @@ class WalWriter:
         self._loop = loop
         self._failed = failed
         self._queue: SimpleQueue[AppendJob | WalJob | None] = SimpleQueue()
-        self._handed_over = 0
+        self._jobs_in_flight = 0
         """Jobs whose `done` has not run. While there are any, the thread owns the WAL's files."""
         self.reads_count: Callable[[], int] | None = None
         """Returns the number of reads served. If unset, many are assumed."""
@@ -98,7 +98,7 @@ class WalWriter:
 
     def submit(self, job: AppendJob | WalJob) -> None:
         """Queue a job for the thread. Its `done` runs on the loop."""
-        self._handed_over += 1
+        self._jobs_in_flight += 1
         self._queue.put(job)
 
     def write_now(
@@ -114,7 +114,7 @@ class WalWriter:
         Raises:
             Exception: the write failed, and the WAL must not be touched again.
         """
-        if self._handed_over or self._write_s > self._inline_limit_s(is_alone):
+        if self._jobs_in_flight or self._write_s > self._inline_limit_s(is_alone):
             return False
         self._timed_save(hard_state, entries, True)
         return True
@@ -136,7 +136,7 @@ class WalWriter:
 
         It does while the loop waits in `write_now`, and once an operation has taken `limit_s`.
         """
-        return self._started_s > 0 and (not self._handed_over or self.waited_s() >= limit_s)
+        return self._started_s > 0 and (not self._jobs_in_flight or self.waited_s() >= limit_s)
 
     def _timed_save(
         self, hard_state: HardState | None, entries: Sequence[Entry], must_sync: bool
@@ -153,7 +153,7 @@ class WalWriter:
     async def stop(self, last_state: HardState | None) -> None:
         """Finish the submitted jobs, write `last_state` and close the WAL."""
         if last_state is not None:
-            self.submit(AppendJob((), last_state, False, nothing))
+            self.submit(AppendJob((), last_state, False, noop))
         self._queue.put(None)
         await asyncio.to_thread(self._writer.join)
 
@@ -207,8 +207,8 @@ class WalWriter:
         return jobs, other
 
     def _finish(self, done: Callable[[], None]) -> None:
-        self._handed_over -= 1
-        assert self._handed_over >= 0, "a job was finished twice"
+        self._jobs_in_flight -= 1
+        assert self._jobs_in_flight >= 0, "a job was finished twice"
         done()
 
     def _call_on_loop(self, callback: Callable[[Any], None], argument: object) -> None:
@@ -219,5 +219,5 @@ class WalWriter:
             return
 
 
-def nothing() -> None:
+def noop() -> None:
     return

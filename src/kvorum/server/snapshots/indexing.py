@@ -123,8 +123,8 @@ class DownloadIndexer:
     def _has_leaves(self, database: LmdbFile) -> Generator[None, None, bool]:
         pairs: Iterator[tuple[int | None, int | None]]
         pairs = zip_longest(database.leaves(KEY.name), self._leaves)
-        for count, (wanted, found) in enumerate(pairs):
-            if wanted != found:
+        for count, (expected, actual) in enumerate(pairs):
+            if expected != actual:
                 return False
             if count % STEP_KEYS == 0:
                 yield

@@ -195,11 +195,11 @@ class SnapshotInstaller:
             stored = None if indexer is None else await indexer.result(database)
             return stored or await run_steps(read_index(database))
 
-    def forget_unused(self, wanted: Collection[int]) -> None:
+    def forget_unused(self, needed: Collection[int]) -> None:
         """Delete all received databases, except those at the indexes that Raft still needs."""
-        for index in self._indexes.keys() - set(wanted):
+        for index in self._indexes.keys() - set(needed):
             free_in_background(self._indexes.pop(index).index)
-        kept = [received_database(self.directory, index) for index in wanted]
+        kept = [received_database(self.directory, index) for index in needed]
         for path in self.directory.glob("*.snap.db"):
             if path not in kept:
                 path.unlink()

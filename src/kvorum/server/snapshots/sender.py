@@ -223,12 +223,12 @@ class SnapshotSources:
                 Code.RESOURCE_EXHAUSTED,
                 f"etcdserver: too many snapshots are being read already ({CLIENTS_MAX})",
             )
-        place = object()
-        self._clients.add(place)
+        slot = object()
+        self._clients.add(slot)
         try:
-            return await self.open(lambda: self._clients.discard(place))
+            return await self.open(lambda: self._clients.discard(slot))
         except BaseException:
-            self._clients.discard(place)
+            self._clients.discard(slot)
             raise
 
     async def open(

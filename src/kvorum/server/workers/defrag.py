@@ -44,8 +44,8 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
 
 
 def _check_disk_space(source: LmdbFile) -> None:
-    found = os.statvfs(source.path.parent)
-    free = found.f_bavail * found.f_frsize
+    stats = os.statvfs(source.path.parent)
+    free = stats.f_bavail * stats.f_frsize
     if free < source.size_bytes:
         raise OSError(
             f"not enough disk space for {source.path}: defragmentation needs up to"

@@ -25,7 +25,7 @@ class Work:
         await asyncio.sleep(0)
 
     async def _work(self, user: bytes) -> None:
-        async with self.turns.place(user):
+        async with self.turns.acquire(user):
             await self.gate.wait()
             self.had.append(user)
 
@@ -63,5 +63,5 @@ async def test_a_turn_that_nobody_wants_any_more_goes_to_the_next(has_come: bool
     told = await work.go_on()
     assert isinstance(told[1], asyncio.CancelledError)
     assert work.had == [b"ann", b"eve"]
-    async with asyncio.timeout(DEADLINE_S), work.turns.place(b"joe"):
+    async with asyncio.timeout(DEADLINE_S), work.turns.acquire(b"joe"):
         pass

@@ -217,7 +217,7 @@ async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path
         await put_many(server, 20)
         server.node.flush_state()
         before = rows(server)
-        await async_wait_until(lambda: not server._disk._handed_over)
+        await async_wait_until(lambda: not server._disk._jobs_in_flight)
         crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
     async with running(crashed, **OLD) as server:
         assert server.state.applied.index > metadata.index
