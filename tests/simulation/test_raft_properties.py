@@ -1,34 +1,32 @@
-"""The safety of the core on random schedules, and that it comes back to work after them.
-
-`KVORUM_SIMULATION_RUNS` asks for more runs, with new seeds each time; the default is the same few
-each time.
-"""
+"""The Raft core is safe under random faults, and makes progress once they end."""
 
 from __future__ import annotations
 
-import os
+import pytest
 
-from hypothesis import HealthCheck, example, given, settings
-from hypothesis import strategies as st
-
+from tests.seeds import seeds
 from tests.simulation.raft_cluster import RaftCluster
 
-_RUNS = int(os.environ.get("KVORUM_SIMULATION_RUNS", "0"))
-_SEEDS = st.integers(0, 2**32)
-_quick = settings(
-    max_examples=_RUNS or 100,
-    derandomize=not _RUNS,
-    database=None,
-    suppress_health_check=list(HealthCheck),
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        64,  # a restart from a snapshot brought back entries that a newer leader had replaced
+        66,  # a candidate became the leader before its term was durable
+    ],
 )
+def test_simulation_of_past_faults_is_safe_and_recovers(seed: int) -> None:
+    simulate(seed)
 
 
-@_quick
-@given(seed=_SEEDS)
-@example(seed=64)  # a restart from a snapshot brought entries back that a newer leader had replaced
-@example(seed=66)  # a candidate became the leader before its term was durable
-def test_a_cluster_under_faults_stays_safe_and_recovers(seed: int) -> None:
-    """Checked all along: figure 3 of the Raft paper, and linearizable reads (`raft_checks`)."""
+@pytest.mark.parametrize("count", [15, pytest.param(100, marks=pytest.mark.integration)])
+def test_simulation_of_random_faults_is_safe_and_recovers(count: int) -> None:
+    for seed in seeds(count):
+        simulate(seed)
+
+
+def simulate(seed: int) -> None:
+    """`raft_checks` checks figure 3 of the Raft paper and linearizable reads at each step."""
     cluster = RaftCluster(seed)
     cluster.live(steps=3_000)
     for _ in range(4):

@@ -60,7 +60,9 @@ def filled() -> Any:
         yield client
 
 
-@pytest.mark.parametrize("limit", [0, 1, 700, 5000])
+@pytest.mark.parametrize(
+    "limit", [0, 700, *(pytest.param(n, marks=pytest.mark.integration) for n in (1, 5000))]
+)
 @pytest.mark.parametrize("filters", FILTERS, ids=str)
 @pytest.mark.parametrize("sort", SORTS, ids=str)
 def test_every_selection_is_that_of_a_range_in_one_go(

@@ -119,13 +119,14 @@ def test_whatever_happens_a_start_finds_what_all_rows_tell(
         compare_all(client, model)
 
 
+@pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.integration)])
 @pytest.mark.parametrize("rules", [V3_6, V3_5])
 def test_any_file_beside_any_copy_of_the_database_gives_what_its_rows_tell(
-    rules: Rules, monkeypatch: pytest.MonkeyPatch
+    count: int, rules: Rules, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A crash takes back what was not committed, and people put old copies in place."""
     monkeypatch.setattr(saved_index, "STEP_KEYS", 2)
-    for seed in range(SEEDS):
+    for seed in seeds(count):
         random = Random(seed)
         with open_client(*LEASES, rules=rules) as client, TemporaryDirectory() as folder:
             saver, copies, files = Saver(client), list[Path](), set[bytes]()
@@ -141,9 +142,6 @@ def test_any_file_beside_any_copy_of_the_database_gives_what_its_rows_tell(
                 for content in sorted(files):
                     saver.path.write_bytes(content)
                     check_start(copy, saver.path, rules)
-
-
-SEEDS = 25
 
 
 def change_something(client: Client, random: Random) -> None:

@@ -61,7 +61,7 @@ class Client:
             payload = await self.reader.readexactly(int.from_bytes(head[:3], "big"))
             return kind, flags, stream, payload
 
-    async def async_wait_until(self, kind: int) -> Frame:
+    async def read_until(self, kind: int) -> Frame:
         while (found := await self.frame())[0] != kind:
             pass
         return found
@@ -109,7 +109,7 @@ async def serving(
 async def greet(connect: Callable[[], object]) -> Client:
     client: Client = await connect()  # type: ignore[misc]
     client.send(PREFACE + http2_frame(SETTINGS, 0, 0))
-    await client.until(SETTINGS)
+    await client.read_until(SETTINGS)
     return client
 
 
@@ -119,7 +119,7 @@ async def test_every_probe_of_the_bandwidth_is_answered() -> None:
         for stream in (1, 3, 5, 7):
             said = stream.to_bytes(8, "big")
             client.send(client.raw.request(stream, ECHO) + http2_frame(PING, 0, 0, said))
-            assert await client.until(PING) == (PING, 1, 0, said)
+            assert await client.read_until(PING) == (PING, 1, 0, said)
 
 
 async def test_a_connection_leaves_memory_when_its_client_has_gone() -> None:
@@ -145,7 +145,7 @@ async def test_both_kinds_of_http_share_the_port() -> None:
     async with serving() as (_, _, connect):
         client = await greet(connect)
         client.send(client.raw.request(1, ECHO, b"echoed"))
-        assert (await client.until(DATA))[3] == grpc_frame(b"echoed")
+        assert (await client.read_until(DATA))[3] == grpc_frame(b"echoed")
         other: Client = await connect()  # type: ignore[misc]
         other.send(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
         async with asyncio.timeout(ANSWER_S):
@@ -168,11 +168,11 @@ async def test_a_plain_request_may_come_by_http2() -> None:
         for stream, path, status in ((1, "/version", 200), (3, "/bug", 500), (5, "/a", 200)):
             fields = [(":method", "GET"), (":scheme", "http"), (":path", path)]
             client.send(http2_frame(HEADERS, 5, stream, client.raw.encoder.encode(fields)))
-            block = (await client.until(HEADERS))[3]
+            block = (await client.read_until(HEADERS))[3]
             assert str(status).encode() in block
             expected = f"GET {path}" if status == 200 else "Internal Server Error\n"
-            assert (await client.until(DATA))[3] == expected.encode()
-            assert (await client.until(DATA))[1] == 1
+            assert (await client.read_until(DATA))[3] == expected.encode()
+            assert (await client.read_until(DATA))[1] == 1
         assert [str(error) for error in methods.log.errors] == ["bug"]
 
 
@@ -182,7 +182,7 @@ async def test_a_silent_client_is_asked_and_given_up() -> None:
         client = await greet(connect)
         client.send(client.raw.open(1, STREAM))
         for _ in range(3):
-            ping = await client.until(PING)
+            ping = await client.read_until(PING)
             client.send(http2_frame(PING, 1, 0, ping[3]))
         assert len(listener.connections) == 1
         await client.ends()
@@ -195,14 +195,14 @@ async def test_stopping_answers_what_is_under_way() -> None:
         client.send(client.raw.request(1, LATER) + client.raw.open(3, STREAM))
         await async_wait_until(lambda: bool(methods.futures and methods.calls))
         stopping = asyncio.ensure_future(listener.stop())
-        goodbye = await client.until(GOAWAY)
+        goodbye = await client.read_until(GOAWAY)
         assert goodbye[3] == struct.pack(">II", 3, 0) + b"graceful_stop"
-        ended = await client.until(HEADERS)
+        ended = await client.read_until(HEADERS)
         assert (ended[1], ended[2]) == (5, 3)
         assert b"etcdserver: server stopped" in ended[3]
         assert not stopping.done()
         methods.futures[0].set_result(b"answered")
-        assert (await client.until(DATA))[3] == grpc_frame(b"answered")
+        assert (await client.read_until(DATA))[3] == grpc_frame(b"answered")
         await client.ends()
         await stopping
 
@@ -223,7 +223,7 @@ async def test_a_client_that_breaks_the_rules_is_told_and_disconnected() -> None
     async with serving() as (_, listener, connect):
         client = await greet(connect)
         client.send(http2_frame(DATA, 0, 0))
-        assert (await client.until(GOAWAY))[3][4:8] == b"\0\0\0\1"
+        assert (await client.read_until(GOAWAY))[3][4:8] == b"\0\0\0\1"
         await client.ends()
         await async_wait_until(lambda: not listener.connections)
 
@@ -257,7 +257,7 @@ async def test_a_socket_that_is_not_read_makes_its_streams_wait() -> None:
         assert methods.calls[0].writables == 0
         received = 0
         while received < sent:
-            received += len((await client.until(DATA))[3])
+            received += len((await client.read_until(DATA))[3])
         assert methods.calls[0].writables == 1
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -15,24 +16,31 @@ from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.rpc.metrics.busiest import SAMPLING_STEP, Busiest
 from kvorum.rpc.metrics.calls import Client as Caller
 from kvorum.rpc.metrics.calls import EndedCall
+from kvorum.rpc.services import insight
 from tests.unit.embed.clusters import member_of, new_url
 
-LOOK_S = 0.5
+PERIOD_S = 30.0
 
 
-async def looked_on(member: Member, client: Client, prefix: bytes = b"") -> BusiestResponse:
-    """What the member tells while keys are read and written."""
-    looking = asyncio.ensure_future(client.maintenance.busiest(LOOK_S, prefix))
+async def busiest_under_load(
+    member: Member, client: Client, prefix: bytes = b""
+) -> BusiestResponse:
+    """Return the busiest keys of a sampling period that lasts for three rounds of requests."""
     async with Client(member.client_urls, user="root", password="pw") as other:
-        while not looking.done():
-            await other.kv.put(b"/hot/one", b"")
-            await other.kv.get(b"/hot/one")
-            await other.kv.get(b"/hot/", b"/hot0")
-    return await looking
+        await other.kv.get(b"log in")
+
+        async def load(_: float) -> None:
+            for _ in range(3):
+                await other.kv.put(b"/hot/one", b"")
+                await other.kv.get(b"/hot/one")
+                await other.kv.get(b"/hot/", b"/hot0")
+
+        with patch.object(insight, "asyncio", SimpleNamespace(sleep=load)):
+            return await client.maintenance.busiest(PERIOD_S, prefix)
 
 
 async def test_a_member_tells_what_is_busy_to_root_alone(tmp_path: Path) -> None:
-    async with member_of(tmp_path, "m1", {"m1": new_url()}) as member:
+    async with member_of(tmp_path, "m1", {"m1": new_url()}, bcrypt_cost=4) as member:
         async with Client(member.client_urls) as anybody:
             await anybody.auth.user_add("root", "pw")
             await anybody.auth.user_grant_role("root", "root")
@@ -43,12 +51,12 @@ async def test_a_member_tells_what_is_busy_to_root_alone(tmp_path: Path) -> None
                 await anybody.maintenance.busiest(61)
             await anybody.auth.enable()
             with pytest.raises(WireError, match="user name is empty"):
-                await anybody.maintenance.busiest(LOOK_S)
+                await anybody.maintenance.busiest(PERIOD_S)
         async with Client(member.client_urls, user="eve", password="pw") as eve:
             with pytest.raises(WireError, match="permission denied"):
-                await eve.maintenance.busiest(LOOK_S)
+                await eve.maintenance.busiest(PERIOD_S)
         async with Client(member.client_urls, user="root", password="pw") as root:
-            told = await looked_on(member, root)
+            told = await busiest_under_load(member, root)
             (key,) = told.keys
             (folder,) = told.folders
             (client,) = told.clients
@@ -57,9 +65,9 @@ async def test_a_member_tells_what_is_busy_to_root_alone(tmp_path: Path) -> None
                 b"/hot/",
                 b"root@127.0.0.1",
             )
-            assert abs(key.reads - key.writes) <= 1 < key.writes
+            assert key.reads == key.writes == 3
             assert folder.reads > key.reads
-            assert not (await looked_on(member, root, b"/cold/")).keys
+            assert not (await busiest_under_load(member, root, b"/cold/")).keys
 
 
 def test_a_busy_member_looks_at_some_calls_and_estimates_the_rest() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hashlib import sha256
@@ -21,6 +20,7 @@ from kvorum.rpc.grpc.routing import GrpcApp
 from kvorum.rpc.listener import Listener, bind
 from kvorum.rpc.services import maintenance
 from kvorum.rpc.services.snapshot import UNSENT_BYTES_MAX
+from tests.unit.idle_clock import IdleClock
 from tests.waiting import async_wait_until
 
 PATH = "/etcdserverpb.Maintenance/Snapshot"
@@ -131,7 +131,7 @@ async def test_a_client_that_does_not_read_is_waited_for() -> None:
         given_count = -1
         while given_count != server.source.given_count:
             given_count = server.source.given_count
-            await asyncio.sleep(0.3)  # has it come to a stand?
+            await asyncio.sleep(0.3)  # until the sender has stalled; load cannot fail the bound
         assert given_count * PIECE_BYTES < WINDOW_BYTES + UNSENT_BYTES_MAX
         count = 1
         while (await stream.read()) is not grpc.aio.EOF:
@@ -150,13 +150,13 @@ async def test_a_client_that_leaves_ends_the_work() -> None:
         assert server.source.given_count < 1000
 
 
-async def test_a_deadline_ends_the_work(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_deadline_ends_the_work(idle_clock: IdleClock) -> None:
     server = Server(Source(100_000))
     async with calling(server) as call:
         stream = call(timeout=3600)
         await stream.write(SnapshotRequest())
         await stream.read()
-        monkeypatch.setattr("kvorum.rpc.grpc.deadlines.monotonic_s", lambda: math.inf)
+        idle_clock.now_s += 4000
         await async_wait_until(lambda: server.source.closed)
         with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
             await read_to_the_end(stream)

@@ -103,7 +103,8 @@ def reason(member: Member1, waited_s: float) -> type[WireError]:
 async def test_a_request_that_saw_the_leader_change_is_told_so(member: Member1) -> None:
     member.leader = 2
     member.leadership.note(2)
-    assert reason(member, 7.0) is TimeoutLeaderFailError
+    started_s = member.leadership._elected_s - 0.1
+    assert type(member.leadership.timeout_error(started_s)) is TimeoutLeaderFailError
 
 
 async def test_the_log_tells_each_change_of_the_leader_once(member: Member1) -> None:

@@ -166,6 +166,9 @@ async def check_random_outages(rng: Random, directory: Path) -> int:
         return len(cluster.snapshots)
 
 
-async def test_any_majority_commits_after_random_outages(tmp_path: Path) -> None:
-    counts = [await check_random_outages(Random(seed), tmp_path / str(seed)) for seed in seeds(8)]
+@pytest.mark.parametrize("count", [3, pytest.param(8, marks=pytest.mark.integration)])
+async def test_any_majority_commits_after_random_outages(count: int, tmp_path: Path) -> None:
+    counts = [
+        await check_random_outages(Random(seed), tmp_path / str(seed)) for seed in seeds(count)
+    ]
     assert sum(counts) > 0
